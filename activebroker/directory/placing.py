@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 
-from activebroker.core.errors import ActiveBrokerError, PayloadRefused
+from activebroker.core.errors import ActiveBrokerError, PayloadRefused, Unreachable
 from activebroker.directory.context import PATIENCE, Context
 from activebroker.directory.endings import Endings
 from activebroker.directory.moves import Moves
@@ -64,6 +64,12 @@ class Placing:
             yield from self._wiring.deploy(child, nodes, "python")
         except PayloadRefused as refusal:
             yield from self._instead(child, str(refusal))
+        except Unreachable:
+            # A supplier that is lost meanwhile needs no filter, and the others still do.
+            if not (yield from self._queue.catch_up()):
+                raise
+            if self._is_beside(child):
+                yield from self._beside(child)
 
     def _instead(self, channel: Derived, reason: str) -> Change:
         """Put a filter at one place that can run it; end its channel if there is none."""

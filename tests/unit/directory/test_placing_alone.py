@@ -6,7 +6,7 @@ import pytest
 from outside_for_tests import Fabric
 from picture_for_tests import Trade
 
-from activebroker.core.errors import DeadlineExceeded, PayloadRefused
+from activebroker.core.errors import DeadlineExceeded, PayloadRefused, Unreachable
 from activebroker.directory.parts import SUPPLIER
 from activebroker.protocol.messages import CallBody, PrepareMove
 from activebroker.protocol.orders import AbandonInlet, Deploy, OpenFlow, ReportSent
@@ -54,6 +54,19 @@ def test_two_suppliers_in_one_process_share_it(bench: Bench) -> None:
     bench.trade.supplier("B", "a")
     bench.connect()
     assert bench.asked_for(Deploy) == ["a"]
+
+
+def test_a_supplier_that_is_lost_before_it_answers_costs_the_others_nothing(bench: Bench) -> None:
+    bench.trade.supplier("B", "hub")
+
+    def lost() -> Unreachable:
+        bench.gone("a")
+        bench.queue.submit_first(bench.endings.lose("a", died=True))
+        return Unreachable("'a' is gone")
+
+    bench.replies["a", Deploy] = lost
+    bench.connect()
+    assert (bench.beside.at, bench.places()) == (SUPPLIER, ["hub"])
 
 
 def test_what_is_there_is_not_put_there_again(bench: Bench) -> None:
