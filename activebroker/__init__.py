@@ -21,7 +21,7 @@ from activebroker.core import errors
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.events import Batch, Event, Precision, Shape, Zone
 from activebroker.fabric import Channel, Fabric, Subscription, Supplier, connect
-from activebroker.filters import Failure, FIFOFilter, KeyedFilter
+from activebroker.filters import Failure, FIFOFilter, KeyedFilter, predicate_of
 from activebroker.runtime import Gap
 from activebroker.transport import generate_key
 from derivation.balance import Balance
@@ -47,4 +47,5 @@ __all__ = [
     "connect",
     "errors",
     "generate_key",
+    "predicate_of",
 ]

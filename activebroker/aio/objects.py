@@ -21,7 +21,7 @@ from activebroker.fabric.membership import PUBLISHING
 from activebroker.fabric.since import Since
 from activebroker.fabric.subscription import Batches
 from activebroker.runtime import Gap, WhenSlow
-from predicate_extract import Extraction
+from predicate_extract import Extraction, Predicate
 
 log = logging.getLogger(__name__)
 TURN = 64  # events published before others of the event loop have their turn
@@ -147,14 +147,12 @@ class Supplier(ClosingWrapper[blocking.Supplier]):
             await asyncio.sleep(0)
         await self._put(lambda: self.sync.publish(content, 0.0), timeout)
 
-    async def publish_batch(
-        self, rows: Any, timeout: float = PUBLISHING, *, first_seq: int | None = None
-    ) -> int:
+    async def publish_batch(self, rows: Any, timeout: float = PUBLISHING) -> int:
         """Publish many events, all or none, and none where this is cancelled; return how many.
-        `first_seq`, and what is raised, as that of activebroker.Supplier."""
+        Raises as that of activebroker.Supplier."""
         buffer = self.sync._buffer
         batches = await self._calls.run(lambda: buffer.batches_of(rows))
-        return await self._put(lambda: buffer.put_batches(batches, 0.0, first_seq), timeout)
+        return await self._put(lambda: buffer.put_batches(batches, 0.0), timeout)
 
     async def _put(self, put: Callable[[], R], timeout: float) -> R:
         while True:
@@ -168,6 +166,7 @@ class Channel(Wrapper[blocking.Channel]):
     """Suppliers put events in, consumers subscribe, filters derive new channels."""
 
     move = awaited(blocking.Channel.move)
+    publish_once = awaited(blocking.Channel.publish_once)
     positions = awaited(blocking.Channel.positions)
     close = awaited(blocking.Channel.close)
     supplier = opening(blocking.Channel.supplier, Supplier)
@@ -216,6 +215,7 @@ class Channel(Wrapper[blocking.Channel]):
         since: Since | None = None,
         until: int | None = None,
         follow: bool = True,
+        where: Predicate | str | None = None,
     ) -> Opening[Subscription]:
         """Take events, as `activebroker.Channel.subscribe` does.
 
@@ -233,6 +233,7 @@ class Channel(Wrapper[blocking.Channel]):
             since=since,
             until=until,
             follow=follow,
+            where=where,
         )
 
         async def make() -> Subscription:

@@ -9,6 +9,7 @@ from activebroker.core.errors import (
     Closed,
     InvalidFilter,
     InvalidSubscription,
+    LogUnavailable,
     NameTaken,
     PayloadRefused,
     UnknownChannel,
@@ -113,7 +114,8 @@ class Channels:
         outlet = Outlet(self._graph.new_id(), body.node, body.supplier)
         try:
             stream = self._graph.stream(outlet.id) if body.stream is None else body.stream
-            yield [(body.node, OpenOutlet(outlet.id, channel.name, body.supplier, stream))]
+            opening = OpenOutlet(outlet.id, channel.name, body.supplier, stream, body.again)
+            yield [(body.node, opening)]
         except ActiveBrokerError:
             self._context.ask(body.node, CloseOutlet(outlet.id, finished=False))  # it may open late
             raise
@@ -145,8 +147,14 @@ class Channels:
 
     def find_log(self, body: FindLog) -> Change:
         log = self._log_of(channel_named(self._graph, body.channel), Since())
-        (found,) = yield [(stage.node, ReportLog(stage.id)) for stage in log.stages.values()]
-        return found
+        asked = [(each.node, ReportLog(each.id, body.of)) for each in log.stages.values()]
+        for found in (yield from self._wiring.tidy(asked)):
+            if found is not None:
+                return found
+        raise LogUnavailable(
+            f"The log of channel {body.channel!r} is at broker {log.home!r}, which is away. The "
+            "log goes on when that broker is back under its name."
+        )
 
     def _log_of(self, channel: Channel, since: Since) -> Derived:
         """The log that keeps a channel's events, or the channel itself, if it is a log."""

@@ -5,20 +5,29 @@ from __future__ import annotations
 from collections.abc import Callable
 from os import PathLike, fspath
 
-from activebroker.core.errors import InvalidFilter, InvalidName, InvalidSubscription
+from msgspec import structs
+
+from activebroker.core.errors import (
+    EventRefused,
+    InvalidFilter,
+    InvalidName,
+    InvalidSubscription,
+    LogUnavailable,
+    NameTaken,
+    check_text,
+)
 from activebroker.events import Event, EventType
 from activebroker.fabric.bound import Bound
 from activebroker.fabric.callbacks import check_callback
 from activebroker.fabric.failures import FailureLog
-from activebroker.fabric.membership import Membership
-from activebroker.fabric.since import Since, place
+from activebroker.fabric.membership import PATIENCE, PUBLISHING, Membership
+from activebroker.fabric.since import Since, condition, place
 from activebroker.fabric.subscription import Subscription
 from activebroker.fabric.supplier import Supplier
 from activebroker.filters import FIFOFilter, FilterSpec, analyse, pack
 from activebroker.protocol.requests import (
     CloseChannel,
     Derive,
-    FindLog,
     OpenSupplier,
     Subscribe,
     Unsubscribe,
@@ -26,9 +35,9 @@ from activebroker.protocol.requests import (
 from activebroker.protocol.specs import LogSpec
 from activebroker.runtime import EventQueue, Gap, PublishBuffer, SlowPolicy, WhenSlow
 from activebroker.spark import SparkPlace
-from predicate_extract import Extraction
+from predicate_extract import Extraction, Predicate
 
-MOST_STREAM = 1 << 48  # all that fabrics number themselves are higher
+BATCHES = (1 << 31) - 1  # of `publish_once`; streams that a fabric numbers itself are far higher
 
 
 class Channel(Bound):
@@ -60,27 +69,66 @@ class Channel(Bound):
         it."""
         return self._membership.failures(self.name)
 
-    def supplier(self, name: str | None = None, *, stream: int | None = None) -> Supplier:
-        """Open a supplier.
+    def supplier(self, name: str | None = None) -> Supplier:
+        """Open a supplier. Raises NameTaken, Closed, or, on a derived channel, InvalidFilter."""
+        return self._supply(
+            PublishBuffer(self.name, name or self._membership.new_name(), self.type)
+        )
 
-        With `stream`, a number of your choice below 2 to the power of 48, it goes on with a stream
-        that a supplier of this name may have begun before: a log drops the events that it has, by
-        their sequence numbers. See `Supplier.publish_batch`.
-
-        Raises NameTaken, Closed, or, on a derived channel, InvalidFilter.
-        """
-        if stream is not None and not 0 <= stream < MOST_STREAM:
-            raise InvalidName(f"A stream is a number from 0 to 2^48 - 1, got {stream!r}.")
-        membership = self._membership
-        name = name or membership.new_name()
-        buffer = PublishBuffer(self.name, name, self.type)
+    def _supply(self, buffer: PublishBuffer) -> Supplier:
+        membership, name = self._membership, buffer.supplier
 
         def open_supplier() -> Supplier:
-            outlet = membership.request(OpenSupplier(self.name, name, membership.node, stream))
-            membership.publish_to(outlet, buffer)
+            opening = OpenSupplier(self.name, name, membership.node, buffer.stream)
+            membership.publish_to(membership.request(opening), buffer)
             return membership.remember(Supplier(membership, self.name, name, buffer))
 
         return membership.steadily(open_supplier)
+
+    def publish_once(
+        self, rows: object, *, supplier: str, number: int, timeout: float = PUBLISHING
+    ) -> int:
+        """Publish a numbered batch, unless the channel's log has it, or a later one of `supplier`.
+
+        For programs that repeat their work after a failure. The log gets all of `rows` or nothing,
+        whichever process dies. Returns how many events were published, once they are on disk.
+
+        `rows` are as for `Supplier.publish_batch`, 1 GiB at most. `number` grows from batch to
+        batch. Each batch is a stream of its own: a filter that is not `shared` begins with a new
+        instance. Its sequence numbers begin at `(number + 1) << 32`.
+
+        Raises InvalidName, EventRefused, NameTaken, and as `positions` and `Supplier.flush` do;
+        after an error, it is safe to call this again.
+        """
+        check_text(supplier, "supplier")
+        if type(number) is not int or not 0 <= number < BATCHES:
+            raise InvalidName(f"A batch has a number from 0 to {BATCHES - 1:,}, got {number!r}.")
+        # An attempt that published nothing has left its end at count 1: events come after that.
+        stream, first_seq = begin = number + 1, (number + 1) << 32
+        buffer = PublishBuffer(self.name, supplier, self.type, stream, first_seq)
+        batches = buffer.batches_of(rows)
+        if len(batches) > 1:
+            raise EventRefused(
+                f"channel {self.name!r}: expected 1 GiB at most in a batch that is published once, "
+                f"got {sum(each.nbytes for each in batches):,} bytes. Make smaller batches."
+            )
+        logged = self._membership.find_log(self.name, timeout, supplier).offset
+        if logged[0] > BATCHES:
+            raise NameTaken(
+                f"The log of channel {self.name!r} has events of an ordinary supplier "
+                f"{supplier!r}: choose another name for batches that are published once."
+            )
+        if logged > begin or not any(batches):
+            return 0
+        with self._supply(buffer) as source:
+            count = buffer.put_batches(batches, timeout)
+            source.flush(timeout, acknowledged=True)
+        if self._membership.find_log(self.name, timeout, supplier).offset <= begin:
+            raise LogUnavailable(
+                f"The log of channel {self.name!r} ended before it had batch {number} of "
+                f"{supplier!r}. Publish the batch again."
+            )
+        return count
 
     def subscribe(
         self,
@@ -94,6 +142,7 @@ class Channel(Bound):
         since: Since | None = None,
         until: int | None = None,
         follow: bool = True,
+        where: Predicate | str | None = None,
     ) -> Subscription:
         """Take events: all that are published after this call has returned; with `since`, also
         earlier ones, which the channel's log has (see `log`).
@@ -103,7 +152,8 @@ class Channel(Bound):
         supplier, `{"NYSE": 41}`; of suppliers that are not named, all events come. What is in the
         log comes first, and then, without a gap or a repetition, what is published. With `until`,
         a position, or without `follow`, which stands for the position that the log has now,
-        iteration ends there.
+        iteration ends there; from one position until another, all events have to be left. With
+        `where`, a predicate or its text, events for which it is false stay at the log's broker.
 
         With a callback, a thread calls it for each event; otherwise iterate over the subscription.
         `timeout`: see Subscription.
@@ -117,24 +167,30 @@ class Channel(Bound):
         - "disconnect": as "block", but the subscription is cut off when an event has waited for
           `patience` seconds. Iteration then raises SlowConsumer, after the events that have come.
 
-        Raises InvalidSubscription, Closed; iteration raises NotInLog if the events that come next
-        are no longer kept.
+        Raises InvalidSubscription, UnknownField, Closed; iteration raises NotInLog if the events
+        that come next are no longer kept.
         """
-        if since is None and (until is not None or not follow):
-            raise InvalidSubscription("until and follow are about a log: give since, too.")
-        start = None if since is None else place(since, until, follow)
+        if since is None and (until is not None or not follow or where is not None):
+            raise InvalidSubscription(
+                "until, follow and where are about a log: give since, too. To select from what is "
+                "published, derive a channel."
+            )
+        start = None if since is None else place(since, until)
+        if start is not None and until is None and not follow:
+            start = structs.replace(start, until=self.positions().stop)
+        predicate = None if where is None else condition(where, self.type).to_json()
         policy = SlowPolicy(when_slow, keep, patience, on_gap)
         if callback is not None:
             check_callback(callback)
         membership = self._membership
         inlet = membership.new_inlet()
-        events = EventQueue(self.name, self.type, policy, start)
+        events = EventQueue(self.name, self.type, policy, start, predicate)
 
         def subscribe() -> Subscription:
             membership.open_inlet(inlet, events)
             try:
                 events.channel = membership.request(
-                    Subscribe(self.name, membership.node, inlet, start)
+                    Subscribe(self.name, membership.node, inlet, start, predicate)
                 )
             except BaseException:  # Ctrl-C, too: nobody would take what comes
                 membership.close_inlet(inlet)
@@ -231,12 +287,14 @@ class Channel(Bound):
         )
         return Channel(membership, *known, extraction)
 
-    def positions(self) -> range:
+    def positions(self, timeout: float = PATIENCE) -> range:
         """The positions of the events that the channel's log has.
 
-        Raises InvalidSubscription if it has none, and Unreachable while its broker is away.
+        Raises InvalidSubscription if it has no log, and LogUnavailable if the log's broker is still
+        away after `timeout` seconds.
         """
-        return range(*self._membership.request(FindLog(self.name)))
+        found = self._membership.find_log(self.name, timeout)
+        return range(found.first, found.next)
 
     def reconfigure(self, *, timeout: float = 10.0, **values: object) -> None:
         """Set parameters of this channel's filter while events flow: attributes that its class

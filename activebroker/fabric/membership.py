@@ -14,6 +14,7 @@ from activebroker.core.errors import (
     ActiveBrokerError,
     Closed,
     DeadlineExceeded,
+    LogUnavailable,
     MoveFailed,
     UnknownPlace,
     Unreachable,
@@ -31,7 +32,7 @@ from activebroker.fabric.closing import (
 )
 from activebroker.fabric.failures import FailureLog
 from activebroker.fabric.hosting import Host, leave
-from activebroker.fabric.program import Program
+from activebroker.fabric.program import LOOK_UP, Program
 from activebroker.fabric.rejoining import Rejoining
 from activebroker.fabric.spark_brokers import SparkPlaces
 from activebroker.filters import Envelope
@@ -40,13 +41,14 @@ from activebroker.protocol.requests import (
     CloseChannel,
     Derive,
     Dismiss,
+    FindLog,
     Move,
     Offload,
     OpenChannel,
     Reconfigure,
     ReportStatus,
 )
-from activebroker.protocol.specs import ChannelInfo
+from activebroker.protocol.specs import ChannelInfo, LogInfo
 from activebroker.protocol.status import Status
 from activebroker.runtime import EventQueue, PublishBuffer, Runtime, Succession
 from activebroker.spark import SparkPlace
@@ -207,6 +209,18 @@ class Membership:
     def failures(self, channel: str) -> FailureLog:
         return self._failures.setdefault(channel, FailureLog())
 
+    def find_log(self, channel: str, patience: float, supplier: str = "") -> LogInfo:
+        """What a channel's log has. While its broker is away, wait for `patience` seconds."""
+        end = time.monotonic() + patience
+        while True:
+            try:
+                found: LogInfo = self.request(FindLog(channel, supplier))
+                return found
+            except LogUnavailable:
+                if time.monotonic() > end:
+                    raise
+            time.sleep(LOOK_UP)
+
     def close_channel(self, body: CloseChannel) -> None:
         feeding = list(self._program.above(body.name))
         for buffer in list(self._program.suppliers.values()):
@@ -219,7 +233,8 @@ class Membership:
 
     def publish_to(self, outlet: int, buffer: PublishBuffer) -> None:
         self._runtime.publish_to(outlet, buffer)
-        self._program.suppliers[id(buffer)] = buffer
+        if buffer.stream is None:
+            self._program.suppliers[id(buffer)] = buffer
 
     def flush(self, buffer: PublishBuffer, patience: float) -> None:
         """Wait until what was published is on its way, also to subscribers that are about to come

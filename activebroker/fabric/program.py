@@ -80,7 +80,7 @@ class Program:
             _insist(runtime, deriving, UnknownPlace, until, _underived)
         for inlet, queue in list(self.subscriptions.items()):
             runtime.open_inlet(inlet, queue)
-            subscribing = Subscribe(queue.channel, runtime.name, inlet)
+            subscribing = Subscribe(queue.channel, runtime.name, inlet, predicate=queue.predicate)
             if (since := queue.since) is None:
                 _ask(runtime, subscribing, queue.end)
                 continue
@@ -89,7 +89,7 @@ class Program:
             # The process that has made the log may not be back yet.
             _insist(runtime, subscribing, UnknownChannel, until, queue.end)
         for buffer in list(self.suppliers.values()):
-            opening_one = OpenSupplier(buffer.channel, buffer.supplier, runtime.name)
+            opening_one = OpenSupplier(buffer.channel, buffer.supplier, runtime.name, again=True)
             outlet = _ask(runtime, opening_one, buffer.fail)
             if outlet is not None:
                 runtime.publish_to(outlet, buffer)

@@ -1,34 +1,58 @@
-"""Where in a log a consumer begins, as users say it."""
+"""Which part of a log a consumer wants, as users say it."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime
 
-from activebroker.core.errors import InvalidSubscription
+from activebroker.core.errors import InvalidSubscription, UnknownField, suggestion
+from activebroker.events import ANY, EventType
 from activebroker.protocol.specs import Since as Place
+from predicate_extract import Predicate, PredicateFormatError
 
 Since = int | datetime | Mapping[str, int]
 
 
-def place(since: Since, until: int | None, follow: bool) -> Place:
+def place(since: Since, until: int | None) -> Place:
     """The place that a user means. Raises InvalidSubscription."""
-    ends = not follow and until is None
+    if until is not None and (type(until) is not int or until < 0):
+        raise InvalidSubscription(f"until is a position in the log, from 0 on; got {until!r}.")
     match since:
         case bool():
             pass
+        case int(0) if until is None:
+            return Place()
         case int() if since >= 0:
-            return Place(position=since, until=until, ends=ends)
+            return Place(position=since, until=until)
         case datetime():
             # Not by way of a float, which rounds to some hundred nanoseconds.
             whole = since.replace(microsecond=0).timestamp()
-            return Place(time=int(whole) * 10**9 + since.microsecond * 1000, until=until, ends=ends)
+            return Place(time=int(whole) * 10**9 + since.microsecond * 1000, until=until)
         case Mapping() if all(_is_seq(*each) for each in since.items()):
-            return Place(seqs=dict(since), until=until, ends=ends)
+            return Place(seqs=dict(since), until=until)
     raise InvalidSubscription(
         "since is a position in the log (0: all that is left), a datetime, or the first sequence "
         f"number that is wanted of each supplier, as in {{'NYSE': 41}}; got {since!r}."
     )
+
+
+def condition(where: Predicate | str, type: EventType) -> Predicate:
+    """The predicate that a user means. Raises InvalidSubscription and UnknownField."""
+    try:
+        predicate = where if isinstance(where, Predicate) else Predicate.parse(str(where))
+    except PredicateFormatError as error:
+        raise InvalidSubscription(
+            f"Expected a predicate, or its text as in \"price > 100 AND name = 'IBM'\"; got "
+            f"{where!r}. {error} That of a filter is `activebroker.predicate_of(filter, type)`."
+        ) from None
+    names = type.schema.names
+    for field in () if type is ANY else predicate.fields():
+        if field.path and (name := str(field.path[0])) not in names:
+            raise UnknownField(
+                f"The predicate {predicate} reads the field {name!r}, which events of type "
+                f"{type.name} lack.{suggestion(name, names)}"
+            )
+    return predicate
 
 
 def _is_seq(supplier: object, seq: object) -> bool:

@@ -108,7 +108,7 @@ class Subscription(Closing, Bound):
         callback has raised, if it has."""
         if not self._closed:
             since = self._queue.since
-            goes_on = since is None or not (since.ends or since.until is not None)
+            goes_on = since is None or since.until is None
             self._closed, over = True, goes_on and self._queue.complete
             self._membership.forget(self)
             self._membership.close_inlet(self._inlet)

@@ -45,19 +45,14 @@ class Supplier(Publishing, Bound):
         """
         self._buffer.put(content, timeout)
 
-    def publish_batch(
-        self, rows: Any, timeout: float = PUBLISHING, *, first_seq: int | None = None
-    ) -> int:
+    def publish_batch(self, rows: Any, timeout: float = PUBLISHING) -> int:
         """Publish many events, all or none; return how many.
 
-        `rows` is a pyarrow RecordBatch or Table, a pandas DataFrame, or a list of contents. With
-        `first_seq`, not less than `published`, they are numbered from there on, and come into a log
-        all or none, whoever dies: who opens a supplier with a `stream` of its own can publish a
-        batch again, and a log drops it if it has it.
+        `rows` is a pyarrow RecordBatch or Table, a pandas DataFrame, or a list of contents.
 
         Raises as `publish` does.
         """
-        return self._buffer.put_table(rows, timeout, first_seq)
+        return self._buffer.put_table(rows, timeout)
 
     def offload(
         self,

@@ -1,6 +1,6 @@
 """Filters: what a user writes, how it travels, how it runs."""
 
-from activebroker.filters.analysis import analyse
+from activebroker.filters.analysis import analyse, predicate_of
 from activebroker.filters.filter import FIFOFilter, FunctionFilter
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.keyed_runner import KeyedRunner, make_runner
@@ -37,6 +37,7 @@ __all__ = [
     "load",
     "make_runner",
     "pack",
+    "predicate_of",
     "unpack",
     "verify",
 ]

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import pyarrow as pa
+
 from activebroker.core.errors import UnknownField, suggestion
-from activebroker.events import ANY, EventType
+from activebroker.events import ANY, EventType, type_of
 from activebroker.filters.filter import FunctionFilter
 from activebroker.filters.payload import FilterSpec
-from predicate_extract import Extraction, extract
+from predicate_extract import Extraction, Predicate, extract
 
 
 def analyse(spec: FilterSpec, input_type: EventType) -> Extraction:
@@ -24,6 +26,17 @@ def analyse(spec: FilterSpec, input_type: EventType) -> Extraction:
     if schema is not None:
         _check_fields(extraction, input_type)
     return extraction
+
+
+def predicate_of(filter: object, event_type: type | pa.Schema) -> Predicate:
+    """The condition on the events that a filter has to see; `str` gives its text.
+
+    `filter` is what `Channel.derive` accepts, `event_type` what `Fabric.channel` does.
+
+    Raises InvalidFilter, EventTypeError, UnknownField.
+    """
+    spec = FilterSpec.of(filter)
+    return analyse(spec, spec.input_type(type_of(event_type))).predicate
 
 
 def _check_fields(extraction: Extraction, input_type: EventType) -> None:

@@ -105,6 +105,10 @@ class Reader:
         """
         return searched(self.path, lambda span: position_after(span, offsets))
 
+    def dropped(self) -> dict[str, Offset]:
+        """How far each supplier had come before the first record that is left."""
+        return searched(self.path, lambda span: dict(span.header(span.first).offsets))
+
     def read(self, upto: int | None = None, most_bytes: int = MOST_BYTES) -> list[Entry]:
         """The next records; none at the end of what is committed, or at the position `upto`.
 

@@ -217,10 +217,12 @@ class Departing:
 
     def _streams(self) -> dict[tuple[str, str], Offset]:
         """How far the streams of suppliers here have come, by channel and supplier."""
+        # An earlier supplier of a name may still have its outlet: the last one counts.
+        last = {(each.channel, each.supplier): each for each in self._plane.outlets.values()}
         return {
-            (each.channel, each.supplier): max(at, each.begins or at)
-            for each in self._plane.outlets.values()
-            if each.supplier is not None and (at := each.offsets.get(each.supplier))
+            (channel, supplier): max(at, each.begins or at)
+            for (channel, supplier), each in last.items()
+            if supplier is not None and (at := each.offsets.get(supplier))
         }
 
     def _targets(self) -> Iterator[str]:

@@ -380,6 +380,7 @@ class ReadLog:
     nbytes: int  # to read, about
     start: Since | None = None
     since: Offsets = field(default_factory=dict)
+    selects: bool = False  # the subscriber has a predicate: it may have come further than `since`
 
 
 @dataclass(frozen=True, slots=True)

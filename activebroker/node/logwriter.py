@@ -44,6 +44,11 @@ class Store(Protocol):
         """How far each supplier has come, by what is committed."""
         ...
 
+    @property
+    def dropped(self) -> Offsets:
+        """How far each supplier had come before the first event that is left."""
+        ...
+
     def append(self, supplier: str, upto: Offset, batch: Batch | None) -> None:
         """Append a batch; None: the end of the supplier's stream."""
         ...
@@ -92,7 +97,10 @@ class LogWriter:
         position, since = asked.position, asked.since
         if position is None:
             start = asked.start or Since()
-            since = later(later(since, start.had), self._offsets_of(start.seqs))
+            had = later(since, start.had)
+            if not asked.selects:
+                self._check_kept(had)
+            since = later(had, self._offsets_of(start.seqs))
             position = self._begin(start, since)
         items: tuple[Chunk | StreamEnded, ...] = ()
         if position < asked.upto:
@@ -110,7 +118,9 @@ class LogWriter:
 
     def _begin(self, start: Since, since: Offsets) -> int:
         """A position before which there is nothing that a subscriber wants and does not have."""
-        position = start.position or self._store.first
+        position = self._store.first if start.position is None else start.position
+        if position < self._store.first and start.until is not None:
+            raise self._dropped(f"the events from position {position:,} on")
         if position > self._store.next:
             raise NotInLog(
                 f"The log has no position {position:,} yet: {self._store.next:,} is the next.",
@@ -119,6 +129,21 @@ class LogWriter:
         if start.time is not None:
             position = max(position, self._store.position_of(start.time))
         return max(position, self._store.position_after(since)) if since else position
+
+    def _check_kept(self, had: Offsets) -> None:
+        """Raise NotInLog if a subscriber that resumes at these offsets would have a gap."""
+        dropped = self._store.dropped if had else {}
+        for supplier, at in had.items():
+            if at < dropped.get(supplier, at):
+                raise self._dropped(f"the next events of supplier {supplier!r}")
+
+    def _dropped(self, what: str) -> NotInLog:
+        first = self._store.first
+        return NotInLog(
+            f"The log has dropped {what}, and begins at position {first:,} now. Go on there, and "
+            "let the log keep more.",
+            first,
+        )
 
     def _offsets_of(self, seqs: dict[str, int]) -> Offsets:
         """The offsets of the first events with these numbers in each supplier's last stream."""

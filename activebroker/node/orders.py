@@ -136,8 +136,8 @@ class Orders:
     def _answer(self, order: Order) -> Any:
         """Carry out an order at once; return the answer."""
         match order:
-            case OpenOutlet(outlet, channel, supplier, stream):
-                self._outlets.open(outlet, channel, supplier, stream)
+            case OpenOutlet(outlet, channel, supplier, stream, again):
+                self._outlets.open(outlet, channel, supplier, stream, again)
             case CloseOutlet(outlet, finished):
                 self._close_outlet(outlet, finished)
             case OpenFlow(spec):
@@ -170,9 +170,9 @@ class Orders:
                 return kept
             case StepDown():
                 self._context.effects.append(LeaveFabric())
-            case ReportLog(stage_id):
+            case ReportLog(stage_id, supplier):
                 outlet_ = self._plane.outlets.get(stage_id)
-                return outlet_.positions if isinstance(outlet_, LogOutlet) else None
+                return outlet_.info(supplier) if isinstance(outlet_, LogOutlet) else None
             case ReportNode():
                 return counters(self._plane, self._stages.cpu_seconds, self._moves, self._peers)
             case ReportStory(move):

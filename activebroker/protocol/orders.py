@@ -22,6 +22,7 @@ class OpenOutlet(Message, frozen=True):
     channel: str
     supplier: str
     stream: int  # the number of its stream, higher than those of all streams before, in any fabric
+    again: bool = False  # go on with the supplier's stream of the node before, if it had one
 
 
 class CloseOutlet(Message, frozen=True):
@@ -66,9 +67,10 @@ class FinishFlow(Message, frozen=True):
 
 
 class ReportLog(Message, frozen=True):
-    """Answer with the positions that a log's stage has: the first and the next one."""
+    """Answer with what a log's stage has, in all and of one supplier; None if it is not open."""
 
     stage: int
+    supplier: str
 
 
 class ReportSent(Message, frozen=True):

@@ -49,13 +49,11 @@ class CloseChannel(Message, frozen=True):
 
 
 class OpenSupplier(Message, frozen=True):
-    """`stream`: to go on with a stream, so that a log knows what it has of that already; without
-    one, a new stream begins."""
-
     channel: str
     supplier: str
     node: str
-    stream: int | None = None
+    stream: int | None = None  # the number of its stream; None: the directory chooses a new one
+    again: bool = False  # it was open when its process lost the fabric, and its stream goes on
 
 
 class CloseSupplier(Message, frozen=True):
@@ -75,9 +73,10 @@ class Subscribe(Message, frozen=True):
 
 
 class FindLog(Message, frozen=True):
-    """Answer with the positions that the log of a channel has: the first and the next one."""
+    """Answer with what the log of a channel has, in all and of one supplier."""
 
     channel: str
+    of: str = ""  # the supplier
 
 
 class Unsubscribe(Message, frozen=True):

@@ -44,16 +44,22 @@ class LogSpec(msgspec.Struct, frozen=True):
     keep_seconds: float | None = None
 
 
+class LogInfo(msgspec.Struct, frozen=True):
+    """What a log has on disk."""
+
+    first: int  # the position of the first event that is left
+    next: int  # the position that the next event gets
+    offset: Offset = NOWHERE  # how far the supplier has come that was asked about
+
+
 class Since(msgspec.Struct, frozen=True):
     """Where in a log a subscriber begins: by one of the first three, or with the first event that
-    is left. It ends at the position `until`, or with what there is at its begin, if it `ends`;
-    otherwise it goes on with what comes."""
+    is left. It ends at the position `until`; without one it goes on with what comes."""
 
     position: int | None = None
     time: int | None = None  # of publication, in ns since 1970
     seqs: dict[str, int] = {}  # by supplier, the first sequence number of its last stream
     until: int | None = None
-    ends: bool = False
     had: Offsets = {}  # what it has already, from an earlier subscription
 
 

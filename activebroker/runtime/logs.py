@@ -53,6 +53,10 @@ class _Disk:
     def offsets(self) -> Offsets:
         return self._log.offsets
 
+    @property
+    def dropped(self) -> Offsets:
+        return self._search.dropped()
+
     def append(self, supplier: str, upto: Offset, batch: Batch | None) -> None:
         self._pending.append(Record(supplier, upto, batch, ended=batch is None))
 

@@ -48,9 +48,22 @@ class _Rows:
 
 
 class PublishBuffer:
-    """The events of one supplier, for the node to which the buffer is attached."""
+    """The events of one supplier, for the node to which the buffer is attached.
 
-    def __init__(self, channel: str, supplier: str, type: EventType) -> None:
+    With a `stream`, the supplier has chosen the number of its stream, and repeats what fails by
+    itself. Its batches stay whole, so that a log gets all of one or nothing, and it ends with its
+    node. `first_seq` is the sequence number of the first event.
+    """
+
+    def __init__(
+        self,
+        channel: str,
+        supplier: str,
+        type: EventType,
+        stream: int | None = None,
+        first_seq: int = 0,
+    ) -> None:
+        self.stream = stream
         self.channel = channel
         self.supplier = supplier
         self._type = type
@@ -62,8 +75,8 @@ class PublishBuffer:
         self._parts: deque[_Rows | Batch] = deque()
         self._rows = 0
         self._limit = FIRST_ROWS  # rows that may wait; fewer if rows are large
-        self._next_seq = 0
-        self._taken = 0
+        self._first_seq = self._next_seq = first_seq
+        self._taken = first_seq
         self._taken_at = 0.0  # by the monotonic clock
         self._away = False  # the node is gone, and there is no other one yet
         self._closed: ActiveBrokerError | None = None
@@ -112,12 +125,12 @@ class PublishBuffer:
                 self._told = True
                 self._filled()
 
-    def put_table(self, rows: Any, patience: float, first_seq: int | None = None) -> int:
+    def put_table(self, rows: Any, patience: float) -> int:
         """Add many events: an Arrow batch or table, a pandas frame, or a list of contents.
 
         Returns how many. Raises as `put_batches` does, and then accepts none of them.
         """
-        return self.put_batches(self.batches_of(rows), patience, first_seq)
+        return self.put_batches(self.batches_of(rows), patience)
 
     def batches_of(self, rows: Any) -> list[Batch]:
         """Many events as batches for `put_batches`. Raises EventRefused."""
@@ -125,14 +138,11 @@ class PublishBuffer:
             self._type, rows, self.channel, self.supplier, self._next_seq, time.time_ns()
         )
 
-    def put_batches(
-        self, batches: list[Batch], patience: float, first_seq: int | None = None
-    ) -> int:
+    def put_batches(self, batches: list[Batch], patience: float) -> int:
         """Add all events of the batches or, with an error, none. So this waits for room only once,
         and then adds more than there is room for; the caller has them in memory anyway.
 
-        With `first_seq` they are numbered from there on, and stay one batch. Raises as `put` does,
-        and EventRefused if numbers would come again.
+        Raises as `put` does.
         """
         batches = [batch for batch in batches if len(batch)]
         if not batches:
@@ -141,30 +151,17 @@ class PublishBuffer:
         with self._lock:
             if self._closed is not None or self._refused or self._rows >= self._limit:
                 self._wait_for_room(patience)
-            if first_seq is not None:
-                batches = [concat(batches)]
-                self._skip_to(first_seq)
             # Another thread may have published since the rows were numbered.
             if (shift := self._next_seq - batches[0].first_seq) != 0:
                 batches = [_renumbered(batch, shift) for batch in batches]
             for batch in batches:
-                self._parts.extend(_cut(batch) if first_seq is None else [batch])
+                self._parts.extend(_cut(batch) if self.stream is None else [batch])
             self._rows += count
             self._next_seq += count
             if not self._told:
                 self._told = True
                 self._filled()
         return count
-
-    def _skip_to(self, seq: int) -> None:
-        """Give the next event this number, and those before it to nobody."""
-        if seq < self._next_seq:
-            raise EventRefused(
-                f"Supplier {self.supplier!r} has published event {self._next_seq - 1}: expected a "
-                f"first_seq of {self._next_seq} or more, got {seq}."
-            )
-        self._taken += seq - self._next_seq
-        self._next_seq = seq
 
     async def room(self, patience: float) -> None:
         """Wait until there may be room, in a coroutine whose `put` without patience found none.
@@ -231,7 +228,7 @@ class PublishBuffer:
         arrived; by default those that were taken."""
         with self._room:
             arrived = self._taken if acknowledged is None else acknowledged
-            self._lost = max(0, self._next_seq - arrived)
+            self._lost = max(0, self._next_seq - max(arrived, self._first_seq))
             if self._lost:
                 cause = error.__cause__
                 error = type(error)(

@@ -24,10 +24,16 @@ class EventQueue:
     """The batches of one subscription, for any number of threads and coroutines."""
 
     def __init__(
-        self, channel: str, type: EventType, policy: SlowPolicy, since: Since | None = None
+        self,
+        channel: str,
+        type: EventType,
+        policy: SlowPolicy,
+        since: Since | None = None,
+        predicate: str | None = None,
     ) -> None:
         self.channel = channel
         self.since = since  # where in the channel's log it begins
+        self.predicate = predicate  # the JSON of what it wants of the log; None: everything
         self.type = type
         self.policy = policy
         # The events of the batch in hand that nobody has taken yet. An iterator over a list: its

@@ -265,7 +265,7 @@ class Runtime:
         if self._ended is not None:  # as in `request`
             queue.end(self._why_ended())
         since = queue.since
-        ends = since is not None and (since.ends or since.until is not None)
+        ends = since is not None and since.until is not None
         self.post(InletOpened(inlet, self.received(inlet), since is not None, ends))
 
     def received(self, inlet: int) -> Offsets:
@@ -420,7 +420,10 @@ class Runtime:
 
     def _put_back(self, buffer: PublishBuffer, left: Legacy) -> None:
         """Publish again what may not have arrived; subscribers that have it drop it."""
-        buffer.put_back(left.unacknowledged_of(buffer.channel, buffer.supplier))
+        if buffer.stream is None:
+            buffer.put_back(left.unacknowledged_of(buffer.channel, buffer.supplier))
+        else:
+            buffer.fail(self._why_ended(), 0)
 
     def _why_ended(self) -> ActiveBrokerError:
         """A new error for each call, since each thread adds its traceback."""

@@ -37,6 +37,7 @@ class MemoryLog:
         self.records: list[Record] = []
         self._pending: list[Record] = []
         self.first = 0
+        self.dropped: Offsets = {}
 
     @property
     def next(self) -> int:
@@ -62,6 +63,8 @@ class MemoryLog:
 
     def drop_before(self, position: int) -> None:
         """Keep only what is at a position or after it."""
+        gone = (each for each in self.records if each.position < position)
+        self.dropped |= {each.supplier: each.upto for each in gone}
         self.records = [each for each in self.records if each.position >= position]
         self.first = position
 

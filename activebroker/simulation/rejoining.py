@@ -127,4 +127,5 @@ class Rejoining:
         def refused(error: ActiveBrokerError) -> None:
             supplier.closed = True
 
-        return OpenSupplier(supplier.channel.name, supplier.name, host.name), opened, refused
+        opening = OpenSupplier(supplier.channel.name, supplier.name, host.name, again=True)
+        return opening, opened, refused

@@ -145,6 +145,7 @@ def test_a_log_survives_the_fabric(pair: Brokers, tmp_path: Path) -> None:
         trades = fabric.channel("trades", Trade)
         trades.log(tmp_path / "trades", at="disk")
         late = trades.subscribe(since=0, timeout=PATIENCE)
+        even = trades.subscribe(since=0, where="n % 2 = 0", timeout=PATIENCE)
         with Publishing(fabric) as publishing:
             for _ in range(2):
                 publishing.wait_for(1000)
@@ -153,6 +154,43 @@ def test_a_log_survives_the_fabric(pair: Brokers, tmp_path: Path) -> None:
         everything, total = publishing.published, publishing.total
         assert of_each(itertools.islice(late, total)) == everything
         assert of_each(trades.subscribe(since=0, follow=False, timeout=PATIENCE)) == everything
+        halves = {name: numbers[::2] for name, numbers in everything.items()}
+        assert of_each(itertools.islice(even, sum(map(len, halves.values())))) == halves
+
+
+def test_a_name_that_has_outlived_a_fabric_begins_a_new_stream_when_it_is_opened_again(
+    pair: Brokers, tmp_path: Path
+) -> None:
+    with ab.connect(pair.address, pair.key, name="user") as fabric:
+        trades = fabric.channel("trades", Trade)
+        trades.log(tmp_path / "trades", at="disk")
+        live = trades.subscribe(timeout=PATIENCE)
+        with trades.supplier("A") as source:
+            source.publish(Trade(0))
+            source.flush(PATIENCE, acknowledged=True)
+            pair.kill_hub()
+            fabric.status()  # it waits until this process is back
+            source.publish(Trade(1))
+        with trades.supplier("A") as source:
+            source.publish_batch([Trade(n) for n in range(2, 9)])
+            source.flush(PATIENCE, acknowledged=True)
+        for events in (trades.subscribe(since=0, follow=False, timeout=PATIENCE), live):
+            assert of_each(itertools.islice(events, 9)) == {"A": list(range(9))}
+
+
+def test_a_reader_of_what_there_is_ends_there_though_the_broker_dies(
+    pair: Brokers, tmp_path: Path
+) -> None:
+    with ab.connect(pair.address, pair.key, name="user") as fabric:
+        blobs = fabric.channel("blobs", object)
+        blobs.log(tmp_path / "blobs", at="disk")
+        for number in range(9):
+            if number == 8:  # more than the credit of its flow is there
+                past = blobs.subscribe(since=0, follow=False, timeout=PATIENCE)
+            blobs.publish_once([bytes([number]) * (1 << 20)], supplier="A", number=number)
+        pair.kill_disk()
+        assert blobs.positions() == range(9)
+        assert [event.content[0] for event in past] == list(range(8))
 
 
 class Running(ab.FIFOFilter):

@@ -16,9 +16,9 @@ from activebroker.node.dataplane.inlet import supplier_of
 from activebroker.node.dataplane.outlet import Carry, OutFlow, Outlet, Subscriber
 from activebroker.node.effects import LogRead, LogState, ReadLog
 from activebroker.protocol.flows import StreamEnded
-from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets, Since, later
+from activebroker.protocol.specs import NOWHERE, FlowSpec, LogInfo, Offset, Offsets, Since, later
 from derivation.protocol import Error
-from predicate_extract import Predicate
+from predicate_extract import TRUE, Predicate
 
 READ = 1 << 20  # bytes to read at a time
 
@@ -61,10 +61,9 @@ class LogOutlet(Outlet):
         self.first, self.position = log.first, log.position
         self.offsets.update(log.offsets)
 
-    @property
-    def positions(self) -> tuple[int, int]:
-        """The first one, and the next one."""
-        return self.first, self.position
+    def info(self, supplier: str) -> LogInfo:
+        """What the log has, in all and of one supplier."""
+        return LogInfo(self.first, self.position, self.offsets.get(supplier, NOWHERE))
 
     @property
     def ready(self) -> bool:
@@ -88,8 +87,6 @@ class LogOutlet(Outlet):
         if cursor is None or spec.resumes:
             late = spec.log is not None or spec.resumes or bool(spec.since)
             until = spec.log.until if spec.log is not None else None
-            if spec.log is not None and spec.log.ends:
-                until = self.position
             cursor = Cursor(None if late else self.position, spec.log, until)
         cursor.reading = False  # for another flow, and not taken when it comes
         self.cursors[spec.subscriber] = cursor
@@ -138,6 +135,7 @@ class LogOutlet(Outlet):
                     READ,
                     cursor.start,
                     dict(subscriber.since),
+                    selects=subscriber.predicate != TRUE,
                 )
 
     @property

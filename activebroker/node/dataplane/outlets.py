@@ -73,9 +73,14 @@ class Outlets:
 
     # --- for the directory --------------------------------------------------------------------
 
-    def open(self, id: int, channel: str, supplier: str, stream: int | None = None) -> Outlet:
-        """Open a supplier's outlet. Raises ProtocolError if the id is taken."""
-        return self._add(Outlet(id, channel, supplier, self._carry, stream=stream))
+    def open(
+        self, id: int, channel: str, supplier: str, stream: int | None = None, again: bool = False
+    ) -> Outlet:
+        """Open a supplier's outlet; see `OpenOutlet`. Raises ProtocolError if the id is taken."""
+        outlet = self._add(Outlet(id, channel, supplier, self._carry, stream=stream))
+        if again and (at := self._before.streams.get((channel, supplier))) is not None:
+            outlet.go_on(at, self._before.subscribers.get(channel, {}))
+        return outlet
 
     def open_for(self, stage: StageSpec) -> Outlet:
         """Open a stage's outlet. Raises ProtocolError if the id is taken."""
@@ -85,14 +90,11 @@ class Outlets:
         return self._add(Outlet(stage.id, stage.channel, None, self._carry, numbers))
 
     def _add(self, outlet: Outlet) -> Outlet:
-        id, channel, supplier = outlet.id, outlet.channel, outlet.supplier
+        id, channel = outlet.id, outlet.channel
         if id in self._plane.outlets:
             raise ProtocolError(f"{self._context.here!r} has an outlet {id} already.")
         self._plane.outlets[id] = outlet
         outlet.awaited.update(dict.fromkeys(self.awaited.get(channel, ())))
-        at = None if supplier is None else self._before.streams.get((channel, supplier))
-        if at is not None:
-            outlet.go_on(at, self._before.subscribers.get(channel, {}))
         self._wait_if_blocked(outlet)
         return outlet
 

@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+import pyarrow as pa
 import pytest
 
 import activebroker as ab
@@ -23,8 +24,12 @@ from activebroker.core.errors import (
     MoveFailed,
     NameTaken,
     PayloadRefused,
+    UnknownField,
     UnknownPlace,
 )
+from activebroker.fabric.membership import Membership
+from activebroker.protocol.specs import LogInfo
+from activebroker.runtime import PublishBuffer
 
 PATIENCE = 30.0
 
@@ -119,28 +124,72 @@ def test_a_filter_may_take_from_a_log(trades: ab.Channel, fabric: ab.Fabric) -> 
     assert [next(iter(events)).content.n for _ in range(2)] == [1, 1]
 
 
-def test_a_batch_that_is_published_again_is_in_the_log_once(trades: ab.Channel) -> None:
-    """And if the rows have another order the second time, those of the first time are there."""
-    for rows in ([1, 2, 3], [3, 2, 1], [1, 2, 3]):
-        with trades.supplier("sink", stream=7) as sink:
-            assert sink.publish_batch([Trade(n) for n in rows], first_seq=1 << 32) == 3
-            sink.flush(PATIENCE, acknowledged=True)
-    with trades.supplier("sink", stream=7) as sink:
-        sink.publish_batch([Trade(4)], first_seq=2 << 32)
-        assert sink.published == (2 << 32) + 1
-        with pytest.raises(EventRefused, match="expected a first_seq of 8589934593 or more"):
-            sink.publish_batch([Trade(5)], first_seq=3)
-        sink.flush(PATIENCE, acknowledged=True)
-    assert past(trades) == [1, 2, 3, 4]
-    with pytest.raises(InvalidName, match="2\\^48"):
-        trades.supplier("sink", stream=1 << 48)
+def once(channel: ab.Channel, number: int, *rows: int) -> int:
+    return channel.publish_once([Trade(n) for n in rows], supplier="sink", number=number)
+
+
+def test_a_batch_that_is_published_again_comes_once(trades: ab.Channel) -> None:
+    """Also to consumers beside the log, and whatever rows it has the second time."""
+    live = trades.subscribe(timeout=PATIENCE)
+    assert [once(trades, 0, *rows) for rows in ([1, 2], [2, 1], [7, 8, 9])] == [2, 0, 0]
+    assert [once(trades, 1), once(trades, 5, 3), once(trades, 4, 6)] == [0, 1, 0]
+    assert past(trades) == [1, 2, 3]
+    trades.close()
+    assert [(e.content.n, e.seq) for e in live] == [(1, 1 << 32), (2, 2**32 + 1), (3, 6 << 32)]
+
+
+def test_the_log_drops_a_batch_that_was_still_on_its_way_when_it_was_asked(
+    trades: ab.Channel, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    once(trades, 0, 1, 2)
+    with monkeypatch.context() as patch:
+        patch.setattr(Membership, "find_log", lambda *_: patch.undo() or LogInfo(0, 0))
+        once(trades, 0, 2, 1)
+    once(trades, 1, 3)
+    assert past(trades) == [1, 2, 3]
+
+
+def test_an_attempt_that_published_nothing_does_not_count(
+    trades: ab.Channel, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):
+        patch.setattr(PublishBuffer, "put_batches", lambda *_: 1 / 0)
+        once(trades, 0, 1, 2)
+    assert once(trades, 0, 1, 2) == 2
+    assert past(trades) == [1, 2]
+
+
+@pytest.mark.parametrize("at", ["supplier", "other"])
+def test_the_log_of_a_filter_has_all_batches_that_were_published_once(
+    trades: ab.Channel, tmp_path: Path, at: str
+) -> None:
+    """A filter counts its events from the begin of each stream, and a log goes by these counts."""
+    log = trades.derive(Doubled, at=at).log(tmp_path / "doubled", at="disk")
+    for number in (0, 1, 1, 2):
+        once(trades, number, number)
+    events = log.subscribe(since=0, until=6, timeout=PATIENCE)
+    assert [event.content.n for event in events] == [0, 0, 1, 1, 2, 2]
+
+
+def test_the_name_of_an_ordinary_supplier_is_refused_for_numbered_batches(
+    trades: ab.Channel,
+) -> None:
+    """The log would take them for older than what it has, and drop them."""
+    publish(trades, 1, supplier="sink")
+    with pytest.raises(NameTaken, match="choose another name"):
+        once(trades, 0, 2)
 
 
 def test_a_large_batch_comes_into_a_log_in_one_piece(trades: ab.Channel) -> None:
-    with trades.supplier("sink", stream=7) as sink:
-        sink.publish_batch([Trade(n) for n in range(400_000)], first_seq=0)
-        sink.flush(PATIENCE, acknowledged=True)
-    assert past(trades, 399_998) == [399_998, 399_999]
+    trades.publish_once(pa.table({"n": range(400_000)}), supplier="sink", number=0)
+    batches = trades.subscribe(since=0, follow=False, timeout=PATIENCE).batches()
+    assert [len(batch) for batch in batches] == [400_000]
+
+
+def test_a_consumer_of_a_log_says_which_events_it_wants(trades: ab.Channel) -> None:
+    publish(trades, *range(6))
+    assert past(trades, where="n > 3 OR n = 1") == [1, 4, 5]
+    assert past(trades, where=ab.predicate_of(lambda trade: trade.n % 3 == 0, Trade)) == [0, 3]
 
 
 def test_an_untyped_channel_has_a_log(fabric: ab.Fabric, tmp_path: Path) -> None:
@@ -194,6 +243,13 @@ def test_flush_waits_for_the_acknowledgement_no_longer_than_it_is_told(
         (lambda c, p: c.subscribe(since={"A": "1"}), InvalidSubscription, "sequence"),
         (lambda c, p: c.subscribe(until=3), InvalidSubscription, "give since"),
         (lambda c, p: c.subscribe(follow=False), InvalidSubscription, "give since"),
+        (lambda c, p: c.subscribe(where="n > 1"), InvalidSubscription, "derive a channel"),
+        (lambda c, p: c.subscribe(since=0, until="3"), InvalidSubscription, "got '3'"),
+        (lambda c, p: c.subscribe(since=0, where=Doubled), InvalidSubscription, "predicate_of"),
+        (lambda c, p: c.subscribe(since=0, where="nn > 1"), UnknownField, "Did you mean 'n'"),
+        (lambda c, p: once(c, -1, 1), InvalidName, "got -1"),
+        (lambda c, p: once(c, 1 << 31, 1), InvalidName, "from 0 to 2,147,483,646"),
+        (lambda c, p: once(c, 0, "one"), EventRefused, "field 'n'"),
     ],
 )
 def test_what_cannot_be_is_refused_with_what_to_do(

@@ -19,7 +19,7 @@ class Program:
     def __init__(self, before: Legacy, incarnation: int) -> None:
         me = Member("program", None, False, incarnation)
         self.node = Node(me, "hub", TypeRegistry(), Budget(), before)
-        self.outlet = self.node.outlets.open(1, "x", "A")
+        self.outlet = self.node.outlets.open(1, "x", "A", again=True)
         self.stage: Stage = self.node.stages.open(
             StageSpec(2, "x.Even", "python", envelope(exact=True), "owner")
         )
@@ -49,6 +49,21 @@ class Program:
 
 def seqs(left: Legacy) -> list[int]:
     return [int(seq) for batch in left.unacknowledged_of("x", "A") for seq in batch.seqs]
+
+
+@pytest.mark.parametrize("again", [True, False])
+def test_only_the_supplier_that_was_open_goes_on_with_its_stream(again: bool) -> None:
+    """Another one of its name counts from 0: in the old stream, that would be repetitions."""
+    program = Program(Legacy("", streams={("x", "B"): (7, 40)}), 2)
+    outlet = program.node.outlets.open(20, "x", "B", again=again)
+    assert (outlet.stream, outlet.begins) == ((7, (7, 40)) if again else (20, None))
+
+
+def test_the_stream_of_an_earlier_supplier_of_a_name_is_not_left_to_the_later_one() -> None:
+    program = Program(Legacy(""), 1)
+    program.publish(0, 3)
+    program.node.outlets.open(20, "x", "A")
+    assert program.node.departed("the fabric is lost").streams == {}
 
 
 def test_what_a_filter_had_not_filtered_yet_is_for_the_next_one() -> None:

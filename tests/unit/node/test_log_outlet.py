@@ -148,7 +148,7 @@ def test_a_late_one_begins_where_it_says(logged: Logged, since: Since, expected:
 
 def test_one_that_wants_what_there_is_ends_there(logged: Logged) -> None:
     logged.events(1, 2)
-    logged.open(7, Since(ends=True))
+    logged.open(7, Since(until=2))
     logged.ask()
     logged.events(3)
     logged.answer()
@@ -261,6 +261,32 @@ def test_what_is_no_longer_kept_ends_the_flow_with_an_error(logged: Logged) -> N
     (end,) = logged.sent[8]
     assert isinstance(end, FlowEnded) and end.error == error
     logged.outlet.read(LogRead(1, 99, 0, error=error))  # of a flow that is gone
+
+
+@pytest.mark.parametrize(
+    ("log", "since", "predicate", "expected"),
+    [
+        (ALL, {"A": (1, 1)}, None, None),  # after the death of the log's broker
+        (Since(had={"A": (1, 1)}), {}, None, None),  # in another fabric
+        (Since(position=0, until=3), {}, None, None),
+        (Since(position=0, until=3), {"A": (1, 1)}, EVEN, None),
+        (ALL, {"A": (1, 2)}, None, [4]),
+        (ALL, {"A": (1, 1)}, EVEN, [4]),  # it was sent nothing of what it does not want
+    ],
+)
+def test_one_that_resumes_is_told_of_a_gap(
+    logged: Logged, log: Since, since: Offsets, predicate: str | None, expected: list[int] | None
+) -> None:
+    for number in (2, 3, 4):
+        logged.events(number)
+    logged.log.drop_before(2)
+    logged.open(7, log, predicate, since)
+    if expected is None:
+        with pytest.raises(NotInLog, match="begins at position 2 now"):
+            logged.settle()
+    else:
+        logged.settle()
+        assert logged.got(7) == expected
 
 
 @pytest.mark.parametrize("first", ["the old one ends", "the new one begins"])

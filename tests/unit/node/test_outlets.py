@@ -134,8 +134,7 @@ def test_a_supplier_that_goes_on_waits_for_those_who_were_served() -> None:
     parts.outlets.succeed(
         Succession({"notes": {"inlet 9": {"A": (5, 0)}}}, {("notes", "A"): (5, 8)})
     )
-    parts.supplier()
-    outlet = parts.plane.outlets[1]
+    outlet = parts.outlets.open(1, "notes", "A", again=True)
     assert (outlet.stream, outlet.offsets) == (5, {"A": (5, 8)})
     assert not outlet.ready and parts.outlets.blocked == {1: None}
     parts.outlets.await_no_more()
