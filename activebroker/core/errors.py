@@ -77,6 +77,10 @@ class InvalidSubscription(ActiveBrokerError, ValueError):
     """What was given to `subscribe` cannot work: a callback that nobody would await, say."""
 
 
+class InvalidOption(ActiveBrokerError, ValueError):
+    """An option of a Spark query that the connector does not know, or whose value does not fit."""
+
+
 class SlowConsumer(ActiveBrokerError):
     """A subscription with `when_slow="disconnect"` was cut off: its events had waited too long."""
 

@@ -36,7 +36,7 @@ from activebroker.spark.frame import (
 from activebroker.spark.keyed import apply_keyed
 from activebroker.spark.runner import has_hooks
 from activebroker.spark.session import require_extra
-from activebroker.spark.streams import KEY, SKIP, Task
+from activebroker.spark.streams import KEY, SKIP, Task, skips
 from activebroker.spark.words import Words
 from predicate_extract import Extraction, Predicate
 
@@ -83,8 +83,7 @@ def apply(
     call for which Python has to run asks the executors, and raises SparkUnavailable if filters
     cannot run there.
     """
-    if on_error not in ("raise", "skip"):
-        raise InvalidFilter(f'on_error: expected "raise" or "skip", got {on_error!r}.')
+    skip = skips(on_error)
     require_extra()
     from pyspark.sql import functions
 
@@ -107,7 +106,7 @@ def apply(
     nulls = required(type, schema)
     deciding = {str(field.path[0]) for field in extraction.predicate.fields() if field.path}
     at_risk = where.raised or any(path[0] in deciding for path in nulls)
-    told = on_error == "raise" and (extraction.raises or not where.raised)
+    told = not skip and (extraction.raises or not where.raised)
     native = envelope.exact and where.exact and (told or not at_risk)
     every = tuple(type.schema.names)
     names = every if envelope.reads is None else envelope.reads or every[:1]
@@ -120,7 +119,7 @@ def apply(
 
     check(df.sparkSession)
     stream = None if supplier is None else _texts(df, supplier)
-    task = Task(envelope, names, tuple(nulls), skip=on_error == "skip", lost=lost)
+    task = Task(envelope, names, tuple(nulls), skip=skip, lost=lost)
     if issubclass(spec.cls, KeyedFilter):
         return apply_keyed(df, task, spec, type, stream, order)
     if order or stream is not None:
@@ -213,7 +212,7 @@ def _masked(df: DataFrame, task: Task, stream: Column | None, keeps_state: bool)
     if plain(df.schema) != df.schema:
         # Past a Python function that reads them whole, Spark 4.3 takes no columns with a collation:
         # a condition that is always true, which Spark does not know, makes rows of them.
-        df = df.filter(f.monotonically_increasing_id() >= 0)
+        df = df.filter(f.spark_partition_id() >= 0)
     mask = f.arrow_udf(task.mask, "boolean")
     if keeps_state:  # else Spark could change the order of rows below it, and which rows it gets
         mask = mask.asNondeterministic()

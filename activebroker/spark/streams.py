@@ -177,6 +177,13 @@ class Streams:
             self._task.lost.add(count)
 
 
+def skips(on_error: str) -> bool:
+    """Whether a user wants rows dropped on which the filter raises. Raises InvalidFilter."""
+    if on_error not in ("raise", "skip"):
+        raise InvalidFilter(f'on_error: expected "raise" or "skip", got {on_error!r}.')
+    return on_error == "skip"
+
+
 def alone(error: ActiveBrokerError) -> ActiveBrokerError:
     """An error whose text says all: a Spark worker, which it ends, is to show it without the frames
     of Spark and of this package."""

@@ -13,7 +13,7 @@ from activebroker.filters import FilterSpec, analyse, pack
 from activebroker.spark.executors import check
 from activebroker.spark.gateway import find
 from activebroker.spark.session import require_extra
-from activebroker.spark.streams import KEY, Task, alone
+from activebroker.spark.streams import KEY, Task, alone, skips
 
 if TYPE_CHECKING:
     from pyspark.sql.udf import UserDefinedFunction
@@ -25,9 +25,10 @@ def udf(
     """A filter as a function that tells for each row whether the filter forwards it.
 
     Its arguments are the fields of `event_type` that the filter reads, in their order there; all
-    of them, if its code does not show which. `spark.udf.register("late", udf(Late, Flight))` makes
-    it a function of SQL: `SELECT * FROM flights WHERE late(dep_delay, origin)`. Where the predicate
-    should reach the source of the rows, use `apply`.
+    of them, if its code does not show which. Its attribute `fields` names them.
+    `spark.udf.register("late", udf(Late, Flight))` makes it a function of SQL:
+    `SELECT * FROM flights WHERE late(dep_delay, origin)`. Where the predicate should reach the
+    source of the rows, use `apply`.
 
     Raises InvalidFilter for a filter that remembers events, or forwards others than it is given:
     SQL evaluates a condition on rows in any order. Raises EventTypeError and UnknownField;
@@ -52,7 +53,7 @@ def udf(
     required = tuple(
         (each.name,) for each in type.schema if each.name in names and not each.nullable
     )
-    task = Task(envelope, names, required, skip=on_error == "skip", lost=None)
+    task = Task(envelope, names, required, skip=skips(on_error), lost=None)
 
     name = spec.name  # spec itself must not travel: it is of modules that executors lack
 
@@ -68,4 +69,6 @@ def udf(
         return task.mask(columns(batches))
 
     mask.__name__ = name
-    return f.arrow_udf(mask, "boolean")
+    function = f.arrow_udf(mask, "boolean")
+    function.fields = names
+    return function

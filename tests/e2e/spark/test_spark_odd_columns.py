@@ -6,7 +6,7 @@ annotations could not be looked up.
 
 import logging
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import datetime
 from pathlib import Path
 from typing import Annotated, Any
@@ -16,7 +16,7 @@ import pytest
 from activebroker.core.errors import EventRefused, EventTypeError, InvalidFilter, UnknownField
 from activebroker.events import Event, Zone
 from activebroker.filters import FIFOFilter
-from activebroker.spark import apply
+from activebroker.spark import apply, udf
 
 pytestmark = [pytest.mark.spark, pytest.mark.timeout(300)]  # the first one starts Spark
 
@@ -132,6 +132,11 @@ def test_what_forwards_other_events_has_their_fields(spark: Any) -> None:
             InvalidFilter,
             'expected "raise" or "skip", got \'skp\'',
             lambda df: apply(df, Odd, on_error="skp"),
+        ),
+        (
+            InvalidFilter,
+            "got 'skp'",
+            lambda df: udf(lambda r: r.n > 1, make_dataclass("N", [("n", int)]), on_error="skp"),
         ),
         (
             InvalidFilter,

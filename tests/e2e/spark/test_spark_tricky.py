@@ -5,7 +5,6 @@ A third of them, or with `--rounds 1` all.
 
 from __future__ import annotations
 
-import copy
 import re
 from collections.abc import Collection
 from dataclasses import dataclass
@@ -14,7 +13,7 @@ from typing import Any
 
 import pyarrow.parquet as pq
 import pytest
-from tricky_filters_for_tests import IN_PYTHON, TRICKY, Tricky, contents, forwarded, rows
+from tricky_filters_for_tests import IN_PYTHON, TRICKY, Expected, Tricky, contents, rows
 
 from activebroker.events import type_of
 from activebroker.filters import FilterSpec, analyse
@@ -25,26 +24,6 @@ pytestmark = [pytest.mark.spark, pytest.mark.timeout(300)]  # the first one star
 ROWS = rows(150)
 CONTENTS = contents(ROWS)
 AT_ONCE = 42
-
-
-@dataclass(frozen=True)
-class Expected:
-    """What plain Python does: the numbers, and the field k, of what it forwards; the rows on which
-    it raises, and what."""
-
-    forwarded: list[tuple[int, int | None]]
-    raised: dict[int, Exception]
-
-    @classmethod
-    def of(cls, each: Tricky) -> Expected:
-        filter = each.filter() if isinstance(each.filter, type) else copy.copy(each.filter)
-        found, raised = [], {}
-        for content in map(copy.copy, CONTENTS):
-            try:
-                found += [(one.number, one.k) for one in forwarded(filter, content)]
-            except Exception as error:  # noqa: BLE001 - whatever the filter raises
-                raised[content.number] = error
-        return cls(sorted(found, key=str), raised)
 
 
 @dataclass(frozen=True)
@@ -59,7 +38,7 @@ class Case:
 
     @classmethod
     def of(cls, each: Tricky, df: Any) -> Case:
-        expected = Expected.of(each)
+        expected = Expected.of(each, CONTENTS)
         keeps_state = isinstance(each.filter, type)
         frame = apply(
             without(df, expected.raised), each.filter, order_by="number" if keeps_state else ()

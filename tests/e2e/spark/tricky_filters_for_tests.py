@@ -125,6 +125,26 @@ class Tricky:
     pushed: str = ""
 
 
+@dataclass(frozen=True)
+class Expected:
+    """What plain Python does: the numbers, and the field k, of what it forwards; the rows on which
+    it raises, and what."""
+
+    forwarded: list[tuple[int, int | None]]
+    raised: dict[int, Exception]
+
+    @classmethod
+    def of(cls, each: Tricky, contents: list[Any]) -> Expected:
+        filter = each.filter() if isinstance(each.filter, type) else copy.copy(each.filter)
+        found, raised = [], {}
+        for content in map(copy.copy, contents):
+            try:
+                found += [(one.number, one.k) for one in forwarded(filter, content)]
+            except Exception as error:  # noqa: BLE001 - whatever the filter raises
+                raised[content.number] = error
+        return cls(sorted(found, key=str), raised)
+
+
 LIMIT = 7
 WATCHED = frozenset(("JFK", "LGA", "É"))
 PRICES = {"JFK": 1, "LGA": 2}

@@ -1,0 +1,45 @@
+"""Channels as a source and a sink of Spark's own queries, by its Python Data Source API.
+
+Importing this package does not import pyspark; its modules `format`, `source` and `sink` do.
+"""
+
+from __future__ import annotations
+
+from importlib.util import find_spec
+from typing import TYPE_CHECKING
+
+from activebroker.connector.options import Endpoint
+from activebroker.core.errors import SparkUnavailable
+from activebroker.fabric.keys import find_key
+from activebroker.spark.executors import check
+from activebroker.spark.session import require_extra
+
+if TYPE_CHECKING:
+    from pyspark.sql import SparkSession
+
+__all__ = ["register"]
+
+
+def register(
+    session: SparkSession, address: str, key: str | None = None, *, name: str = "activebroker"
+) -> None:
+    """Make the channels of a fabric a format of a session: `readStream.format(name).load(channel)`,
+    `writeStream.format(name).start(channel)`, and the same for `read` and `write`.
+
+    `address` and `key` are those of `activebroker.connect`. They are no options of queries, which
+    Spark shows in plans and logs. A second fabric needs another `name`. The channels need logs.
+
+    Raises Unreachable, AccessDenied, MissingExtra; SparkUnavailable if PySpark is too old, or if
+    executors lack this package.
+    """
+    require_extra()
+    if find_spec("pyspark.sql.streaming.datasource") is None:
+        raise SparkUnavailable(
+            f"The connector needs PySpark 4.2 or later, and this is {session.version}: upgrade it."
+        )
+    from activebroker.connector.format import format_of
+
+    endpoint = Endpoint(address, find_key(key, address=address))
+    endpoint.connect().close()  # a mistake raises our error here, and not Spark's in a query
+    check(session)
+    session.dataSource.register(format_of(endpoint, name))

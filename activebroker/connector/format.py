@@ -1,0 +1,44 @@
+"""The data source that Spark is given: it makes the readers and the writers."""
+
+from __future__ import annotations
+
+from pyspark.sql.datasource import DataSource
+from pyspark.sql.types import StructType
+
+from activebroker.connector.options import Endpoint, ReadOptions, WriteOptions
+from activebroker.connector.sink import BatchWriter, StreamWriter
+from activebroker.connector.source import BatchReader, StreamReader, schema_of
+from activebroker.core.errors import InvalidOption
+
+
+def format_of(endpoint: Endpoint, name: str) -> type[DataSource]:
+    """The format for one fabric. Spark pickles the class, and with it the endpoint."""
+
+    class Channels(DataSource):
+        @classmethod
+        def name(cls) -> str:
+            return name
+
+        def schema(self) -> StructType:
+            return schema_of(endpoint, ReadOptions.of(self.options))
+
+        def reader(self, schema: StructType) -> BatchReader:
+            return BatchReader(endpoint, ReadOptions.of(self.options), schema)
+
+        def streamReader(self, schema: StructType) -> StreamReader:
+            return StreamReader(endpoint, ReadOptions.of(self.options), schema)
+
+        def writer(self, schema: StructType, overwrite: bool) -> BatchWriter:
+            _check_mode(overwrite)
+            return BatchWriter(endpoint, WriteOptions.of(self.options))
+
+        def streamWriter(self, schema: StructType, overwrite: bool) -> StreamWriter:
+            _check_mode(overwrite)
+            return StreamWriter(endpoint, WriteOptions.of(self.options))
+
+    return Channels
+
+
+def _check_mode(overwrite: bool) -> None:
+    if overwrite:
+        raise InvalidOption("The events of a channel cannot be replaced: use the mode 'append'.")

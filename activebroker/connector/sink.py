@@ -1,0 +1,73 @@
+"""Rows as events of a channel: each micro-batch comes into its log once and whole.
+
+Tasks publish nothing. They hand their rows to the commit at Spark's driver, which publishes all of
+them as one numbered batch. So it does not matter how often a task runs, nor in which partition a
+row is when a micro-batch runs again.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+import pyarrow as pa
+from pyspark import TaskContext
+from pyspark.sql.datasource import (
+    DataSourceArrowWriter,
+    DataSourceStreamArrowWriter,
+    WriterCommitMessage,
+)
+
+from activebroker.connector.options import Endpoint, WriteOptions
+from activebroker.connector.source import HEADER
+
+
+@dataclass
+class Rows(WriterCommitMessage):
+    """What a task has made."""
+
+    batches: list[pa.RecordBatch]
+    query: str | None  # the id of a streaming query, which lives as long as its checkpoint
+
+
+class _Writer:
+    def __init__(self, endpoint: Endpoint, options: WriteOptions) -> None:
+        self._endpoint = endpoint
+        self._options = options
+
+    def write(self, iterator: Iterator[pa.RecordBatch]) -> Rows:
+        """In a task: the rows of a partition."""
+        return Rows(list(iterator), TaskContext.get().getLocalProperty("sql.streaming.queryId"))
+
+    def _publish(self, messages: list[Rows], query: str, number: int) -> None:
+        options = self._options
+        batches = [batch for each in messages for batch in each.batches]
+        if not batches:
+            return
+        rows = pa.Table.from_batches(batches)
+        with self._endpoint.channel(options.path) as channel:
+            header = set(HEADER.names) - set(channel.type.schema.names)  # the events get a new one
+            channel.publish_once(
+                rows.drop_columns([name for name in rows.column_names if name in header]),
+                supplier=f"{options.supplier}-{query}",
+                number=number,
+                timeout=options.timeout,
+            )
+
+
+class BatchWriter(_Writer, DataSourceArrowWriter):
+    """Publishes all rows of a DataFrame, or none."""
+
+    def commit(self, messages: list[Rows]) -> None:
+        self._publish(messages, str(uuid.uuid4()), 0)
+
+
+class StreamWriter(_Writer, DataSourceStreamArrowWriter):
+    """Publishes each micro-batch of a query once."""
+
+    def commit(self, messages: list[Rows], batchId: int) -> None:
+        if messages:
+            query = messages[0].query
+            assert query is not None, "Spark tells each task of a streaming query its id"
+            self._publish(messages, query, batchId)

@@ -1,0 +1,167 @@
+"""The log of a channel as rows. Spark's offsets are positions in the log.
+
+A partition is a range of positions. Its task subscribes to that range, so it gets the same rows
+each time, directly from the log's broker, which evaluates the predicate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack
+from functools import cached_property
+
+import pyarrow as pa
+from pyspark.sql.datasource import DataSourceReader, DataSourceStreamReader, InputPartition
+from pyspark.sql.pandas.types import from_arrow_schema, to_arrow_schema
+from pyspark.sql.streaming.datasource import ReadLimit, ReadMaxRows, SupportsTriggerAvailableNow
+from pyspark.sql.types import StructType
+
+from activebroker.connector.options import Endpoint, ReadOptions
+from activebroker.core.errors import InvalidOption, NotInLog, UnknownField, suggestion
+from activebroker.events import Batch
+from activebroker.fabric import Channel
+from activebroker.fabric.since import condition
+from activebroker.spark.columns import readable, reshape
+
+Offset = dict[str, int]
+HEADER = pa.schema(
+    {"_supplier": pa.string(), "_seq": pa.int64(), "_time": pa.timestamp("us", "UTC")}
+)
+
+
+def schema_of(endpoint: Endpoint, options: ReadOptions) -> StructType:
+    """The columns of a channel. Raises where the channel cannot be read with these options."""
+    with endpoint.channel(options.path) as channel:
+        channel.positions(options.timeout)
+    if options.filter is not None:
+        condition(options.filter, channel.type)
+    fields = [each.with_type(readable(each.type)) for each in channel.type.schema]
+    if options.include_header:
+        if taken := set(HEADER.names) & set(channel.type.schema.names):
+            raise InvalidOption(
+                f"includeHeader adds a column {min(taken)!r}, and channel {channel.name!r} has "
+                "such a field: leave the option out."
+            )
+        fields += HEADER
+    return from_arrow_schema(pa.schema(fields), prefer_timestamp_ntz=True)
+
+
+class _Reader:
+    def __init__(self, endpoint: Endpoint, options: ReadOptions, schema: StructType) -> None:
+        self._endpoint = endpoint
+        self._options = options
+        self._schema = to_arrow_schema(schema, timezone="UTC")
+
+    def read(self, partition: InputPartition) -> Iterator[pa.RecordBatch]:
+        """In a task: the rows of a partition."""
+        options, positions = self._options, partition.value
+        if not positions:
+            return
+        with (
+            self._endpoint.channel(options.path) as channel,
+            channel.subscribe(
+                since=positions.start,
+                until=positions.stop,
+                where=options.filter,
+                timeout=options.timeout,
+            ) as events,
+        ):
+            for batch in events.batches():
+                arrays = [reshape(_column(batch, each.name), each.type) for each in self._schema]
+                yield pa.RecordBatch.from_arrays(arrays, schema=self._schema)
+
+    def _begin(self, logged: range) -> int:
+        """The position where the query begins."""
+        since = self._options.since
+        if since.isdecimal():
+            return int(since)
+        return logged.start if since == "earliest" else logged.stop
+
+    def _end(self, begin: int, logged: range) -> int:
+        """The position up to which there is something to read after `begin`. Raises NotInLog."""
+        if not logged.start <= begin <= logged.stop:
+            raise NotInLog(
+                f"The query goes on at position {begin:,}, and the log of channel "
+                f"{self._options.path!r} has {logged.start:,} to {logged.stop:,}: it has dropped "
+                "those events, or is another log. Begin with a new checkpoint, and a `since` that "
+                "the log has.",
+                logged.start,
+            )
+        until = self._options.until
+        return logged.stop if until is None else max(begin, min(until, logged.stop))
+
+    def _split(self, begin: int, end: int) -> list[InputPartition]:
+        step = self._options.events_per_partition
+        return [InputPartition(range(at, min(at + step, end))) for at in range(begin, end, step)]
+
+
+class BatchReader(_Reader, DataSourceReader):
+    """Reads what the log has when the query is planned."""
+
+    def partitions(self) -> list[InputPartition]:
+        with self._endpoint.channel(self._options.path) as channel:
+            logged = channel.positions(self._options.timeout)
+        begin = self._begin(logged)
+        return self._split(begin, self._end(begin, logged))
+
+
+class StreamReader(_Reader, DataSourceStreamReader, SupportsTriggerAvailableNow):
+    """All but `read` is called in one process at Spark's driver, which ends with the query."""
+
+    def __init__(self, endpoint: Endpoint, options: ReadOptions, schema: StructType) -> None:
+        super().__init__(endpoint, options, schema)
+        self._open = ExitStack()
+        self._logged = range(0)  # at the last look
+        self._follows = True
+
+    def initialOffset(self) -> Offset:
+        return {"position": self._begin(self._look())}
+
+    def getDefaultReadLimit(self) -> ReadLimit:
+        return ReadMaxRows(self._options.max_events_per_trigger)
+
+    def prepareForTriggerAvailableNow(self) -> None:
+        self._look()
+        self._follows = False
+
+    def latestOffset(self, start: Offset, limit: ReadLimit) -> Offset:
+        begin = start["position"]
+        end = self._end(begin, self._look())
+        if isinstance(limit, ReadMaxRows):
+            end = min(end, begin + limit.max_rows)
+        return {"position": end}
+
+    def reportLatestOffset(self) -> Offset:
+        return {"position": self._logged.stop}
+
+    def partitions(self, start: Offset, end: Offset) -> list[InputPartition]:
+        return self._split(start["position"], end["position"])
+
+    def stop(self) -> None:
+        self._open.close()
+
+    @cached_property
+    def _channel(self) -> Channel:
+        return self._open.enter_context(self._endpoint.channel(self._options.path))
+
+    def _look(self) -> range:
+        if self._follows:
+            self._logged = self._channel.positions(self._options.timeout)
+        return self._logged
+
+
+def _column(batch: Batch, name: str) -> pa.Array:
+    """A field of the events, or of their header. Raises UnknownField."""
+    if name in batch.type.schema.names:
+        return batch.columns.column(name)
+    match name:
+        case "_supplier":
+            return pa.repeat(batch.supplier, len(batch))
+        case "_seq":
+            return pa.array(batch.seqs)
+        case "_time":
+            return pa.array(batch.times // 1000, HEADER.field(name).type)
+    raise UnknownField(
+        f"The schema has a column {name!r}, which events of type {batch.type.name} lack."
+        + suggestion(name, batch.type.schema.names)
+    )

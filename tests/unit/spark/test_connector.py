@@ -1,0 +1,173 @@
+"""The readers and writers of the connector at a real broker, called as Spark calls them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pyarrow as pa
+import pytest
+from fields_for_tests import Thing, thing
+
+import activebroker as ab
+from activebroker.connector.options import Endpoint
+from activebroker.core.errors import (
+    EventTypeError,
+    InvalidOption,
+    InvalidSubscription,
+    NotInLog,
+    UnknownChannel,
+    UnknownField,
+)
+from activebroker.fabric import serve
+
+KEY = ab.generate_key()
+
+
+@dataclass(frozen=True)
+class Trade:
+    n: int | None
+
+
+@dataclass(frozen=True)
+class Block(Trade):
+    size: int
+
+
+class Scene:
+    def __init__(self, fabric: ab.Fabric, folder: Path) -> None:
+        self.fabric, self._folder = fabric, folder
+
+    def logged(self, name: str, type: type = Trade, **how: Any) -> ab.Channel:
+        channel = self.fabric.channel(name, type)
+        channel.log(self._folder / name, at="hub", **how)
+        return channel
+
+    def source(self, **options: object) -> Any:
+        from activebroker.connector.format import format_of
+
+        format = format_of(Endpoint(self.fabric.address, KEY), "activebroker")
+        return format({name.lower(): str(value) for name, value in options.items()})
+
+    def read(self, **options: object) -> pa.Table:
+        source = self.source(**options)
+        reader = source.reader(source.schema())
+        return pa.Table.from_batches(b for each in reader.partitions() for b in reader.read(each))
+
+
+@pytest.fixture
+def scene(tmp_path: Path) -> Iterator[Scene]:
+    hub = serve("hub", "tcp://127.0.0.1:*", KEY)
+    try:
+        with ab.connect(hub.transport.address, KEY) as fabric:
+            yield Scene(fabric, tmp_path)
+    finally:
+        hub.stop()
+
+
+def publish(channel: ab.Channel, *contents: object) -> None:
+    with channel.supplier("A") as supplier:
+        for each in contents:
+            supplier.publish(each)
+        supplier.flush(acknowledged=True)
+
+
+def test_a_field_of_every_kind_goes_to_spark_and_back(scene: Scene) -> None:
+    from activebroker.connector.sink import Rows
+
+    random = Random(1)
+    there, back = scene.logged("there", Thing), scene.logged("back", Thing)
+    publish(there, *(thing(random, row) for row in range(100)))
+    rows = scene.read(path="there", eventsPerPartition=33, includeHeader=True)
+    writer = scene.source(path="back").streamWriter(None, overwrite=False)
+    for _ in range(2):
+        writer.commit([Rows([each], "query") for each in rows.to_batches()], 0)
+    sent, came = (
+        [repr(event.content) for event in each.subscribe(since=0, follow=False)]
+        for each in (there, back)
+    )
+    assert came == sent and len(came) == 100
+
+
+def test_rows_have_the_fields_of_the_channel_and_their_header(scene: Scene) -> None:
+    before = datetime.now(UTC)
+    publish(scene.logged("trades"), Trade(7), Block(8, 100))
+    columns = scene.read(path="trades", includeHeader="true").to_pydict()
+    assert all(before <= each <= datetime.now(UTC) for each in columns.pop("_time"))
+    assert columns == {"n": [7, 8], "_supplier": ["A", "A"], "_seq": [0, 1]}
+
+
+@pytest.mark.parametrize(
+    ("filter", "expected"), [("n IS NOT NULL AND n > 1", [2]), ("n > 1", [None, 2])]
+)
+def test_a_row_on_which_the_predicate_raises_comes(
+    scene: Scene, filter: str, expected: list[int | None]
+) -> None:
+    publish(scene.logged("trades"), Trade(1), Trade(None), Trade(2))
+    assert scene.read(path="trades", filter=filter)["n"].to_pylist() == expected
+
+
+@pytest.mark.parametrize(
+    ("options", "available_now", "expected"),
+    [
+        ({}, False, [0, 4, 8, 10]),
+        ({}, True, [0, 4, 5, 5]),
+        ({"since": "latest"}, False, [5, 9, 10, 10]),
+        ({"since": 2, "until": 7}, False, [2, 6, 7, 7]),
+    ],
+)
+def test_the_offsets_of_micro_batches(
+    scene: Scene, options: dict[str, object], available_now: bool, expected: list[int]
+) -> None:
+    trades = scene.logged("trades")
+    publish(trades, *map(Trade, range(5)))
+    source = scene.source(path="trades", maxEventsPerTrigger=4, **options)
+    reader = source.streamReader(source.schema())
+    if available_now:
+        reader.prepareForTriggerAvailableNow()
+    offsets = [reader.initialOffset()]
+    publish(trades, *map(Trade, range(5)))
+    for _ in range(3):
+        offsets.append(reader.latestOffset(offsets[-1], reader.getDefaultReadLimit()))
+    reader.stop()
+    assert [each["position"] for each in offsets] == expected
+    assert len(scene.fabric.status()["members"]) == 2
+
+
+def test_events_that_the_log_has_dropped_fail_the_query(scene: Scene) -> None:
+    trades = scene.logged("trades", segment_bytes=4096, keep_bytes=4096)
+    for number in range(5):
+        trades.publish_once(pa.table({"n": range(1000)}), supplier="A", number=number)
+    source = scene.source(path="trades")
+    reader = source.streamReader(source.schema())
+    for position in (0, 9000):
+        with pytest.raises(NotInLog, match="Begin with a new checkpoint"):
+            reader.latestOffset({"position": position}, reader.getDefaultReadLimit())
+    (planned,) = reader.partitions({"position": 0}, {"position": 5000})
+    with pytest.raises(NotInLog, match="from position 0 on"):
+        list(reader.read(planned))
+    reader.stop()
+
+
+def test_what_cannot_be_is_refused_with_what_to_do(scene: Scene) -> None:
+    scene.logged("trades")
+    scene.logged("objects", object)
+    scene.fabric.channel("unlogged", Trade)
+    for options, error, text in [
+        ({}, InvalidOption, r"load\(name\)"),
+        ({"path": "trade"}, UnknownChannel, "Did you mean 'trades'"),
+        ({"path": "objects"}, EventTypeError, "is untyped"),
+        ({"path": "unlogged"}, InvalidSubscription, "has no log"),
+        ({"path": "trades", "maxOffsetsPerTrigger": 1}, InvalidOption, "'maxEventsPerTrigger'"),
+        ({"path": "trades", "maxEventsPerTrigger": 0}, InvalidOption, ">= 1"),
+        ({"path": "trades", "since": "oldest"}, InvalidOption, "'earliest', 'latest' or a"),
+        ({"path": "trades", "filter": "m > 1"}, UnknownField, "the field 'm'"),
+    ]:
+        with pytest.raises(error, match=text):
+            scene.source(**options).schema()
+    with pytest.raises(InvalidOption, match="'append'"):
+        scene.source(path="trades").writer(None, overwrite=True)
