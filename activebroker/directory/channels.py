@@ -137,7 +137,7 @@ class Channels:
         channel = channel_named(self._graph, body.channel)
         if body.since is not None:
             channel = self._log_of(channel, body.since)
-        channel.inlets[body.inlet] = Inlet(body.inlet, body.node, body.predicate, log=body.since)
+        channel.inlets[body.inlet] = Inlet(body.inlet, body.node, body.interest, log=body.since)
         try:
             yield from self._placing.connect(channel)
         except ActiveBrokerError:

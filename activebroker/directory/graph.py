@@ -169,12 +169,12 @@ class Graph:
         relay.subscribers = {
             name: since for name, since in relay.subscribers.items() if name in present
         }
-        wanted = union(inlet.predicate for inlet in inlets)
-        if wanted == relay.wanted:
+        wanted = union(inlet.interest for inlet in inlets)
+        if wanted == relay.interest:
             return False
-        relay.wanted = wanted
+        relay.interest = wanted
         for inlet in self.feeding_inlets(relay):
-            inlet.predicate = wanted
+            inlet.interest = wanted
         return True
 
     def remove_relay(self, relay: Relay) -> None:
@@ -196,7 +196,7 @@ class Graph:
     def input(self, made: Made, stage: Stage) -> Inlet:
         """Make the inlet of a stage, on the parent channel."""
         beside = made.at == SUPPLIER
-        inlet = Inlet(stage.id, stage.node, made.predicate, made, beside, made.recovers)
+        inlet = Inlet(stage.id, stage.node, made.interest, made, beside, made.recovers)
         made.parent.inlets[stage.id] = inlet
         return inlet
 

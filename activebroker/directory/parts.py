@@ -9,6 +9,7 @@ from typing import ClassVar
 
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
+from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.specs import (
     ChannelInfo,
     Checkpoint,
@@ -42,13 +43,12 @@ class Inlet:
 
     id: int
     node: str
-    predicate: str | None = None  # which events it wants; None: all
+    interest: Interest = EVERYTHING
     makes: Made | None = None  # the channel whose filter it feeds, or the relay; None: subscription
     # It feeds a filter at its suppliers: it is fed by outlets of its own node only, and by none
     # that feeds another inlet of the filter.
     beside: bool = False
     recovers: bool = False  # if its node is lost, what it feeds goes on elsewhere
-    certain: bool = True  # False: the predicate is wider than the filter's
     log: Since | None = None  # where in the channel's log it begins
 
     @property
@@ -105,7 +105,7 @@ class Flow:
             self.outlet.node,
             self.inlet.id,
             self.inlet.node,
-            self.inlet.predicate,
+            self.inlet.interest,
             after,
             since or {},
             self.outlet.supplier,
@@ -114,7 +114,6 @@ class Flow:
             resumes,
             follows,
             began or {},
-            self.inlet.certain,
             self.inlet.log or log,
         )
 
@@ -217,8 +216,8 @@ class Derived(_Channel):
         return self.at == SUPPLIER and self.parent.recovers
 
     @property
-    def predicate(self) -> str | None:
-        return self.envelope.predicate
+    def interest(self) -> Interest:
+        return Interest(self.envelope.predicate)
 
     @property
     def wanting(self) -> list[Inlet]:
@@ -259,9 +258,9 @@ class Relay:
     supplier: str
     own: Outlet  # the supplier's, which feeds the relay
     at: str
-    wanted: str | None  # the predicate of its feed: what its subscribers want together
+    interest: Interest  # of its feed: what its subscribers want together
     newcomers: bool = False  # subscribers that come later are served by it, too
-    since: Offsets = field(default_factory=dict)  # from where on the feed has that predicate
+    since: Offsets = field(default_factory=dict)  # from where on the feed has that interest
     outlets: dict[int, Outlet] = field(default_factory=dict)
     # By name, the offsets after which each is served; none: from the relay's begin.
     subscribers: dict[str, Offsets] = field(default_factory=dict)
@@ -276,10 +275,6 @@ class Relay:
     @property
     def root(self) -> Root:
         return self.parent
-
-    @property
-    def predicate(self) -> str | None:
-        return self.wanted
 
     @property
     def places(self) -> list[tuple[str, int]]:

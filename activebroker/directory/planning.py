@@ -104,7 +104,7 @@ def plan_move(
     suppliers: list[tuple[str, str]] = []
     for outlet, before in graph.feeds(channel):
         stage = by_node[outlet.node] if local else new[0]
-        inlet = Inlet(stage.id, stage.node, channel.predicate, makes=channel, recovers=True)
+        inlet = Inlet(stage.id, stage.node, channel.interest, makes=channel, recovers=True)
         flow = Flow(graph.new_id(), parent, outlet, inlet)
         inputs.append(flow)
         after = tuple(each.id for each in before)
@@ -186,7 +186,7 @@ def plan_offload(
 ) -> PlannedMove:
     """Plan to hand the flows `moved` of a supplier's outlet `own` over to a relay at `node`."""
     stage = Stage(graph.new_id(), node)
-    wanted = union(flow.inlet.predicate for flow in moved)
+    wanted = union(flow.inlet.interest for flow in moved)
     relay = Relay(f"relay {stage.id}", channel, request.supplier, own, node, wanted)
     outlet = Outlet(stage.id, node, own.supplier)
     inlet = Inlet(stage.id, node, wanted, relay, recovers=True)

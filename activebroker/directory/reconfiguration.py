@@ -14,7 +14,7 @@ from activebroker.directory.names import channel_named
 from activebroker.directory.parts import Derived, Flow, Next, Outlet
 from activebroker.directory.requests import Attempt, Change
 from activebroker.directory.wiring import Wiring
-from activebroker.matching import union
+from activebroker.matching import Interest, union
 from activebroker.protocol.orders import ChangeStage, KeepStage, ReportSent
 from activebroker.protocol.requests import Reconfigure
 from activebroker.protocol.specs import Offsets, later
@@ -41,13 +41,13 @@ def reconfigure(wiring: Wiring, body: Reconfigure) -> Change:
             f"{relays[0].supplier!r} has handed it over to {relays[0].at!r}. Derive it anew."
         )
     wanted = dict.fromkeys(
-        [channel.predicate, *(each.predicate for each in graph.feeding_inlets(channel))]
+        [channel.interest, *(each.interest for each in graph.feeding_inlets(channel))]
     )
-    wide = union([*wanted, body.envelope.predicate])
+    wide = union([*wanted, Interest(body.envelope.predicate)], certain=False)
     change = channel.next = Next(graph.new_id(), body.envelope)
     outcome: str | None = f"{STAYS}: a source of its events did not answer"
     try:
-        widened = yield from wiring.want(channel, wide, certain=False)
+        widened = yield from wiring.want(channel, wide)
         if widened is not None:
             sent = yield Attempt(
                 [(outlet.node, ReportSent(outlet.id, channel.name)) for outlet, _ in feeds]

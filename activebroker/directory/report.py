@@ -72,7 +72,7 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
         asked=channel.asked,
         instead=channel.instead,
         filter=channel.envelope.name,
-        predicate=channel.predicate,
+        predicate=channel.envelope.predicate,
         exact=channel.envelope.exact,
         owner=channel.owner if channel.owned else "",
         lease=channel.lease,

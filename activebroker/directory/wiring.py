@@ -8,6 +8,7 @@ from activebroker.core.errors import ActiveBrokerError, Unreachable
 from activebroker.directory.context import Context
 from activebroker.directory.parts import Channel, Derived, Flow, Stage
 from activebroker.directory.requests import Attempt, Calls, Change
+from activebroker.matching import Interest
 from activebroker.protocol.messages import CallBody, ExpectFlow, Greet
 from activebroker.protocol.orders import (
     CloseFlow,
@@ -90,7 +91,7 @@ class Wiring:
         """Let the relays of a channel be sent what their subscribers want together."""
         for relay in self.graph.relays_of(channel):
             if self.graph.rewant(relay) and relay.own.id in channel.outlets:
-                call = relay.own.node, SetPredicate(relay.own.id, relay.name, relay.wanted)
+                call = relay.own.node, SetPredicate(relay.own.id, relay.name, relay.interest)
                 answers = yield from self.tidy([call])
                 if answers and answers[0] is not None:
                     relay.since = answers[0]
@@ -98,20 +99,19 @@ class Wiring:
     def narrow(self, channel: Derived) -> Change:
         """Let a channel's filter be sent exactly what its envelope wants."""
         if not channel.closed and channel.next is None:
-            yield from self.want(channel, channel.predicate)
+            yield from self.want(channel, channel.interest)
 
-    def want(self, channel: Derived, predicate: str | None, certain: bool = True) -> Change:
-        """Change what a channel's filter is sent; not `certain`: that is wider than its predicate.
+    def want(self, channel: Derived, interest: Interest) -> Change:
+        """Change what a channel's filter is sent.
 
         Returns the offsets from which on each outlet that feeds it does so, None if one of them has
         not answered.
         """
         for inlet in self.graph.feeding_inlets(channel):
-            inlet.predicate, inlet.certain = predicate, certain
+            inlet.interest = interest
         feeds = [outlet for outlet, flows in self.graph.feeds(channel) if flows]
         answers = yield from self.tidy(
-            (outlet.node, SetPredicate(outlet.id, channel.name, predicate, certain))
-            for outlet in feeds
+            (outlet.node, SetPredicate(outlet.id, channel.name, interest)) for outlet in feeds
         )
         if len(answers) < len(feeds) or None in answers:
             return None

@@ -25,6 +25,7 @@ from activebroker.fabric.since import Since, condition, place
 from activebroker.fabric.subscription import Subscription
 from activebroker.fabric.supplier import Supplier
 from activebroker.filters import FIFOFilter, FilterSpec, analyse, pack
+from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.requests import (
     CloseChannel,
     Derive,
@@ -178,19 +179,19 @@ class Channel(Bound):
         start = None if since is None else place(since, until)
         if start is not None and until is None and not follow:
             start = structs.replace(start, until=self.positions().stop)
-        predicate = None if where is None else condition(where, self.type).to_json()
+        interest = EVERYTHING if where is None else Interest(condition(where, self.type).to_json())
         policy = SlowPolicy(when_slow, keep, patience, on_gap)
         if callback is not None:
             check_callback(callback)
         membership = self._membership
         inlet = membership.new_inlet()
-        events = EventQueue(self.name, self.type, policy, start, predicate)
+        events = EventQueue(self.name, self.type, policy, start, interest)
 
         def subscribe() -> Subscription:
             membership.open_inlet(inlet, events)
             try:
                 events.channel = membership.request(
-                    Subscribe(self.name, membership.node, inlet, start, predicate)
+                    Subscribe(self.name, membership.node, inlet, start, interest)
                 )
             except BaseException:  # Ctrl-C, too: nobody would take what comes
                 membership.close_inlet(inlet)

@@ -80,7 +80,7 @@ class Program:
             _insist(runtime, deriving, UnknownPlace, until, _underived)
         for inlet, queue in list(self.subscriptions.items()):
             runtime.open_inlet(inlet, queue)
-            subscribing = Subscribe(queue.channel, runtime.name, inlet, predicate=queue.predicate)
+            subscribing = Subscribe(queue.channel, runtime.name, inlet, interest=queue.interest)
             if (since := queue.since) is None:
                 _ask(runtime, subscribing, queue.end)
                 continue

@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Iterable
 from dataclasses import dataclass
-from functools import lru_cache
 from typing import Any
 
 import numpy as np
 
 from activebroker.events import ANY, Batch, Reading, dump
-from predicate_extract import FALSE, TRUE, Predicate, PredicateFormatError
+from activebroker.matching.interest import EVERYTHING, Interest
+from predicate_extract import Predicate
 from predicate_extract.backends.columns import mask
-
-log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
@@ -81,48 +77,26 @@ def split(chunk: Chunk, since: tuple[int, int], by_seq: bool) -> tuple[Chunk | N
     )
 
 
-@lru_cache(maxsize=4096)
-def parse(text: str | None) -> Predicate | None:
-    """The predicate of a JSON text; the text None stands for everything. Returns None if this
-    release cannot read the text, so that anything may be wanted."""
-    if text is None:
-        return TRUE
-    try:
-        return Predicate.from_json(text)
-    except PredicateFormatError as error:
-        log.warning("all events go to a filter whose predicate cannot be read here: %s", error)
-        return None
-
-
-def union(texts: Iterable[str | None]) -> str | None:
-    """The JSON text of what any of these predicates wants; None stands for everything."""
-    wanted: Predicate = FALSE
-    for text in texts:
-        if text is None or (predicate := parse(text)) is None:
-            return None
-        wanted = wanted | predicate
-    return wanted.to_json()
-
-
 class Selection:
     """What predicates select from a chunk. Each predicate is evaluated once, and untyped contents
     are read once."""
 
     def __init__(self, chunk: Chunk) -> None:
         self._chunk = chunk
-        self._found: dict[Predicate | None, Chunk | None] = {TRUE: chunk}
+        self._found: dict[Interest, Chunk | None] = {EVERYTHING: chunk}
         self._read: Reading | None = None
 
-    def of(self, predicate: Predicate | None) -> Chunk | None:
-        """The rows that a predicate wants: the chunk itself if it wants all, None if it wants none.
+    def of(self, interest: Interest) -> Chunk | None:
+        """The rows that are wanted: the chunk itself for everything, None if there are none.
 
         Rows on which the predicate raises are selected, since the filter raises on them, too. So
         are untyped contents that this process cannot read, and all rows if it cannot read the
         predicate.
         """
-        if predicate not in self._found:
-            self._found[predicate] = self._select(predicate)
-        return self._found[predicate]
+        if interest not in self._found:
+            part = self._select(interest.predicate)
+            self._found[interest] = part if part is None or interest.certain else doubted(part)
+        return self._found[interest]
 
     def _select(self, predicate: Predicate | None) -> Chunk | None:
         if predicate is None:
@@ -148,6 +122,6 @@ class Selection:
         return Chunk(batch.filter(keep), certain, chunk.upto, None, chunk.rows[keep])
 
 
-def select(chunk: Chunk, predicate: Predicate | None) -> Chunk | None:
+def select(chunk: Chunk, interest: Interest) -> Chunk | None:
     """What one predicate selects from a chunk; see `Selection`."""
-    return Selection(chunk).of(predicate)
+    return Selection(chunk).of(interest)

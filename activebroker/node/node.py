@@ -276,7 +276,7 @@ class Node:
             case TypeAnnounced(description):
                 self.registry.resolve(description)
             case CheckpointStored(stage_id):
-                self.stages.checkpoint_kept(stage_id)
+                self.stages.checkpoint_stored(stage_id)
             case Call(call_id, request):
                 answer = self._answer(source, call_id)
                 try:

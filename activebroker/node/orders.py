@@ -150,8 +150,8 @@ class Orders:
                 self._outlets.forget_subscriber(outlet, subscriber)
             case ReportSent(outlet, subscriber):
                 return self._outlets.sent_to(outlet, subscriber)
-            case SetPredicate(outlet, subscriber, predicate, certain):
-                return self._outlets.set_predicate(outlet, subscriber, predicate, certain)
+            case SetPredicate(outlet, subscriber, interest):
+                return self._outlets.set_predicate(outlet, subscriber, interest)
             case CloseInlet(inlet, flows):
                 self._inlets.complete(inlet, flows)
             case AbandonInlet(inlet, reason):

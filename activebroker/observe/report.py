@@ -8,7 +8,7 @@ import msgspec
 from msgspec import structs
 from msgspec.structs import asdict
 
-from activebroker.matching import parse
+from activebroker.matching import Interest
 from activebroker.protocol.status import (
     ChannelStatus,
     EndedMove,
@@ -202,7 +202,7 @@ def _node(member: MemberStatus, counters: NodeStatus) -> Node:
 
 def _channel(told: ChannelStatus) -> Channel:
     wire = told.predicate
-    predicate = None if wire is None else str(parse(wire) or "of another release")
+    predicate = None if wire is None else str(Interest(wire).predicate or "of another release")
     return msgspec.convert({**asdict(told), "predicate": predicate}, Channel)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from activebroker.filters import Envelope
+from activebroker.matching import Interest
 from activebroker.protocol.specs import (
     FlowSpec,
     Offsets,
@@ -86,8 +87,7 @@ class SetPredicate(Message, frozen=True):
 
     outlet: int
     subscriber: str
-    predicate: str | None
-    certain: bool = True  # False: the predicate is wider than the filter's
+    interest: Interest
 
 
 class ChangeStage(Message, frozen=True):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
+from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.specs import (
     LogSpec,
     Member,
@@ -69,7 +70,7 @@ class Subscribe(Message, frozen=True):
     node: str
     inlet: int
     since: Since | None = None
-    predicate: str | None = None  # which events; None: all
+    interest: Interest = EVERYTHING
 
 
 class FindLog(Message, frozen=True):

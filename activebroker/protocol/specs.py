@@ -8,7 +8,7 @@ import msgspec
 
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
-from activebroker.matching import parse
+from activebroker.matching import EVERYTHING, Interest
 from derivation.protocol import Count as Count
 from derivation.protocol import Offset as Offset
 from derivation.protocol import Offsets as Offsets
@@ -74,7 +74,7 @@ class FlowSpec(msgspec.Struct, frozen=True):
     source: str  # the outlet's node
     inlet: int
     target: str  # the inlet's node
-    predicate: str | None = None  # the JSON of what the inlet wants; None: everything
+    interest: Interest = EVERYTHING  # of the inlet
     after: tuple[int, ...] = ()  # the inlet holds the flow until all of these have ended there
     since: Offsets = {}  # what the subscriber has already, and is not sent
     supplier: str | None = None  # None if the flow comes from a filter
@@ -85,11 +85,7 @@ class FlowSpec(msgspec.Struct, frozen=True):
     resumes: bool = False
     follows: bool = False  # the flow also follows what the inlet has of the supplier by then
     began: Offsets = {}  # what was before is not for the subscriber, and not retained
-    certain: bool = True  # False: the predicate is wider than the filter's
     log: Since | None = None  # begin with what a log has; None: with what comes next
-
-    def __post_init__(self) -> None:
-        parse(self.predicate)  # so that a bad predicate is found while the message is decoded
 
 
 class Checkpoint(msgspec.Struct, frozen=True):

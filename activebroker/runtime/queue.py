@@ -13,6 +13,7 @@ from operator import length_hint
 
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded
 from activebroker.events import Batch, Event, EventType, Unreadable
+from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.specs import Since
 from activebroker.runtime.backlog import SlowPolicy, Waiting, backlog_of
 from activebroker.runtime.waiting import Condition
@@ -29,11 +30,11 @@ class EventQueue:
         type: EventType,
         policy: SlowPolicy,
         since: Since | None = None,
-        predicate: str | None = None,
+        interest: Interest = EVERYTHING,
     ) -> None:
         self.channel = channel
         self.since = since  # where in the channel's log it begins
-        self.predicate = predicate  # the JSON of what it wants of the log; None: everything
+        self.interest = interest  # in the events of the log
         self.type = type
         self.policy = policy
         # The events of the batch in hand that nobody has taken yet. An iterator over a list: its

@@ -245,8 +245,8 @@ class _Faults:
             host = rng.choice((0, 0, host) if do != "crash" else (0, host))
             fault = Fault(0.0, do, host, other, seconds, both, aim)
         else:
-            amid, late = (0.1, until + 0.1), (until + 0.3, until + 3.0)
-            at = rng.uniform(*rng.choice(((0.0, 0.2), amid, amid, amid, late)))
+            during, late = (0.1, until + 0.1), (until + 0.3, until + 3.0)
+            at = rng.uniform(*rng.choice(((0.0, 0.2), during, during, during, late)))
             fault = Fault(at, do, host, other, seconds, both)
         self._drawn.append(fault)
         return fault

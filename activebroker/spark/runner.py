@@ -27,7 +27,7 @@ from activebroker.filters import (
     RunResult,
     make_runner,
 )
-from activebroker.matching import parse
+from activebroker.matching import Interest
 from activebroker.spark.executors import check
 from activebroker.spark.gateway import ended, is_alive, is_remote
 from activebroker.spark.job import (
@@ -298,7 +298,7 @@ def _column(envelope: Envelope, input: EventType) -> Column | None:
 
     from predicate_extract.backends.sql import to_sql  # needs the extra
 
-    if input is ANY or (predicate := parse(envelope.predicate)) is None:
+    if input is ANY or (predicate := Interest(envelope.predicate).predicate) is None:
         return None
     keep, _ = to_sql(predicate, input.schema, "spark")
     return None if keep is None else functions.expr(keep)

@@ -11,14 +11,13 @@ from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from activebroker.matching import Chunk, Selection, doubted, parse
+from activebroker.matching import EVERYTHING, Chunk, Interest, Selection
 from activebroker.node.dataplane.inlet import supplier_of
 from activebroker.node.dataplane.outlet import Carry, OutFlow, Outlet, Subscriber
 from activebroker.node.effects import LogRead, LogState, ReadLog
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.specs import NOWHERE, FlowSpec, LogInfo, Offset, Offsets, Since, later
 from derivation.protocol import Error
-from predicate_extract import TRUE, Predicate
 
 READ = 1 << 20  # bytes to read at a time
 
@@ -28,8 +27,7 @@ class Wanted:
     """What a subscriber wants from a position on."""
 
     position: int
-    predicate: Predicate | None
-    certain: bool
+    interest: Interest
 
 
 @dataclass(slots=True)
@@ -95,11 +93,11 @@ class LogOutlet(Outlet):
         subscriber.since = {**cursor.since, **subscriber.since}
         self._end_if_due(spec.subscriber)
 
-    def set_predicate(self, subscriber: str, predicate: str | None, certain: bool = True) -> None:
+    def set_predicate(self, subscriber: str, interest: Interest) -> None:
         """Change what a subscriber wants of that which is not in the log yet."""
         cursor, known = self.cursors.get(subscriber), self.subscribers.get(subscriber)
         if cursor is not None and known is not None:
-            cursor.wanted.append(Wanted(self.position, parse(predicate), certain))
+            cursor.wanted.append(Wanted(self.position, interest))
 
     def drop(self, subscriber: str) -> None:
         super().drop(subscriber)
@@ -135,7 +133,7 @@ class LogOutlet(Outlet):
                     READ,
                     cursor.start,
                     dict(subscriber.since),
-                    selects=subscriber.predicate != TRUE,
+                    selects=subscriber.interest != EVERYTHING,
                 )
 
     @property
@@ -215,8 +213,7 @@ class LogOutlet(Outlet):
         """Give a subscriber the next item, as far as it wants that and does not have it."""
         assert cursor.position is not None
         while cursor.wanted and cursor.wanted[0].position <= cursor.position:
-            wanted = cursor.wanted.popleft()
-            subscriber.predicate, subscriber.certain = wanted.predicate, wanted.certain
+            subscriber.interest = cursor.wanted.popleft().interest
         supplier = supplier_of(item)
         had = subscriber.since.get(supplier, NOWHERE)
         part: Chunk | StreamEnded | None = item
@@ -230,8 +227,7 @@ class LogOutlet(Outlet):
             if subscriber.flow is not None:
                 subscriber.flow.offered_events += item.batch.num_rows
                 subscriber.flow.offered_bytes += item.nbytes
-            selected = selection.of(subscriber.predicate)
-            part = doubted(selected) if selected and not subscriber.certain else selected
+            part = selection.of(subscriber.interest)
         if part is not None:
             self._give(subscriber, supplier, part)
         subscriber.since.pop(supplier, None)

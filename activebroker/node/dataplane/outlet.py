@@ -17,11 +17,18 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 
 from activebroker.events import ANY
-from activebroker.matching import Chunk, Selection, doubted, parse, renumbered, select, split
+from activebroker.matching import (
+    Chunk,
+    Interest,
+    Selection,
+    doubted,
+    renumbered,
+    select,
+    split,
+)
 from activebroker.protocol.flows import FlowEnded, StreamEnded
 from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets
 from derivation.protocol import Error
-from predicate_extract import Predicate
 
 WINDOW = 4 << 20  # bytes of a flow that may be under way
 RETAINED = 2 * WINDOW  # bytes retained for a subscriber before the producer pauses
@@ -36,9 +43,8 @@ Carry = Callable[["OutFlow", Item], None]
 class Subscriber:
     """A subscription, a filter or a relay that wants the outlet's events."""
 
-    predicate: Predicate | None
+    interest: Interest
     retains: bool  # what it has not acknowledged is retained for it
-    certain: bool = True  # False: the predicate is wider than the filter's
     tracks: bool = False  # it acknowledges, whether or not anything is retained for it
     since: Offsets = field(default_factory=dict)  # what it has already
     flow: OutFlow | None = None
@@ -209,11 +215,8 @@ class Outlet:
         over = self.ended or (spec.resumes and self.begun and not known)
         retained = subscriber.retained if subscriber is not None else deque()
         subscriber = self.subscribers[spec.subscriber] = Subscriber(
-            parse(spec.predicate)
-            if subscriber is None or not spec.resumes
-            else subscriber.predicate,
+            spec.interest if subscriber is None or not spec.resumes else subscriber.interest,
             retains,
-            spec.certain if subscriber is None or not spec.resumes else subscriber.certain,
             self.tracks,
             since,
             acknowledged=dict(spec.began),
@@ -232,10 +235,10 @@ class Outlet:
             # Even if the outlet has ended, the directory may count on this flow.
             self.end_flow(spec.id, finished=self.ended, error=self.error, retains=True)
 
-    def set_predicate(self, subscriber: str, predicate: str | None, certain: bool = True) -> None:
+    def set_predicate(self, subscriber: str, interest: Interest) -> None:
         """Change what a subscriber wants, even if it has no flow now."""
         if (known := self.subscribers.get(subscriber)) is not None:
-            known.predicate, known.certain = parse(predicate), certain
+            known.interest = interest
 
     def close(self, flow_id: int) -> None:
         """Stop at once: the inlet is gone, though its subscriber may come back elsewhere."""
@@ -333,9 +336,7 @@ class Outlet:
             flow = subscriber.flow
             # On objects, a predicate costs as much as a filter that only looks at them.
             beside = flow is not None and flow.beside and chunk.batch.type is ANY
-            part = chunk if beside else selection.of(subscriber.predicate)
-            if part is not None and (beside or not subscriber.certain):
-                part = doubted(part)
+            part = doubted(chunk) if beside else selection.of(subscriber.interest)
             if flow is not None:
                 flow.offered_events += rows
                 flow.offered_bytes += nbytes
@@ -460,8 +461,8 @@ class Outlet:
         supplier = chunk.batch.supplier
         if chunk.upto <= subscriber.since[supplier] and not subscriber.retains:
             return
-        if (part := select(chunk, subscriber.predicate)) is not None:
-            self._give(subscriber, supplier, part if subscriber.certain else doubted(part))
+        if (part := select(chunk, subscriber.interest)) is not None:
+            self._give(subscriber, supplier, part)
         if chunk.upto >= subscriber.since[supplier]:
             del subscriber.since[supplier]
 

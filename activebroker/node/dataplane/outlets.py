@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from msgspec import structs
 
 from activebroker.core.errors import ActiveBrokerError, ProtocolError
-from activebroker.matching import Chunk
+from activebroker.matching import Chunk, Interest
 from activebroker.node.dataplane.logged import LogOutlet
 from activebroker.node.dataplane.outlet import Item, OutFlow, Outlet
 from activebroker.node.dataplane.plane import Arrival, Plane
@@ -199,13 +199,11 @@ class Outlets:
         known = outlet.subscribers.get(subscriber) if outlet is not None else None
         return dict(known.sent) if known is not None else {}
 
-    def set_predicate(
-        self, outlet_id: int, subscriber: str, predicate: str | None, certain: bool = True
-    ) -> Offsets:
+    def set_predicate(self, outlet_id: int, subscriber: str, interest: Interest) -> Offsets:
         """Change a subscriber's predicate; return the offsets from which on it applies."""
         if (outlet := self._plane.outlets.get(outlet_id)) is None:
             return {}
-        outlet.set_predicate(subscriber, predicate, certain)
+        outlet.set_predicate(subscriber, interest)
         return dict(outlet.offsets)
 
     def forget_subscriber(self, outlet_id: int, subscriber: str) -> None:

@@ -102,7 +102,7 @@ class Stages:
         stage.inlet.leaving.clear()
         self._plane.touch(stage.spec.id)
 
-    def checkpoint_kept(self, stage_id: int) -> None:
+    def checkpoint_stored(self, stage_id: int) -> None:
         """The directory has a stage's checkpoint: acknowledge the inputs before it."""
         if (stage := self._plane.stages.get(stage_id)) is not None:
             waited = stage.saving.wanted

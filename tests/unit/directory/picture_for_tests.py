@@ -7,20 +7,21 @@ from activebroker.directory.parts import Channel, Derived, Flow, Inlet, Outlet, 
 from activebroker.directory.planning import plan_offload
 from activebroker.events import ANY, describe
 from activebroker.filters import Envelope
+from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.requests import Offload
 from predicate_extract import extract
 
 ANY_TYPE = describe(ANY)
-HIGH = extract(lambda item: item.price > 5).predicate.to_json()
-LOW = extract(lambda item: item.price < 3).predicate.to_json()
+HIGH = Interest(extract(lambda item: item.price > 5).predicate.to_json())
+LOW = Interest(extract(lambda item: item.price < 3).predicate.to_json())
 
 
-def envelope(predicate: str = HIGH, shared: bool = False) -> Envelope:
+def envelope(interest: Interest = HIGH, shared: bool = False) -> Envelope:
     return Envelope(
         name="Late",
         source=None,
         code_hash="",
-        predicate=predicate,
+        predicate=interest.json,
         exact=True,
         only_looks=False,
         reads=None,
@@ -97,7 +98,7 @@ class Trade:
         return self.graph.place(channel, node)
 
     def subscribe(
-        self, id: int, node: str, channel: Channel, predicate: str | None = None
+        self, id: int, node: str, channel: Channel, predicate: Interest = EVERYTHING
     ) -> Inlet:
         """A subscription, not connected yet."""
         inlet = channel.inlets[id] = Inlet(id, node, predicate)

@@ -106,7 +106,7 @@ def test_it_begins_where_it_was_derived(bench: Bench) -> None:
     assert (bench.beside.at, bench.places()) == ("consumer", ["b2"])
     assert (bench.beside.asked, bench.beside.instead) == (SUPPLIER, "no numpy at a")
     (into,) = [flow for id in bench.beside.stages for flow in bench.graph.into(id)]
-    assert (into.outlet.node, into.inlet.predicate) == ("a", bench.beside.predicate)
+    assert (into.outlet.node, into.inlet.interest) == ("a", bench.beside.interest)
 
 
 def test_else_it_begins_at_a_broker(bench: Bench) -> None:

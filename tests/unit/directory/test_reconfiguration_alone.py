@@ -14,13 +14,13 @@ from activebroker.core.errors import (
 )
 from activebroker.directory.parts import SUPPLIER
 from activebroker.directory.reconfiguration import reconfigure
-from activebroker.matching import union
+from activebroker.matching import Interest, union
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.orders import ChangeStage, KeepStage, ReportSent, SetPredicate
 from activebroker.protocol.requests import Reconfigure
 from activebroker.protocol.specs import Offsets
 
-WIDE = union([HIGH, LOW])
+WIDE = union([HIGH, LOW], certain=False)
 WIDENED: Offsets = {"A": (1, 7)}
 SENT: Offsets = {"A": (1, 9)}
 SILENT = DeadlineExceeded("no answer")
@@ -49,9 +49,9 @@ class Bench(Fabric):
         self.late.envelope, self.late.next = self.late.next.envelope, None
         return True
 
-    def wants(self) -> list[tuple[str | None, bool]]:
+    def wants(self) -> list[Interest]:
         """What the filter is sent, and whether that is no more than it forwards."""
-        return [(inlet.predicate, inlet.certain) for inlet in self.graph.feeding_inlets(self.late)]
+        return [inlet.interest for inlet in self.graph.feeding_inlets(self.late)]
 
     def kinds(self) -> list[tuple[str, type[CallBody]]]:
         return [(node, type(body)) for node, body in self.asked]
@@ -68,12 +68,12 @@ def test_a_filter_changes_behind_what_was_sent_for_the_old_parameters(bench: Ben
     own, stage = bench.trade.own.id, bench.trade.stage.id
     (change,) = [body for _, body in bench.asked if isinstance(body, ChangeStage)]
     assert bench.asked == [
-        ("a", SetPredicate(own, "x.Late", WIDE, certain=False)),
+        ("a", SetPredicate(own, "x.Late", WIDE)),
         ("a", ReportSent(own, "x.Late")),
         ("b1", ChangeStage(stage, change.change, envelope(LOW), {own: SENT}, WIDENED)),
         ("a", SetPredicate(own, "x.Late", LOW)),
     ]
-    assert bench.late.envelope == envelope(LOW) and bench.wants() == [(LOW, True)]
+    assert bench.late.envelope == envelope(LOW) and bench.wants() == [LOW]
 
 
 @pytest.mark.parametrize(
@@ -90,7 +90,7 @@ def test_a_filter_that_does_not_change_is_sent_what_it_was(
     bench.replies["b1", ChangeStage] = answer
     with pytest.raises(ReconfigurationFailed, match=f"The filter of channel 'x.Late' {why}"):
         bench.change()
-    assert bench.late.next is None and bench.wants() == [(HIGH, True)]
+    assert bench.late.next is None and bench.wants() == [HIGH]
 
 
 @pytest.mark.parametrize("source", [SetPredicate, ReportSent])
@@ -101,14 +101,14 @@ def test_it_does_not_change_if_a_source_does_not_answer(
     with pytest.raises(ReconfigurationFailed, match="a source of its events did not answer"):
         bench.change()
     assert ("b1", ChangeStage) not in bench.kinds()
-    assert bench.late.envelope == envelope(HIGH) and bench.wants() == [(HIGH, True)]
+    assert bench.late.envelope == envelope(HIGH) and bench.wants() == [HIGH]
 
 
 def test_one_that_does_not_get_so_far_in_time_keeps_its_parameters(bench: Bench) -> None:
     bench.replies |= {("b1", ChangeStage): SILENT, ("b1", KeepStage): True}
     with pytest.raises(ReconfigurationFailed, match="'b1' did not get so far in time"):
         bench.change()
-    assert bench.late.next is None and bench.wants() == [(HIGH, True)]
+    assert bench.late.next is None and bench.wants() == [HIGH]
 
 
 def test_one_that_has_changed_too_late_to_be_kept_from_it_is_sent_both(bench: Bench) -> None:
@@ -116,7 +116,7 @@ def test_one_that_has_changed_too_late_to_be_kept_from_it_is_sent_both(bench: Be
     with pytest.raises(ReconfigurationFailed, match="is still changing"):
         bench.change()
     assert bench.late.next is not None and bench.late.next.late
-    assert bench.wants() == [(WIDE, False)]
+    assert bench.wants() == [WIDE]
 
 
 def test_of_one_at_its_suppliers_some_may_change_and_others_not(bench: Bench) -> None:
@@ -139,7 +139,7 @@ def test_what_a_node_refuses_ends_it_as_it_began(bench: Bench) -> None:
     bench.replies["b1", ChangeStage] = ActiveBrokerError("broken")
     with pytest.raises(ActiveBrokerError, match="broken"):
         bench.change()
-    assert bench.late.next is None and bench.wants() == [(HIGH, True)]
+    assert bench.late.next is None and bench.wants() == [HIGH]
 
 
 def test_a_channel_with_suppliers_has_no_filter(bench: Bench) -> None:

@@ -103,13 +103,13 @@ def test_who_is_offloaded_stays_with_its_relay_where_it_moves(picture: Picture) 
 
 def test_a_relay_wants_what_its_subscribers_want_together(picture: Picture) -> None:
     relay = picture.offload("atlanta", "west", "home")
-    assert relay.wanted == union([HIGH, LOW])
+    assert relay.interest == union([HIGH, LOW])
     assert not picture.graph.rewant(relay)
     picture.graph.remove_inlet(picture.x, 902)
     assert picture.graph.rewant(relay)
-    assert relay.wanted == HIGH and list(relay.subscribers) == ["inlet 901"]
+    assert relay.interest == HIGH and list(relay.subscribers) == ["inlet 901"]
     (stage_id,) = relay.stages
-    assert picture.x.inlets[stage_id].predicate == HIGH
+    assert picture.x.inlets[stage_id].interest == HIGH
 
 
 def test_a_relay_is_placed_as_a_stage_without_a_filter(picture: Picture) -> None:

@@ -8,7 +8,7 @@ from picture_for_tests import HIGH, LOW, Trade, envelope
 
 from activebroker.core.errors import DeadlineExceeded, Unreachable
 from activebroker.directory.parts import Next
-from activebroker.matching import union
+from activebroker.matching import Interest, union
 from activebroker.protocol.messages import ExpectFlow, Greet
 from activebroker.protocol.orders import OpenFlow, SetPredicate
 from activebroker.protocol.specs import Offsets
@@ -152,14 +152,14 @@ def test_a_filter_is_sent_more_from_the_offsets_that_its_sources_tell(
     other = trade.supplier("B", "c")
     trade.connect()
     fabric.replies |= {("a", SetPredicate): AT, ("c", SetPredicate): {"B": (2, 0)}}
-    widened = fabric.carry_out(fabric.wiring.want(trade.late, None, certain=False))
+    widened = fabric.carry_out(fabric.wiring.want(trade.late, Interest(certain=False)))
     assert fabric.asked == [
-        ("a", SetPredicate(trade.own.id, "x.Late", None, False)),
-        ("c", SetPredicate(other.id, "x.Late", None, False)),
+        ("a", SetPredicate(trade.own.id, "x.Late", Interest(certain=False))),
+        ("c", SetPredicate(other.id, "x.Late", Interest(certain=False))),
     ]
     assert widened == {trade.own.id: AT, other.id: {"B": (2, 0)}}
-    assert [(p.predicate, p.certain) for p in fabric.graph.feeding_inlets(trade.late)] == [
-        (None, False)
+    assert [p.interest for p in fabric.graph.feeding_inlets(trade.late)] == [
+        Interest(certain=False)
     ]
 
 

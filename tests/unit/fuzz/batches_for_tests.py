@@ -22,7 +22,7 @@ from activebroker.core.errors import ProtocolError
 from activebroker.events import ANY, Batch, EventType, Shape, Zone, concat, dump, encode, load
 from activebroker.events.columns import checking
 from activebroker.events.columns.untyped import _parts
-from activebroker.matching import Chunk, select, split
+from activebroker.matching import Chunk, Interest, select, split
 from predicate_extract import extract
 
 
@@ -126,7 +126,7 @@ def use(batch: Batch) -> None:
     if rows:
         split(Chunk(batch, upto=(1, batch.last_seq + 1)), (1, int(batch.seqs[0]) + 1), by_seq=True)
     for predicate in PREDICATES.get(batch.type.cls, []):
-        select(Chunk(batch, upto=(1, rows)), predicate)
+        select(Chunk(batch, upto=(1, rows)), Interest(predicate.to_json()))
     if batch.type is ANY:
         # What is in a pickle is another matter: whoever may publish untyped events may run code.
         assert len(_parts(batch.columns.columns[2:])[0]) == rows

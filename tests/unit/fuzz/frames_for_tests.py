@@ -33,6 +33,7 @@ from activebroker.events import (
     encode as encode_events,
 )
 from activebroker.filters import Envelope
+from activebroker.matching import Interest
 from activebroker.node.effects import (
     Deliver,
     DrainSupplier,
@@ -163,6 +164,8 @@ class Drawn:
         made = get_origin(of) or of
         names = made.__struct_fields__ if issubclass(made, msgspec.Struct) else hints
         values = {name: self.value(hints[name], depth + 1) for name in names}
+        if of is Interest and self._draw.random() < 0.8:
+            values["json"] = self._draw.choice(WANTED)
         if "predicate" in values:
             values["predicate"] = self._draw.choice(WANTED)
         return of(**values)

@@ -10,7 +10,7 @@ import pyarrow as pa
 import pytest
 
 from activebroker.events import ANY, Batch, EventType, encode
-from activebroker.matching import Chunk, parse, select, union
+from activebroker.matching import EVERYTHING, Chunk, Interest, select, union
 from predicate_extract import TRUE, extract
 
 
@@ -21,7 +21,7 @@ class Trade:
 
 
 TRADE = EventType.of(Trade)
-DEAR = extract(lambda trade: trade.price > 100, schema=TRADE.schema).predicate
+DEAR = Interest(extract(lambda trade: trade.price > 100, schema=TRADE.schema).predicate.to_json())
 
 
 def trades(*prices: float | None) -> Chunk:
@@ -34,17 +34,17 @@ def untyped(*contents: Any) -> Chunk:
 
 def test_everything_is_the_chunk_itself() -> None:
     chunk = trades(1.0)
-    assert select(chunk, TRUE) is chunk
-    assert select(chunk, parse(None)) is chunk
+    assert select(chunk, Interest(TRUE.to_json())) is chunk
+    assert select(chunk, EVERYTHING) is chunk
 
 
 @pytest.mark.parametrize("text", ['{"version":99,"predicate":["always",false]}', "{}", "nonsense"])
 def test_where_the_predicate_cannot_be_read_the_filter_has_to_see_everything(text: str) -> None:
     chunk = trades(1.0, 200.0)
-    selected = select(chunk, parse(text))
+    selected = select(chunk, Interest(text))
     assert selected is not None and not selected.certain
     assert selected.batch is chunk.batch
-    assert union([DEAR.to_json(), text]) is None
+    assert union([DEAR, Interest(text)]) == EVERYTHING
 
 
 def test_only_what_matches_is_kept() -> None:
@@ -68,12 +68,12 @@ def test_rows_on_which_the_filter_would_raise_are_kept_and_marked() -> None:
 
 
 def test_untyped_contents_are_read_as_the_filter_reads_them() -> None:
-    dear = extract(lambda trade: trade.price > 100).predicate
+    dear = Interest(extract(lambda trade: trade.price > 100).predicate.to_json())
     # A dict has no attribute `price`: the filter raises there, and has to see it.
     part = select(untyped(Trade("a", 1.0), {"price": 1.0}, Trade("b", 200.0), 17), dear)
     assert part is not None and not part.certain
     assert part.batch.seqs.tolist() == [1, 2, 3]
-    keyed = extract(lambda trade: trade["price"] > 100).predicate
+    keyed = Interest(extract(lambda trade: trade["price"] > 100).predicate.to_json())
     part = select(untyped({"price": 1.0}, {"price": 200.0}), keyed)
     assert part is not None and part.batch.seqs.tolist() == [1]
 
@@ -85,7 +85,7 @@ def test_contents_that_cannot_be_read_here_are_kept() -> None:
     column = pa.array([foreign], pa.large_binary())
     columns = readable.columns.set_column(2, readable.columns.schema.field(2), column)
     unreadable = Chunk(Batch("A", ANY, columns))
-    dear = extract(lambda trade: trade.price > 100).predicate
+    dear = Interest(extract(lambda trade: trade.price > 100).predicate.to_json())
     part = select(unreadable, dear)
     assert part is not None and not part.certain and part.batch.num_rows == 1
 
@@ -96,6 +96,6 @@ def test_beside_them_the_predicate_decides_as_always() -> None:
     pickles[1] = pickles[1].replace(b"Trade", b"Trado")
     column = pa.array(pickles, pa.large_binary())
     columns = good.columns.set_column(2, good.columns.schema.field(2), column)
-    dear = extract(lambda trade: trade.price > 100).predicate
+    dear = Interest(extract(lambda trade: trade.price > 100).predicate.to_json())
     part = select(Chunk(Batch("A", ANY, columns)), dear)
     assert part is not None and part.batch.seqs.tolist() == [1, 2]

@@ -9,6 +9,7 @@ from chunks_for_tests import chunk
 from msgspec import structs
 from test_stage import Bench, ended, envelope, result, taken
 
+from activebroker.matching import Interest
 from activebroker.node.dataplane.changing import SOURCE_LOST, Changing
 from activebroker.node.dataplane.inlet import InFlow
 from activebroker.node.dataplane.outlet import OutFlow, Outlet
@@ -205,10 +206,10 @@ def test_what_is_wider_than_a_filter_is_sent_as_not_certain() -> None:
         sent.append(item.certain)
 
     outlet = Outlet(1, "late", "A", carry)
-    low = extract(lambda note: note.group < 3).predicate.to_json()
+    low = Interest(extract(lambda note: note.group < 3).predicate.to_json())
     outlet.open(FlowSpec(1, 1, "here", 50, "there", low, subscriber="late.X"))
     outlet.emit(chunk(1))
-    outlet.set_predicate("late.X", None, certain=False)
+    outlet.set_predicate("late.X", Interest(certain=False))
     outlet.emit(chunk(5, first=1))
     outlet.set_predicate("late.X", low)
     outlet.emit(chunk(2, first=2))

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from activebroker.core.errors import NotInLog, flatten
-from activebroker.matching import Chunk
+from activebroker.matching import EVERYTHING, Chunk, Interest
 from activebroker.node.dataplane.logged import LogOutlet
 from activebroker.node.dataplane.outlet import WINDOW, OutFlow
 from activebroker.node.effects import LogRead, ReadLog
@@ -22,7 +22,7 @@ from activebroker.simulation.logs import MemoryLog
 from predicate_extract import extract
 
 ALL = Since()
-EVEN = extract(lambda note: note.group % 2 == 0).predicate.to_json()
+EVEN = Interest(extract(lambda note: note.group % 2 == 0).predicate.to_json())
 
 
 class Logged:
@@ -43,7 +43,7 @@ class Logged:
         self,
         flow: int,
         log: Since | None = None,
-        predicate: str | None = None,
+        predicate: Interest = EVERYTHING,
         since: Offsets | None = None,
         resumes: bool = False,
         subscriber: str = "",
@@ -178,7 +178,7 @@ def test_a_predicate_selects_of_what_was_and_of_what_comes(logged: Logged) -> No
 def test_a_changed_predicate_holds_from_the_events_that_come_next(logged: Logged) -> None:
     logged.events(1, 2, 3)
     logged.open(7, ALL, EVEN)
-    logged.outlet.set_predicate("inlet 7", None)
+    logged.outlet.set_predicate("inlet 7", EVERYTHING)
     logged.events(5)
     logged.settle()
     logged.events(7)
@@ -266,16 +266,16 @@ def test_what_is_no_longer_kept_ends_the_flow_with_an_error(logged: Logged) -> N
 @pytest.mark.parametrize(
     ("log", "since", "predicate", "expected"),
     [
-        (ALL, {"A": (1, 1)}, None, None),  # after the death of the log's broker
-        (Since(had={"A": (1, 1)}), {}, None, None),  # in another fabric
-        (Since(position=0, until=3), {}, None, None),
+        (ALL, {"A": (1, 1)}, EVERYTHING, None),  # after the death of the log's broker
+        (Since(had={"A": (1, 1)}), {}, EVERYTHING, None),  # in another fabric
+        (Since(position=0, until=3), {}, EVERYTHING, None),
         (Since(position=0, until=3), {"A": (1, 1)}, EVEN, None),
-        (ALL, {"A": (1, 2)}, None, [4]),
+        (ALL, {"A": (1, 2)}, EVERYTHING, [4]),
         (ALL, {"A": (1, 1)}, EVEN, [4]),  # it was sent nothing of what it does not want
     ],
 )
 def test_one_that_resumes_is_told_of_a_gap(
-    logged: Logged, log: Since, since: Offsets, predicate: str | None, expected: list[int] | None
+    logged: Logged, log: Since, since: Offsets, predicate: Interest, expected: list[int] | None
 ) -> None:
     for number in (2, 3, 4):
         logged.events(number)
@@ -373,7 +373,7 @@ def test_each_gets_what_it_wants_whatever_comes_when(
                 opened[flows] = which, begin
                 since, predicate = (
                     None if which == "now" else ALL,
-                    EVEN if which == "even" else None,
+                    EVEN if which == "even" else EVERYTHING,
                 )
                 logged.open(flows, since, predicate)
                 flows += 1

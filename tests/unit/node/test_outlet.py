@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from chunks_for_tests import chunk, groups
 
-from activebroker.matching import Chunk
+from activebroker.matching import EVERYTHING, Chunk, Interest
 from activebroker.node.dataplane.outlet import WINDOW, OutFlow, Outlet
 from activebroker.protocol.flows import FlowEnded
 from activebroker.protocol.specs import FlowSpec
@@ -28,7 +28,7 @@ class Sent:
     def shown(self) -> list[tuple[int, Any]]:
         return [(flow, groups(item)) for flow, item in self.items]
 
-    def open(self, flow: int, predicate: str | None = None, since: int = 0) -> None:
+    def open(self, flow: int, predicate: Interest = EVERYTHING, since: int = 0) -> None:
         offsets = {"A": (1, since)} if since else {}
         subscriber = f"inlet {50 + flow}"
         spec = FlowSpec(
@@ -43,12 +43,12 @@ def sent() -> Sent:
 
 
 BIG = WINDOW // 2 + 1
-HIGH = extract(lambda note: note.group > 5).predicate.to_json()
-LOW = extract(lambda note: note.group < 3).predicate.to_json()
+HIGH = Interest(extract(lambda note: note.group > 5).predicate.to_json())
+LOW = Interest(extract(lambda note: note.group < 3).predicate.to_json())
 
 
 def test_each_flow_gets_what_its_predicate_wants(sent: Sent) -> None:
-    for flow, predicate in ((1, None), (2, HIGH), (3, LOW)):
+    for flow, predicate in ((1, EVERYTHING), (2, HIGH), (3, LOW)):
         sent.open(flow, predicate)
     sent.outlet.emit(chunk(1, 7, 2, 4))
     sent.outlet.emit(chunk(4, 4))
@@ -77,7 +77,7 @@ def test_a_flow_may_start_amid_the_stream(sent: Sent) -> None:
 def test_a_changed_predicate_holds_for_what_comes_next(sent: Sent) -> None:
     sent.open(1, HIGH)
     sent.outlet.emit(chunk(1))
-    sent.outlet.set_predicate("inlet 51", None)
+    sent.outlet.set_predicate("inlet 51", EVERYTHING)
     sent.outlet.emit(chunk(1))
     assert sent.shown == [(1, [1])]
 
@@ -141,7 +141,7 @@ def test_a_flow_is_finished_behind_what_is_still_on_its_way(sent: Sent) -> None:
 
 def test_a_subscriber_that_resumes_before_the_outlet_has_begun_is_served(sent: Sent) -> None:
     """Its other place was lost amid a move, before the new place took over."""
-    spec = FlowSpec(1, 1, "here", 51, "there", None, subscriber="late.Few", resumes=True)
+    spec = FlowSpec(1, 1, "here", 51, "there", EVERYTHING, subscriber="late.Few", resumes=True)
     sent.outlet.begun = False
     sent.outlet.open(spec, retains=True)
     sent.outlet.begun = True
@@ -150,6 +150,6 @@ def test_a_subscriber_that_resumes_before_the_outlet_has_begun_is_served(sent: S
 
 
 def test_a_subscriber_that_resumes_where_it_is_unknown_has_nothing_to_expect(sent: Sent) -> None:
-    sent.outlet.open(FlowSpec(1, 1, "here", 51, "there", None, subscriber="late.Few", resumes=True))
+    sent.outlet.open(FlowSpec(1, 1, "here", 51, "there", EVERYTHING, subscriber="late.Few", resumes=True))
     ((flow, end),) = sent.items
     assert flow == 1 and isinstance(end, FlowEnded) and not end.finished

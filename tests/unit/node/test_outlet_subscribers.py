@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 from chunks_for_tests import chunk, groups
 
-from activebroker.matching import Chunk
+from activebroker.matching import EVERYTHING, Chunk, Interest
 from activebroker.node.dataplane.outlet import RETAINED, WINDOW, OutFlow, Outlet
 from activebroker.protocol.flows import FlowEnded, StreamEnded
 from activebroker.protocol.specs import FlowSpec, Offsets
 from predicate_extract import extract
 
-HIGH = extract(lambda note: note.group > 5).predicate.to_json()
+HIGH = Interest(extract(lambda note: note.group > 5).predicate.to_json())
 
 
 class Sent:
@@ -35,7 +35,7 @@ class Sent:
     def open(
         self,
         flow: int,
-        predicate: str | None = None,
+        predicate: Interest = EVERYTHING,
         since: Offsets | None = None,
         subscriber: str = "late",
         retains: bool = True,
@@ -223,7 +223,7 @@ def test_who_resumes_amid_a_selection_of_a_filter_s_batch(made: Sent) -> None:
     made.take()
     made.open(2, since={"A": (1, 3)}, resumes=True)
     assert made.take() == [(2, [9])]
-    assert made.outlet.subscribers["late"].predicate is not None
+    assert made.outlet.subscribers["late"].interest == HIGH
     made.outlet.emit(chunk(1, 6))
     assert made.take() == [(2, [6])], "its predicate is the one it had"
 
@@ -498,7 +498,7 @@ def test_where_a_subscriber_begins_holds_for_the_flow_that_it_moves_to(relayed: 
 def test_what_a_subscriber_wants_may_change_while_no_flow_leads_to_it(sent: Sent) -> None:
     sent.open(1, HIGH)
     sent.outlet.close(1)
-    sent.outlet.set_predicate("late", None)
+    sent.outlet.set_predicate("late", EVERYTHING)
     sent.outlet.emit(chunk(1))
     sent.open(2, HIGH, resumes=True)
     assert sent.take() == [(2, [1])]

@@ -7,6 +7,7 @@ from chunks_for_tests import NOTE, chunk, groups
 from peer_for_tests import Peer
 
 from activebroker.events import TypeRegistry, describe, dump
+from activebroker.matching import EVERYTHING, Interest
 from activebroker.node.effects import (
     BatchPublished,
     Deliver,
@@ -27,9 +28,9 @@ def node() -> Node:
 
 
 def flow(id: int, target: str, predicate: str | None = None) -> FlowSpec:
-    text = None if predicate is None else Predicate.parse(predicate).to_json()
+    interest = EVERYTHING if predicate is None else Interest(Predicate.parse(predicate).to_json())
     return FlowSpec(
-        id, 5, "here", 10 * id, target, text, supplier="A", subscriber=f"inlet {10 * id}"
+        id, 5, "here", 10 * id, target, interest, supplier="A", subscriber=f"inlet {10 * id}"
     )
 
 

@@ -102,7 +102,7 @@ def test_a_checkpoint_goes_to_the_directory_which_says_that_it_has_it(parts: Par
     ((to, taken),) = parts.take()
     assert to == "hub" and isinstance(taken, CheckpointTaken)
     assert taken.checkpoint.state == {"A": b"state"} and not parts.plane.facts
-    parts.stages.checkpoint_kept(7)
+    parts.stages.checkpoint_stored(7)
     assert list(parts.plane.facts) == [FilterSaved(7)]
     assert parts.take() == [("east", Acknowledged(102, "notes.Late", {}, ended=False))]
 

@@ -9,7 +9,7 @@ from planting_for_tests import Original, Plants
 from activebroker.directory.parts import Derived
 from activebroker.directory.wiring import Wiring
 from activebroker.filters import FilterRunner, Payload
-from activebroker.matching import Chunk, select
+from activebroker.matching import Chunk, Interest, select
 from activebroker.node.dataplane.changing import Changing
 from activebroker.node.dataplane.inlet import Inlet
 from activebroker.node.dataplane.outlet import OutFlow, Outlet
@@ -85,7 +85,7 @@ def _(original: Original) -> Original:
         if args or named or self.supplier is None or old is None:
             original(self, flow_id, *args, **named)
             return
-        predicate = self.subscribers[old.spec.subscriber].predicate
+        interest = self.subscribers[old.spec.subscriber].interest
         emit, end = self.emit, self.end
 
         def late() -> None:
@@ -95,7 +95,7 @@ def _(original: Original) -> Original:
 
         def emit_first(chunk: Chunk) -> None:
             emit(chunk)
-            if flow_id in self.flows and (part := select(chunk, predicate)) is not None:
+            if flow_id in self.flows and (part := select(chunk, interest)) is not None:
                 self._queue(old, part)
             late()
 
@@ -213,9 +213,9 @@ def _(original: Original) -> Original:
 
 @PLANTS.add("the sources' predicate is not widened", Wiring, "want")
 def _(original: Original) -> Original:
-    def want(self: Wiring, channel: Derived, predicate: Any, certain: bool = True) -> Any:
-        if certain:
-            return (yield from original(self, channel, predicate))
+    def want(self: Wiring, channel: Derived, interest: Interest) -> Any:
+        if interest.certain:
+            return (yield from original(self, channel, interest))
         return True
 
     return want
@@ -223,7 +223,7 @@ def _(original: Original) -> Original:
 
 @PLANTS.add("events sent by the wider predicate are not filtered", Outlet, "set_predicate")
 def _(original: Original) -> Original:
-    return lambda self, subscriber, predicate, certain=True: original(self, subscriber, predicate)
+    return lambda self, subscriber, interest: original(self, subscriber, Interest(interest.json))
 
 
 @PLANTS.add("events sent before are filtered with the new parameters", Changing, "due")

@@ -68,7 +68,7 @@ FOUND = {
     "a log goes on at another broker": 9,
     "a late subscriber begins with the second event": 9,
     "what comes while the log is read is taken for read": 629,
-    "what comes overtakes what is read": 737,
+    "what comes overtakes what is read": 812,
     "a slow subscriber of a log misses what it has no credit for": 113,
     "one that resumes gets again what it has": 9,
     "the end of a stream is not read": 1088,
