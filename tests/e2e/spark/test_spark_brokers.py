@@ -228,17 +228,16 @@ def kill_driver(stage: Stage, driver: Program) -> None:
 LOCAL, CLUSTER = "local[2]", "local-cluster[1,2,1024]"
 KILLS = [
     pytest.param(kill_worker, OURS, id="worker"),
-    pytest.param(kill_java, OURS, id="java", marks=pytest.mark.table),
-    pytest.param(
-        kill_java, OWN.format(master=LOCAL), id="java of the program's", marks=pytest.mark.table
-    ),
-    pytest.param(kill_executor, OWN.format(master=CLUSTER), id="executor", marks=pytest.mark.table),
-    pytest.param(kill_driver, OURS, id="driver", marks=pytest.mark.table),
+    pytest.param(kill_java, OURS, id="java"),
+    pytest.param(kill_java, OWN.format(master=LOCAL), id="java of the program's"),
+    pytest.param(kill_executor, OWN.format(master=CLUSTER), id="executor"),
+    pytest.param(kill_driver, OURS, id="driver"),
 ]
 
 
 @pytest.mark.timeout(900)  # for many rounds
 @pytest.mark.parametrize(("kill", "place"), KILLS)
+@pytest.mark.table
 def test_kills_cost_no_event(
     kill: Callable[[Stage, Program], None], place: str, stage: Stage, request: pytest.FixtureRequest
 ) -> None:
@@ -263,6 +262,7 @@ def test_kills_cost_no_event(
         print(f"{what}: median {median(seconds):.2f} s, worst {max(seconds):.2f} s")
 
 
+@pytest.mark.table
 def test_moves_to_and_from_spark(stage: Stage) -> None:
     driver = stage.driver("place = SparkPlace(tasks=2)", COUNTED, "say()")
     driver.line()
@@ -280,7 +280,8 @@ def test_moves_to_and_from_spark(stage: Stage) -> None:
         stage.wait_for_more()
         driver.tell("sys.exit()")  # its brokers leave with it
         assert driver.ended() == 0
-        assert not stage.brokers() and stage.place() in ("spare", "hub")
+        assert not stage.brokers()
+        until(lambda: stage.place() in ("spare", "hub"))
         stage.wait_for_more()
     stage.check(feeding.count)
     subscription.close()
@@ -299,7 +300,8 @@ def test_what_is_to_run_again_and_what_is_not(stage: Stage) -> None:
     with stage.trades.supplier("NYSE") as supplier, Feeding(supplier) as feeding:
         stage.wait_for_more()
         stage.fabric.stop_broker(name)  # by any process
-        assert not stage.brokers() and stage.place() != name
+        assert not stage.brokers()
+        until(lambda: stage.place() != name)  # a status does not wait for the recovery
         stage.wait_for_more()
         assert ask(driver, "counted.move(place)") is None  # at a new one
         (second,) = stage.brokers()
@@ -336,6 +338,7 @@ def test_where_tasks_cannot_join_a_job_runs_for_each_micro_batch(stage: Stage) -
     subscription.close()
 
 
+@pytest.mark.table
 def test_where_no_broker_can_be(stage: Stage) -> None:
     driver = stage.driver("say()")
     driver.line()

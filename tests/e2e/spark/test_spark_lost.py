@@ -253,6 +253,7 @@ def during_jobs(program: Program, folder: Path, lose: Callable[[Program], None])
     marks[2].touch()
 
 
+@pytest.mark.table
 def test_a_session_of_ours(programs: Programs, tmp_path: Path) -> None:
     program = programs.run(PROGRAM + DERIVED, str(tmp_path / "folder"))
     assert ask(program, "publish(100), all_came()") == [None, True]

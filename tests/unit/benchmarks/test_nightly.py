@@ -10,7 +10,7 @@ NIGHTLY = ROOT / ".ci" / "nightly"
 
 
 def test_what_is_left_out_of_the_test_run_is_run_at_night() -> None:
-    script = NIGHTLY.read_text()
+    words = NIGHTLY.read_text().replace('"', " ").split()
     marks = ("mark.table", 'getoption("rounds")')
     files = [
         path.relative_to(ROOT)
@@ -19,7 +19,7 @@ def test_what_is_left_out_of_the_test_run_is_run_at_night() -> None:
     ]
     assert files
     for file in files:
-        assert any(f" {part}" in script for part in (file, file.parent)), file
+        assert str(file) in words or str(file.parent) in words, file
 
 
 def test_each_part_has_its_place_in_the_order() -> None:

@@ -150,6 +150,8 @@ def test_a_subscriber_that_resumes_before_the_outlet_has_begun_is_served(sent: S
 
 
 def test_a_subscriber_that_resumes_where_it_is_unknown_has_nothing_to_expect(sent: Sent) -> None:
-    sent.outlet.open(FlowSpec(1, 1, "here", 51, "there", EVERYTHING, subscriber="late.Few", resumes=True))
+    sent.outlet.open(
+        FlowSpec(1, 1, "here", 51, "there", EVERYTHING, subscriber="late.Few", resumes=True)
+    )
     ((flow, end),) = sent.items
     assert flow == 1 and isinstance(end, FlowEnded) and not end.finished

@@ -168,9 +168,9 @@ def batched(numbers: Sequence[int]) -> Iterator[Sequence[int]]:
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """A thousand programs; `--rounds 2000`, as at night, makes them a hundred thousand."""
+    """2,000 programs; `--rounds 2000`, as at night, makes them a hundred thousand."""
     if "block" in metafunc.fixturenames:
-        metafunc.parametrize("block", range(metafunc.config.getoption("rounds") or 20))
+        metafunc.parametrize("block", range(metafunc.config.getoption("rounds") or 40))
 
 
 @pytest.mark.filterwarnings(
