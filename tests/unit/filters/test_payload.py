@@ -313,11 +313,9 @@ def _shipped() -> Envelope:
 
 
 @pytest.fixture
-def few_objects() -> Iterator[None]:
+def few_objects() -> None:
     """The collector looks only at what the test makes: there are a million objects by then."""
     gc.freeze()
-    yield
-    gc.unfreeze()
 
 
 @pytest.mark.usefixtures("few_objects")
