@@ -15,7 +15,6 @@ from activebroker.simulation.scenario import (
     LOGGED,
     RAISING,
     RECONFIGURED,
-    SHORT,
     TOUCHY,
     Fault,
     FaultKind,
@@ -71,14 +70,9 @@ def vary(scenario: Scenario) -> Scenario:
     if rng.random() < 0.25:
         options = replace(options, noticed=rng.choice((0.001, 0.05, 0.3)))
     rng = random.Random(f"keyed {seed}")
-    # Of a supplier that dies, the end comes somewhere, with all that is due: nobody could tell.
-    if rng.random() < 0.12 and not any(map(_may_be_death, faults)):
+    if rng.random() < 0.12:
         steps = _sorted(*keyed(rng, steps))
     return Scenario(seed, options, steps, faults)
-
-
-def _may_be_death(fault: Fault) -> bool:
-    return fault.do in ("crash", "leave") or fault.seconds > SHORT
 
 
 def _sorted(*steps: Step) -> tuple[Step, ...]:

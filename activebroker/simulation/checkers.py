@@ -100,7 +100,7 @@ def deliveries(users: Users, allowance: Allowance) -> Iterator[str]:
             ]
             right: list[Stream] = []
             found: list[str] = []
-            for stream in channel.content.possible(name, fitting(subscribers)):
+            for stream in channel.content.possible(name, fitting(subscribers), name in cut):
                 if wrong := next(
                     filter(None, (subscriber.wrong(stream) for subscriber in subscribers)), None
                 ):

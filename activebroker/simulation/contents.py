@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from activebroker.events import Event
-from activebroker.filters import FIFOFilter
+from activebroker.filters import FIFOFilter, KeyedFilter
 from activebroker.simulation.reference import (
     BY_HAND,
     RAISING,
@@ -289,8 +289,11 @@ class Content:
         stream = self.raw.setdefault(supplier, [])
         stream.append(Element(len(stream) + 1, event, readable))
 
-    def possible(self, supplier: str, fits: Fits = _anything) -> Iterator[Stream]:
-        """The contents that are right, each once, and perhaps some that do not fit."""
+    def possible(
+        self, supplier: str, fits: Fits = _anything, cut: bool = False
+    ) -> Iterator[Stream]:
+        """The contents that are right, each once, and perhaps some that do not fit. `cut`: the
+        supplier's process has died, so that its stream may have ended anywhere."""
         if self.filter is None or self.parent is None:
             yield self.raw.get(supplier, [])
             return
@@ -303,8 +306,11 @@ class Content:
             endless = self.closed_until is None
             last = self.lengths() if self.closed_until is None else self.closed_until
             end = Span(self.closed_since.get(supplier, 0), last.get(supplier, 0))
+        # Of a shorter stream, other filters make the begin of what they make of the whole one.
+        if cut and issubclass(self.filter, KeyedFilter):
+            end = Span(0, self.lengths()[supplier] if endless else end.last)
         root, known = Path(), set[Path]()
-        for above in self.parent.possible(supplier):
+        for above in self.parent.possible(supplier, cut=cut):
             for changes in self._changed(supplier):
                 ways = Ways(self.filter, start, end, endless, fits)
                 for path in ways.go(above, root, changes):

@@ -81,12 +81,12 @@ def _lost(content: Content, supplier: str, stream: Stream, surely: bool = False)
     filter = content.filter
     assert filter is not None
     envelope = envelope_of(filter)
-    predicate = None if envelope.predicate is None else Predicate.from_json(envelope.predicate)
+    predicate = Predicate.from_json(envelope.predicate)
     found: Counter[Lost] = Counter()
     for element in stream:
         if element.event is None or (error := _error(content, element, surely)) is None:
             continue
-        if surely and predicate is not None and predicate.evaluate(element.event.content) is False:
+        if surely and predicate.evaluate(element.event.content) is False:
             continue
         found[supplier, element.event.seq, error] += 1
     return found

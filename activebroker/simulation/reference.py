@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any
 
@@ -33,7 +33,7 @@ class Item:
     n: int
     group: int
     trace: str
-    blob: bytes
+    blob: bytes = field(repr=False)  # states are compared by their text, and this may be large
 
     def marked(self, mark: object) -> Item:
         return Item(self.n, self.group, f"{self.trace}/{mark}", self.blob)

@@ -23,6 +23,7 @@ from activebroker.simulation.reference import (
     CountAll,
     Deadly,
     Faulty,
+    Grouped,
     HoldBack,
     Item,
     Seen,
@@ -51,6 +52,13 @@ def shape(stream: Stream) -> tuple[tuple[int, Seen | None], ...]:
 def traces(content: Content) -> list[str | None]:
     (stream,) = content.possible("s")
     return [None if each.event is None else f"{each.seen[0]}{each.seen[2]}" for each in stream]
+
+
+@pytest.mark.parametrize(("cut", "ends"), [(False, {"/end3"}), (True, {"/end1", "/end2", "/end3"})])
+def test_a_keyed_filter_ends_early_only_where_its_supplier_died(cut: bool, ends: set[str]) -> None:
+    streams = Content(Grouped, root_of([0, 0, 0, END])).possible("s", cut=cut)
+    found = {each.seen[2] for stream in streams for each in stream if each.event}
+    assert {trace for trace in found if "end" in trace} == ends
 
 
 def exactly(content: Content) -> Iterator[Content]:
