@@ -35,6 +35,11 @@ class FIFOFilter:
         False: every supplier's stream has its own instance, so that a derivation means the same
         wherever it runs. True: one instance sees the streams of all suppliers, interleaved as
         they arrive; such a filter cannot run at `"supplier"`.
+    `stateless`
+        True promises that what the filter makes of an event does not depend on earlier events,
+        though it has a cache, say, or loads a model in `on_start`. Spark may then give its events
+        to any number of instances, in any order. It counts for nothing beside `shared`, `on_end`,
+        `on_idle` and keys.
     `effects`
         `"keep"`: an event that would only change the filter's state, be logged, or do anything
         else that can be seen, has to arrive. `"ignore"`: it need not, which makes the predicate
@@ -50,6 +55,7 @@ class FIFOFilter:
     output: ClassVar[type | None] = None
     on_error: ClassVar[Literal["skip", "stop"]] = "skip"
     shared: ClassVar[bool] = False
+    stateless: ClassVar[bool] = False
     effects: ClassVar[Literal["keep", "ignore"]] = "keep"
     parameters: ClassVar[tuple[str, ...]] = ()
     idle_after: ClassVar[float | None] = None

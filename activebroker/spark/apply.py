@@ -34,7 +34,7 @@ from activebroker.spark.frame import (
     required,
 )
 from activebroker.spark.keyed import apply_keyed
-from activebroker.spark.runner import has_hooks
+from activebroker.spark.runner import remembers
 from activebroker.spark.session import require_extra
 from activebroker.spark.streams import KEY, SKIP, Task, skips
 from activebroker.spark.words import Words
@@ -97,7 +97,7 @@ def apply(
     except UnknownField as error:
         raise UnknownField(f"{error}{frame.refused()}") from None
     envelope = pack(spec, type, extraction, key=KEY)
-    keeps_state = extraction.stateful or spec.cls.shared or has_hooks(spec.cls)
+    keeps_state = remembers(spec.cls, envelope)
     if df.isStreaming and not issubclass(spec.cls, KeyedFilter):
         _check_streaming(spec.name, keeps_state, bool(order) or supplier is not None)
 
@@ -140,7 +140,8 @@ def _check_streaming(name: str, keeps_state: bool, ordered: bool) -> None:
         raise InvalidFilter(
             f"Filter {name} may remember events, and a streaming DataFrame gives it a new instance "
             "for each micro-batch. If its state is by key, make it an activebroker.KeyedFilter, "
-            "whose state goes on. Else run it on a channel (derive), or in foreachBatch."
+            "whose state goes on. If it remembers nothing that matters, give it `stateless = "
+            "True`. Else run it on a channel (derive), or in foreachBatch."
         )
     if ordered:
         raise InvalidFilter(

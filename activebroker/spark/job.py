@@ -143,9 +143,12 @@ def _messages(result: RunResult) -> list[Message]:
 
 def reason(error: Exception) -> str:
     """The line of a job's error that says what it was."""
+    from py4j.protocol import Py4JJavaError
     from pyspark.errors import PythonException
 
     lines = str(error).splitlines() or [""]
+    if isinstance(error, Py4JJavaError) and lines[1:]:  # the first line only names the call
+        return lines[1].removeprefix(": ")
     if not isinstance(error, PythonException):
         return f"{type(error).__name__}: {lines[0]}"
     frames = [number for number, line in enumerate(lines) if line.startswith("  ")]

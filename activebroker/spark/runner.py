@@ -23,6 +23,7 @@ from activebroker.filters import (
     Failure,
     FIFOFilter,
     FilterRunner,
+    KeyedFilter,
     Payload,
     RunResult,
     make_runner,
@@ -78,7 +79,7 @@ class SparkRunner:
         self._registry.register(payload.input)
         self._registry.register(payload.output)
         self._states: dict[str, bytes] = {}
-        self._keyed = envelope.stateful or envelope.shared or has_hooks(payload.cls)
+        self._keyed = remembers(payload.cls, envelope)
         self._spark: SparkSession | None = None
         self._began = -LONGEST  # when the last job has started
         require()
@@ -312,6 +313,9 @@ def _struct(schema: pa.Schema) -> Any:
     return from_arrow_schema(schema, prefer_timestamp_ntz=True)
 
 
-def has_hooks(cls: type[FIFOFilter]) -> bool:
-    """Whether a stream of this filter needs an instance of its own from start to end."""
-    return any(getattr(cls, hook) is not getattr(FIFOFilter, hook) for hook in _HOOKS)
+def remembers(cls: type[FIFOFilter], envelope: Envelope) -> bool:
+    """Whether a stream of this filter needs one instance from its start to its end."""
+    hooks = {hook for hook in _HOOKS if getattr(cls, hook) is not getattr(FIFOFilter, hook)}
+    if envelope.shared or issubclass(cls, KeyedFilter) or hooks - {"on_start"}:
+        return True
+    return (envelope.stateful or bool(hooks)) and not cls.stateless

@@ -12,6 +12,7 @@ from activebroker.events import EventType
 from activebroker.filters import FilterSpec, analyse, pack
 from activebroker.spark.executors import check
 from activebroker.spark.gateway import find
+from activebroker.spark.runner import remembers
 from activebroker.spark.session import require_extra
 from activebroker.spark.streams import KEY, Task, alone, skips
 
@@ -41,10 +42,11 @@ def udf(
     type = spec.input_type(EventType.of(event_type))
     extraction = analyse(spec, type)
     envelope = pack(spec, type, extraction, key=KEY)
-    if extraction.stateful or spec.cls.shared or spec.output is not None or not extraction.as_it_is:
+    if remembers(spec.cls, envelope) or spec.output is not None or not extraction.as_it_is:
         raise InvalidFilter(
             f"Filter {spec.name} may remember events, or forward others than it is given: it is no "
-            "condition on single rows. Use apply, with order_by= and supplier=."
+            "condition on single rows. Use apply, with order_by= and supplier=; or, if it "
+            "remembers nothing that matters, give it `stateless = True`."
         )
     if (active := find()) is not None:
         check(active)

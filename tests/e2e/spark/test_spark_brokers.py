@@ -7,6 +7,7 @@ come from this process, and are consumed here.
 from __future__ import annotations
 
 import json
+import re
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -139,8 +140,11 @@ class Stage:
     def pause_at(self, event: Callable[[], object]) -> float:
         """The seconds without an event after this one."""
         before = self.wait_for_more()
+        brokers = self.brokers()
         event()
         began = time.monotonic()
+        # A broker outlives its executor for a moment, and its filter goes on so long.
+        until(lambda: self.brokers() != brokers)
         until(lambda: len(self.seen) > before)
         self.wait_for_more()
         return time.monotonic() - began
@@ -329,7 +333,7 @@ def test_what_is_to_run_again_and_what_is_not(stage: Stage) -> None:
 def test_where_tasks_cannot_join_a_job_runs_for_each_micro_batch(stage: Stage) -> None:
     driver = stage.driver(FORWARDED, OURS, COUNTED, "say()")
     driver.line()
-    assert "since tasks cannot join the fabric at tcp://127.0.0.1" in stage.log()
+    assert re.search(r"since tasks cannot join the fabric: .*tcp://127\.0\.0\.1", stage.log())
     assert not stage.brokers() and stage.place() == "spark"
     subscription = stage.listen()
     with stage.trades.supplier("NYSE") as supplier, Feeding(supplier) as feeding:

@@ -250,10 +250,29 @@ def test_exact_is_not_stateful(spark: Any, caplog: pytest.LogCaptureFixture) -> 
     assert numbers(found) == [1] and not caplog.records
 
 
+class Cached(FIFOFilter):
+    def on_start(self) -> None:
+        self.known: dict[int, bool] = {}
+
+    def enqueue(self, event: Event) -> None:
+        number = event.content.number
+        if self.known.setdefault(number, number % 4 == 0):
+            super().enqueue(event)
+
+
+class Declared(Cached):
+    stateless = True
+
+
+class DeclaredInVain(Last):
+    stateless = True
+
+
 def test_a_streaming_frame(spark: Any, tmp_path: Path) -> None:
     spark.range(10).withColumnRenamed("id", "number").write.parquet(str(tmp_path / "in"))
     stream = spark.readStream.schema("number long").parquet(str(tmp_path / "in"))
-    for filter in (Rising, Last, Marks):
+    stream = stream.selectExpr("number", "'a' COLLATE UTF8_LCASE AS name")
+    for filter in (Rising, Last, Marks, Cached, DeclaredInVain):
         with pytest.raises(InvalidFilter, match=r"may remember events[^§]*foreachBatch"):
             apply(stream, filter)
     with pytest.raises(InvalidFilter, match="leave out"):
@@ -262,6 +281,7 @@ def test_a_streaming_frame(spark: Any, tmp_path: Path) -> None:
         [
             (lambda row: row.number > 7, [8, 9]),
             (lambda row: int(str(row.number)[::-1]) % 5 == 0, [0, 5]),
+            (Declared, [0, 4, 8]),
         ]
     ):
         query = (
