@@ -21,7 +21,7 @@ LONG = 30.0  # seconds for a process that has much to do at its end
 
 def find() -> SparkSession | None:
     """The session that pyspark has, if it can tell."""
-    from py4j.protocol import Py4JError  # type: ignore[import-untyped]
+    from py4j.protocol import Py4JError
     from pyspark.errors import PySparkRuntimeError
     from pyspark.sql import SparkSession
 
