@@ -65,8 +65,9 @@ class Placing:
         except PayloadRefused as refusal:
             yield from self._instead(child, str(refusal))
         except Unreachable:
-            # A supplier that is lost meanwhile needs no filter, and the others still do.
-            if not (yield from self._queue.catch_up()):
+            # A supplier that is lost meanwhile needs no filter, and the others still do. A lost
+            # filter is another matter: its recovery knows only those that are beside it already.
+            if isinstance(child.parent, Derived) or not (yield from self._queue.catch_up()):
                 raise
             if self._is_beside(child):
                 yield from self._beside(child)
@@ -81,6 +82,11 @@ class Placing:
         places += [stage.node for stage in channel.stages.values()]
         for node in (*dict.fromkeys(places), None):  # None: catch up once more
             more = yield from self._queue.catch_up()
+            if not channel.stages and self._recoveries.waits(channel.parent.name):
+                raise Unreachable(
+                    f"The filter of channel {channel.parent.name!r} was lost meanwhile, and waits "
+                    "for a place to go on. Try again."
+                )
             if not self._is_beside(channel):
                 return  # it ended, or goes on elsewhere
             if more:  # a node was lost meanwhile, which may be why an attempt failed: begin anew

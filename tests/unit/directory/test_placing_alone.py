@@ -96,6 +96,21 @@ def test_beside_a_filter_that_waits_for_a_place_nothing_is_put(bench: Bench) -> 
     assert below.stages == {}
 
 
+@pytest.mark.parametrize("error", [Unreachable("'b1' is gone"), PayloadRefused("no numpy at b1")])
+def test_beside_a_filter_that_is_lost_meanwhile_it_fails(bench: Bench, error: Exception) -> None:
+    """Else its channel would be there, and nothing would ever run its filter."""
+    bench.trade.derive("x.Late.Late", SUPPLIER, bench.trade.late)
+
+    def lost() -> Exception:
+        bench.gone("b1", "b2")
+        bench.queue.submit_first(bench.endings.lose("b1", died=True))
+        return error
+
+    bench.replies |= {("b1", Deploy): lost, ("a", ReportSent): {"A": (1, 7)}}
+    with pytest.raises(Unreachable):
+        bench.carry_out(bench.placing.connect(bench.trade.late))
+
+
 # --- where a supplier cannot run it -------------------------------------------------------------
 
 
