@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
-from functools import lru_cache
+from functools import cached_property, lru_cache
 
 import msgspec
 
@@ -13,14 +13,14 @@ from predicate_extract import FALSE, TRUE, Predicate, PredicateFormatError
 log = logging.getLogger(__name__)
 
 
-class Interest(msgspec.Struct, frozen=True, cache_hash=True, omit_defaults=True):
+class Interest(msgspec.Struct, frozen=True, cache_hash=True, omit_defaults=True, dict=True):
     """The same value in messages, in the directory's picture and at outlets."""
 
     # The predicate. It stays a text, so that a node can pass on what its release cannot read.
     json: str = TRUE.to_json()
     certain: bool = True  # False: it is wider than the filter's, which has to see all that it gets
 
-    @property
+    @cached_property
     def predicate(self) -> Predicate | None:
         """None if this release cannot read it, so that anything may be wanted."""
         return _parse(self.json)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import random
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -191,6 +192,43 @@ def test_a_reader_of_what_there_is_ends_there_though_the_broker_dies(
         pair.kill_disk()
         assert blobs.positions() == range(9)
         assert [event.content[0] for event in past] == list(range(8))
+
+
+NUMBERED = """
+import pyarrow as pa
+
+with ab.connect(sys.argv[1], name="job") as fabric:
+    channel, number = fabric.channel("trades"), 0
+    while True:
+        rows = pa.table({"n": range(number * 20_000, (number + 1) * 20_000)})
+        try:
+            if channel.publish_once(rows, supplier="job", number=number):
+                say(number)
+            number += 1
+        except ab.ActiveBrokerError:
+            pass
+"""
+
+
+@pytest.mark.table
+def test_numbered_batches_are_in_the_log_once_and_whole_whoever_dies(
+    programs: Programs, pair: Brokers, tmp_path: Path, pytestconfig: pytest.Config
+) -> None:
+    """The job begins with its first batch each time."""
+    draw = random.Random(1)
+    with ab.connect(pair.address, pair.key, name="user") as fabric:
+        trades = fabric.channel("trades", Trade)
+        trades.log(tmp_path / "trades", at="disk")
+        kills = itertools.cycle([lambda: None, pair.kill_disk, pair.kill_hub])
+        for kill in itertools.islice(kills, pytestconfig.getoption("rounds")):
+            job = programs.run(NUMBERED, pair.address)
+            for die in (kill, job.kill):
+                last = [int(job.line()) for _ in range(10)][-1]
+                time.sleep(draw.uniform(0, 0.02))  # at any point of a batch
+                die()
+        batches = trades.subscribe(since=0, follow=False, timeout=PATIENCE).batches()
+        found = [(len(each), each.columns["n"][0].as_py()) for each in batches]
+        assert len(found) > last and found == [(20_000, n * 20_000) for n in range(len(found))]
 
 
 class Running(ab.FIFOFilter):

@@ -47,6 +47,12 @@ def test_where_the_predicate_cannot_be_read_the_filter_has_to_see_everything(tex
     assert union([DEAR, Interest(text)]) == EVERYTHING
 
 
+def test_a_predicate_is_read_once_however_many_there_are() -> None:
+    interests = [Interest(DEAR.json.replace("100", str(limit))) for limit in range(5_000)]
+    first = [each.predicate for each in interests]
+    assert all(each.predicate is read for each, read in zip(interests, first, strict=True))
+
+
 def test_only_what_matches_is_kept() -> None:
     part = select(trades(1.0, 200.0, 3.0, 101.0), DEAR)
     assert part is not None and part.certain
