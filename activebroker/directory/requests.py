@@ -24,6 +24,7 @@ from derivation.protocol import Finish, Outcome, PartyLost, Prepared, Refused, S
 log = logging.getLogger(__name__)
 
 Calls = list[tuple[str, CallBody]]
+Answered = tuple[Any, ActiveBrokerError | None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,6 +173,16 @@ class RequestQueue:
     def _resume(
         self, change: Change, done: Done, value: Any, error: ActiveBrokerError | None
     ) -> None:
+        """Go on with a change until it has to wait. In a loop: with thousands of filters it may
+        have thousands of steps that wait for nobody."""
+        answered: Answered | None = value, error
+        while answered is not None:
+            answered = self._step(change, done, *answered)
+
+    def _step(
+        self, change: Change, done: Done, value: Any, error: ActiveBrokerError | None
+    ) -> Answered | None:
+        """Take the next step of a change. Returns its answers if they are there at once."""
         try:
             step = change.throw(error) if error is not None else change.send(value)
         except StopIteration as stop:
@@ -190,9 +201,10 @@ class RequestQueue:
                     self._awaited = step, then
                     self._handle(step, Begun())
                 case Attempt(calls, patience):
-                    self._ask(calls, patience, (Unreachable, DeadlineExceeded), then)
+                    return self._ask(calls, patience, (Unreachable, DeadlineExceeded), then)
                 case calls:
-                    self._ask(calls, PATIENCE, (), then)
+                    return self._ask(calls, PATIENCE, (), then)
+        return None
 
     def _end(self, done: Done, result: Any, error: ActiveBrokerError | None) -> None:
         self._busy = False
@@ -202,14 +214,12 @@ class RequestQueue:
 
     def _ask(
         self, calls: Calls, patience: float, minor: tuple[type[Exception], ...], then: Done
-    ) -> None:
-        """Make calls; `then` gets their answers, and the first error that is not `minor`."""
+    ) -> Answered | None:
+        """Make calls. Returns their answers, and the first error that is not `minor`, if all are
+        there at once; otherwise `then` gets them."""
         answers: list[Any] = [None] * len(calls)
-        missing = len(calls)
+        missing = len(calls) + 1  # one more, until all calls are made
         failure: ActiveBrokerError | None = None
-        if not calls:
-            then(answers, None)
-            return
 
         def answered(index: int) -> Done:
             def keep(result: Any, error: ActiveBrokerError | None) -> None:
@@ -225,6 +235,8 @@ class RequestQueue:
 
         for index, (node, body) in enumerate(calls):
             self._context.call(node, body, patience, answered(index))
+        missing -= 1
+        return None if missing else (answers, failure)
 
     def _handle(self, planned: PlannedMove, input: Input) -> None:
         finish = planned.handle(input, self._context)

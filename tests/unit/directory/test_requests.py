@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import sys
 from typing import Any
 
 import pytest
@@ -87,6 +88,19 @@ class Bench:
 @pytest.fixture
 def bench() -> Bench:
     return Bench()
+
+
+@pytest.mark.parametrize("step", [[], Attempt([]), Attempt([("gone", CALL)])])
+def test_a_change_may_have_any_number_of_steps_that_wait_for_nobody(
+    bench: Bench, step: Any
+) -> None:
+    def long() -> Change:
+        for _ in range(sys.getrecursionlimit()):
+            yield step
+        return "done"
+
+    bench.submit_alone(long(), "long")
+    assert bench.ends == {"long": "done"}
 
 
 def test_one_change_after_the_other(bench: Bench) -> None:
