@@ -147,13 +147,14 @@ class Ways:
     fits, one is, to tell by it how it doesn't."""
 
     def __init__(
-        self, filter: type[FIFOFilter], start: Span, end: Span, endless: bool, fits: Fits
+        self, filter: type[FIFOFilter], start: Span, end: Span, endless: bool, fits: Fits, cut: bool
     ) -> None:
         self._filter = filter
         self._start = start
         self._end = end
         self._endless = endless
         self._fits = fits
+        self._cut = cut  # the last events before its end may never have come
         self._over: list[Way] = []
 
     def go(self, stream: Stream, root: Path, changes: tuple[Changed, ...]) -> list[Path]:
@@ -190,7 +191,8 @@ class Ways:
             yield way
 
     def _close(self, ways: Sequence[Way], before: int, raw: int) -> None:
-        for way, end in itertools.product(ways, self._end.between(before, raw)):
+        ends = self._end.between(before, self._end.last + 1 if self._cut else raw)
+        for way, end in itertools.product(ways, ends):
             closed = way.fork()
             if closed.instance is not None:
                 closed.instance.on_end()
@@ -307,12 +309,13 @@ class Content:
             last = self.lengths() if self.closed_until is None else self.closed_until
             end = Span(self.closed_since.get(supplier, 0), last.get(supplier, 0))
         # Of a shorter stream, other filters make the begin of what they make of the whole one.
-        if cut and issubclass(self.filter, KeyedFilter):
-            end = Span(0, self.lengths()[supplier] if endless else end.last)
+        short = cut and issubclass(self.filter, KeyedFilter)
+        if short and self.closed_since is None:
+            end = Span(self.lengths()[supplier], self.lengths()[supplier])
         root, known = Path(), set[Path]()
         for above in self.parent.possible(supplier, cut=cut):
             for changes in self._changed(supplier):
-                ways = Ways(self.filter, start, end, endless, fits)
+                ways = Ways(self.filter, start, end, endless, fits, short)
                 for path in ways.go(above, root, changes):
                     if path not in known:
                         known.add(path)
