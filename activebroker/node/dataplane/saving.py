@@ -41,6 +41,7 @@ class Saving:
         self._first: Offsets = {}  # what the next checkpoint has to cover
         self._uncovered = 0  # bytes of input since the last checkpoint
         self._ticks = 0
+        self._recovered = spec.checkpoint is not None  # and has not got over any input since
         self._checkpoint: Checkpoint | None = None
         self.change = 0  # the change after which the checkpoint under way is the first
 
@@ -67,6 +68,10 @@ class Saving:
         """The filter is done with these inputs."""
         self.inputs.update(inputs)
         self._uncovered += max(nbytes, 1 if inputs else 0)
+        if inputs and self._recovered:
+            # Until the directory knows, it blames these inputs for the next death, too.
+            self._recovered = False
+            self.urge()
 
     def urge(self) -> None:
         """Take a checkpoint as soon as possible."""
