@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import subprocess
 import sys
 import threading
@@ -61,6 +62,7 @@ def two(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[ab.Fabric, ab.Fabric]
     yield first, other
     for fabric in (other, first):
         fabric._membership._runtime.stop()
+        atexit.unregister(fabric.close)
 
 
 @pytest.fixture
