@@ -12,6 +12,7 @@ from activebroker.core.errors import (
     flatten,
 )
 from activebroker.directory.context import PATIENCE
+from activebroker.directory.deaths import Budget
 from activebroker.node.dataplane.inlet import LOST
 from activebroker.simulation import edge
 from activebroker.simulation.reference import Deadly
@@ -35,7 +36,7 @@ _COSTS = (edge.PLANTED,)  # and where something failed at an edge
 # Nobody can load its filter, or takes it in time; with a supervisor there is somebody.
 _NOWHERE_NOW = "could not go on"
 _NOWHERE = "no place for it but the directory's"
-_QUARANTINE = "is in quarantine"  # only a filter that kills its hosts, and what is derived from it
+_QUARANTINE = "is in quarantine"
 LONG = 10.0  # seconds of patience that no move uses up where nothing fails
 SLOW = 0.2  # seconds of delay of which late frames take ten times as much
 
@@ -89,10 +90,17 @@ class Allowance:
         if _QUARANTINE in str(error):
             # Where brokers do not come back, there may be no place but the directory's.
             nowhere = _NOWHERE in str(error) and not self._supervised
-            return nowhere or consumer.channel.made_by(Deadly)
+            return nowhere or consumer.channel.made_by(Deadly) or self._unlucky(consumer.channel)
         if _NOWHERE_NOW in str(error):
             return not self._supervised
         return flatten(error) == LOST
+
+    def _unlucky(self, channel: Channel) -> bool:
+        """Whether crashes have used up the budget of a channel's filter, or of one above it, with
+        no newer checkpoint in between. To the directory that looks just like a deadly event."""
+        crashes = self._world.crashes.items()
+        spent = {name for (name, _), count in crashes if count >= Budget().by_one_event}
+        return not spent.isdisjoint(_lineage(channel))
 
     def cut(self, supplier: Supplier, channel: Channel) -> bool:
         """Whether the last of what the supplier handed over may be missing in a channel."""
@@ -103,8 +111,10 @@ class Allowance:
 def explains(world: World, consumer: Consumer, error: ActiveBrokerError) -> bool:
     """Whether something that has failed at an edge is why a subscription has ended with an error,
     which says so."""
-    channel, above = consumer.channel, list[str]()
-    while channel.parent is not None:
-        above.append(channel.name)
-        channel = channel.parent
+    above = _lineage(consumer.channel)
     return any(edge.explains(cost, consumer.inlet, above, error) for cost in world.costly)
+
+
+def _lineage(channel: Channel) -> list[str]:
+    """The names of the derived channels from this one up to its root."""
+    return [] if channel.parent is None else [channel.name, *_lineage(channel.parent)]

@@ -91,7 +91,7 @@ class Faults:
         seconds = fault.seconds
         match fault.do:
             case "crash":
-                world.kill(name)
+                world.crash(name)
                 seconds = seconds or world.comes_back(name)
                 if seconds >= CLAIMS:
                     world.soon(seconds, lambda _: world.start(name))

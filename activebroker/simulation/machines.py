@@ -5,10 +5,11 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
+from activebroker.directory.parts import inputs_of
 from activebroker.directory.planning import PlannedMove
 from activebroker.node.links.peers import LOST_AFTER
 from activebroker.node.node import TICK, Node
-from activebroker.protocol.specs import Member
+from activebroker.protocol.specs import Member, Offsets
 from derivation.machine import Machine
 from derivation.protocol import Plan
 
@@ -83,6 +84,14 @@ def served(hub: Node) -> dict[str, str | None]:
     assert hub.directory is not None
     channels = hub.directory.graph.channels.values()
     return {each.name: each.ended if each.closed else None for each in channels}
+
+
+def checkpointed(hub: Node, node: Node) -> Iterator[tuple[str, Offsets]]:
+    """The filters at a node, each with how far it has come, as the directory at `hub` knows it."""
+    assert hub.directory is not None
+    for name in dict.fromkeys(stage.spec.makes for stage in node.plane.stages.values()):
+        if (made := hub.directory.graph.made(name)) is not None:
+            yield name, inputs_of(made)
 
 
 def is_orphan(node: Node) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -12,12 +13,19 @@ from simpy.events import Event
 from activebroker.node import effects as fx
 from activebroker.node.effects import Legacy, PeerEnded
 from activebroker.protocol.requests import ClaimName, Join, Leave
-from activebroker.protocol.specs import Member
+from activebroker.protocol.specs import Member, Offset
 from activebroker.simulation import story
 from activebroker.simulation.host import NOTHING, Host, Surroundings
 from activebroker.simulation.kinds import Kinds
 from activebroker.simulation.logs import MemoryLog
-from activebroker.simulation.machines import Key, is_member, is_orphan, machines, plans
+from activebroker.simulation.machines import (
+    Key,
+    checkpointed,
+    is_member,
+    is_orphan,
+    machines,
+    plans,
+)
 from activebroker.simulation.network import Network, calm
 from activebroker.simulation.scenario import HUB, Options
 from derivation.machine import Machine
@@ -54,6 +62,8 @@ class World(Surroundings):
         super().__init__(rng, options, record)
         self.kinds = Kinds()
         self._killers: dict[str, None] = {}  # channels whose filters have killed their hosts
+        # How often a filter's process has crashed, by channel and by the inputs of its checkpoint.
+        self.crashes: Counter[tuple[str, frozenset[tuple[str, Offset]]]] = Counter()
         self._logs: dict[tuple[str, str], MemoryLog] = {}  # by host and path, whatever processes do
         self.network = Network(self, calm(options), self._arrive)  # calm until there are faults
         self._swapped: dict[tuple[str, int], None] = {}
@@ -104,6 +114,12 @@ class World(Surroundings):
 
     def alive(self) -> list[Host]:
         return [host for host in self.hosts.values() if host.alive]
+
+    def crash(self, name: str) -> None:
+        """A process dies, and none of its filters is the cause."""
+        for channel, inputs in checkpointed(self.hosts[HUB].node, self.hosts[name].node):
+            self.crashes[channel, frozenset(inputs.items())] += 1
+        self.kill(name)
 
     def kill(self, name: str) -> None:
         """The process is gone. The directory alone may be told, before there is another one."""

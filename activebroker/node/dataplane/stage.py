@@ -223,6 +223,11 @@ class Stage:
         self.late_events += result.late
         self.keys = result.keys
         for batch in result.batches:
+            if self.state is StageState.ENDING and self.outlet.repeats([batch.supplier]):
+                # The supplier died with the events after the checkpoint. What the end hook makes
+                # of that older state would contradict what subscribers have got already.
+                self.lost_events += batch.num_rows
+                continue
             stream, _ = {**self.saving.inputs, **self._in_hand}.get(batch.supplier, (0, 0))
             self.outlet.emit(Chunk(batch, upto=(stream, 0)))
         if self._stream_ended is not None:

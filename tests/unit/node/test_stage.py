@@ -202,6 +202,32 @@ def test_the_end_of_the_channel_lets_the_filter_end_first(python: Bench) -> None
     assert python.outlet.drained
 
 
+@pytest.mark.parametrize(("had", "sent", "lost"), [(1, [[2, 3]], 0), (2, [], 2), (9, [], 2)])
+def test_the_end_of_a_state_that_is_older_than_what_a_subscriber_has_is_not_delivered(
+    python: Bench, had: int, sent: list[object], lost: int
+) -> None:
+    python.outlet.open(
+        FlowSpec(20, 1, "here", 9, "there", subscriber="inlet 9", since={"A": (1, had)})
+    )
+    python.put(chunk(1))
+    python.close()
+    python.stage.pump()
+    python.stage.done(result(1))
+    python.stage.pump()
+    python.stage.done(result(2, 3))
+    assert (python.sent, python.stage.lost_events) == ([*sent, "FlowEnded"], lost)
+
+
+def test_a_recovered_filter_takes_a_checkpoint_right_after_its_first_input() -> None:
+    saved = Checkpoint({}, {}, {})
+    bench = Bench(StageSpec(1, "late", "python", envelope(exact=False), "owner", True, saved))
+    bench.inlet.sources[90] = "s", "late"
+    bench.put(chunk(1))
+    assert isinstance(bench.stage.pump(), RunStage)
+    bench.stage.done(result(1))
+    assert bench.stage.pump() == SnapshotStage(1)
+
+
 def test_a_filter_does_not_end_where_what_it_was_to_see_is_lost(python: Bench) -> None:
     """It would forward what it holds back, or a sum, as if that were all."""
     python.flow.recovers = True

@@ -394,3 +394,17 @@ def test_what_a_closed_channel_leaves_in_the_picture_is_found() -> None:
     directory._checkpoints.waiting["x"] = {7: CheckpointTaken("x", 7, channel.checkpoint)}
     (wait, *_) = checkers.nothing_left(scene.world.hosts["hub"])
     assert wait.startswith("left: checkpoints that wait")
+
+
+@pytest.mark.parametrize(
+    ("channel", "checkpoints", "excused"),
+    [("x.Count", (4, 4, 4), True), ("x.Count", (4, 4, 5), False), ("x.Other", (4, 4, 4), False)],
+)
+def test_a_harmless_filter_may_be_in_quarantine_only_after_three_crashes_at_one_checkpoint(
+    channel: str, checkpoints: tuple[int, ...], excused: bool
+) -> None:
+    scene = Scene()
+    scene.world.deaths["east"] = None
+    scene.world.crashes.update((channel, frozenset({("s1", (1, at))})) for at in checkpoints)
+    scene.consumer.intake.error = Unreachable("it is in quarantine: 3 processes died with it")
+    assert scene.allowance().end(scene.consumer) is excused
