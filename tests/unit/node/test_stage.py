@@ -202,7 +202,7 @@ def test_the_end_of_the_channel_lets_the_filter_end_first(python: Bench) -> None
     assert python.outlet.drained
 
 
-@pytest.mark.parametrize(("had", "sent", "lost"), [(1, [[2, 3]], 0), (2, [], 2), (9, [], 2)])
+@pytest.mark.parametrize(("had", "sent", "lost"), [(1, [[2], [3]], 0), (2, [], 2), (9, [], 2)])
 def test_the_end_of_a_state_that_is_older_than_what_a_subscriber_has_is_not_delivered(
     python: Bench, had: int, sent: list[object], lost: int
 ) -> None:
