@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import msgspec
+import numpy as np
 from xxhash import xxh3_64_intdigest as checksum
 
 from activebroker.events import describe, dump
@@ -46,7 +47,7 @@ class Tail:
             type_at = self._types[type.fingerprint]
             (buffer,) = record.buffers or dump(batch)
             payload = memoryview(buffer).cast("B")
-            self.latest = max(self.latest, int(batch.times.max()))
+            self.latest = max(self.latest, int(np.max(batch.times)))
         self._put(kind, payload, record.supplier, record.upto, record.events, type_at)
         self.position += record.events
         if self._pending_bytes >= _WRITE_BYTES:

@@ -137,7 +137,7 @@ class Streams:
             missing = missing_in(rows, path)
             if missing.any():
                 bad |= missing
-                row = self._seq + int(missing.argmax())
+                row = self._seq + int(np.argmax(missing))
                 text = f"DataFrame, row {row}, {refusal(self._type, path)}"
                 if not self._task.skip:
                     raise alone(EventRefused(f"{text}. {SKIP}"))
