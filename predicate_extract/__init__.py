@@ -3,7 +3,8 @@
 `extract` reads a filter class, or a predicate function, and finds a condition that every event the
 filter forwards, or reacts to in any way, satisfies. The condition is data (`algebra`): it can be
 evaluated here (`matches`), on whole Arrow columns, in Spark or as SQL (`backends`), compared
-(`covers`), read and sent. How the code is followed is in `analysis`.
+(`covers`, `overlaps`), combined (`union`, `intersection`), read and sent.
+How the code is followed is in `analysis`.
 
     >>> str(extract(lambda flight: flight.dep_delay > 60 and flight.carrier == "DL").predicate)
     "dep_delay > 60 AND carrier = 'DL'"
@@ -24,6 +25,7 @@ from predicate_extract.algebra.predicate import (
     Predicate,
     Truthy,
 )
+from predicate_extract.algebra.sets import intersection, overlaps, union
 from predicate_extract.algebra.terms import Call, Const, Field, Term
 from predicate_extract.errors import NotAFilter, PredicateError, PredicateFormatError
 from predicate_extract.extraction import extract
@@ -54,4 +56,7 @@ __all__ = [
     "Term",
     "Truthy",
     "extract",
+    "intersection",
+    "overlaps",
+    "union",
 ]

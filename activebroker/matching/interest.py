@@ -8,7 +8,8 @@ from functools import cached_property, lru_cache
 
 import msgspec
 
-from predicate_extract import FALSE, TRUE, Predicate, PredicateFormatError
+from predicate_extract import TRUE, Predicate, PredicateFormatError
+from predicate_extract.algebra import sets
 
 log = logging.getLogger(__name__)
 
@@ -31,12 +32,13 @@ EVERYTHING = Interest()
 
 def union(interests: Iterable[Interest], certain: bool = True) -> Interest:
     """What any of these wants."""
-    wanted: Predicate = FALSE
-    for each in interests:
-        if each.predicate is None or each.predicate == TRUE:
-            return Interest(certain=certain)
-        wanted |= each.predicate
-    return Interest(wanted.to_json(), certain)
+    return Interest(_union(tuple(dict.fromkeys(interests))), certain)
+
+
+@lru_cache(maxsize=64)  # each relay of a channel asks at each change, mostly for the same
+def _union(interests: tuple[Interest, ...]) -> str:
+    wanted = (TRUE if each.predicate is None else each.predicate for each in interests)
+    return sets.union(wanted).to_json()
 
 
 @lru_cache(maxsize=4096)

@@ -2,6 +2,8 @@
 
 `P` covers `Q` when every content that Q matches (true or raised) P matches as well. Raising is what
 makes this subtle: `a AND b` matches whatever makes `a` raise, even where `b` is false.
+
+A few rules see the usual cases in microseconds, at any size. The solver is asked about the others.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from predicate_extract.algebra.predicate import (
     Or,
     Predicate,
 )
+from predicate_extract.algebra.solver import Solver
 from predicate_extract.algebra.terms import Const
 
 if TYPE_CHECKING:
@@ -55,6 +58,10 @@ _PAIRS: dict[tuple[str, str], Callable[[Any, Any], bool]] = {
 
 def covers(wide: Predicate, narrow: Predicate, schema: pa.Schema | None) -> bool:
     """Whether `wide` surely matches every content that `narrow` matches."""
+    return _by_rules(wide, narrow, schema) or Solver([wide, narrow], schema).covers(wide, narrow)
+
+
+def _by_rules(wide: Predicate, narrow: Predicate, schema: pa.Schema | None) -> bool:
     if type(wide) is Compare and type(narrow) is Compare:
         a, b = wide.right, narrow.right
         if type(a) is Const and type(b) is Const and type(a.value) is type(b.value) in (int, str):
@@ -63,7 +70,7 @@ def covers(wide: Predicate, narrow: Predicate, schema: pa.Schema | None) -> bool
     if narrow == FALSE:
         return True
     if isinstance(narrow, Or):
-        return wide == narrow or all(covers(wide, part, schema) for part in narrow.parts)
+        return wide == narrow or all(_by_rules(wide, part, schema) for part in narrow.parts)
     reached = tuple(_reached(narrow.parts, schema)) if isinstance(narrow, And) else ()
     return _covers(wide, narrow, reached, schema)
 
@@ -79,7 +86,7 @@ def _covers(
     if isinstance(wide, Or) and any(_covers(part, narrow, reached, schema) for part in wide.parts):
         return True
     if isinstance(narrow, And):
-        return any(covers(wide, part, schema) for part in reached)
+        return any(_by_rules(wide, part, schema) for part in reached)
     of = subject(narrow)
     if of is None or of != subject(wide):
         return False

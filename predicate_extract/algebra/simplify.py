@@ -187,14 +187,14 @@ def _all(parts: Iterable[Predicate], facts: Facts) -> Predicate:
     if kept and kept[-1] == FALSE:
         while len(kept) > 1 and facts.are_safe(kept[-2]):  # it decides nothing, and raises nothing
             del kept[-2]
-    return _joined(And, _gathered(_without_idle_checks(kept), "!="), TRUE)
+    return joined(And, _gathered(_without_idle_checks(kept), "!="))
 
 
 def _any(parts: Iterable[Predicate], facts: Facts) -> Predicate:
     kept = list(_sequence(parts, Or, FALSE, TRUE, facts))
     if len(kept) > 1 and kept[-1] == TRUE:
-        return checked(_joined(Or, _gathered(kept[:-1], "=="), FALSE))
-    return _joined(Or, _gathered(kept, "=="), FALSE)
+        return checked(joined(Or, _gathered(kept[:-1], "==")))
+    return joined(Or, _gathered(kept, "=="))
 
 
 def _gathered(parts: list[Predicate], op: str) -> list[Predicate]:
@@ -224,9 +224,10 @@ def _members(part: Predicate, op: str) -> tuple[Term, tuple[Const, ...]] | None:
     return None
 
 
-def _joined(kind: type[And] | type[Or], parts: list[Predicate], empty: Predicate) -> Predicate:
+def joined(kind: type[And] | type[Or], parts: list[Predicate]) -> Predicate:
+    """The parts as one `And` or `Or`, not simplified."""
     if not parts:
-        return empty
+        return TRUE if kind is And else FALSE
     return parts[0] if len(parts) == 1 else kind(tuple(parts))
 
 
@@ -240,8 +241,8 @@ def _sequence(
     """The parts, flattened, each simplified by what was decided before it."""
     facts = facts.copy()
     for part in parts:
-        for piece in _pieces(part, kind):
-            for known in _pieces(_given(piece, facts), kind):
+        for piece in pieces(part, kind):
+            for known in pieces(_given(piece, facts), kind):
                 if known == neutral:
                     continue
                 yield known
@@ -250,7 +251,8 @@ def _sequence(
                 facts.add(known, neutral == TRUE)
 
 
-def _pieces(part: Predicate, kind: type[And] | type[Or]) -> tuple[Predicate, ...]:
+def pieces(part: Predicate, kind: type[And] | type[Or]) -> tuple[Predicate, ...]:
+    """The parts of an `And` or `Or`; any other predicate is its only part."""
     return part.parts if isinstance(part, kind) else (part,)
 
 
