@@ -278,9 +278,10 @@ def _show_violations(violations: tuple[str, ...], limit: int | None) -> None:
 def _explain(out: Console, seed: int, html: Path | None) -> Scenario:
     """Shrink a failing seed's scenario, keep it in a file, and tell its story."""
     from activebroker.simulation.drawing import draw
-    from activebroker.simulation.run import run
+    from activebroker.simulation.run import hush, run
     from activebroker.simulation.shrink import save, shrink
 
+    hush()
     scenario = draw(seed)
     with out.status(f"making the scenario of seed {seed} small"):
         shrunk = shrink(scenario, lambda each: run(each, record=False))

@@ -186,9 +186,10 @@ class Endings:
                             outlet.node, ForgetSubscriber(outlet.id, inlet.subscriber)
                         )
 
-    def lose(self, name: str, died: bool) -> Change:
-        """A node is gone, with all it had. `died`: it did not leave by itself."""
-        if died:
+    def lose(self, name: str, died: bool, answers: bool = False) -> Change:
+        """A node is gone, with all it had. `died`: it did not leave by itself. `answers`: it is
+        only cut off from another member, for which its filters are not blamed."""
+        if died and not answers:
             yield from self._recoveries.died(name)
         for channel in list(self._graph.channels.values()):
             if isinstance(channel, Root):

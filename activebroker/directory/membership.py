@@ -54,6 +54,7 @@ class Membership:
         self._leases = leases
         self._joining: dict[str, Member] = {}  # processes whose request to join waits
         self._answered: dict[tuple[str, str], float] = {}  # when, by accuser and accused
+        self._cut_off: Member | None = None  # the last one that was expelled though it answers
 
     # --- names --------------------------------------------------------------------------------
 
@@ -157,9 +158,10 @@ class Membership:
         self._joining.pop(node, None)
         if node in self._members:
             log.warning("process %r is lost: it does not answer; %s", node, self._graph.at(node))
+        answers = node in self._members and self._members[node] is self._cut_off
         self._see_off(node)
         self._endings.forget_subscriptions(node)
-        self._queue.submit_first(self._lose(node))
+        self._queue.submit_first(self._endings.lose(node, died=True, answers=answers))
         self._queue.lost(node)
 
     def ended(self, node: str) -> None:
@@ -170,9 +172,6 @@ class Membership:
         brokers = {each.name for each in self._members.values() if each.is_broker}
         if not member.is_broker or brokers - {node, self._me}:
             self._outside.expel(node)
-
-    def _lose(self, node: str) -> Change:
-        yield from self._endings.lose(node, died=True)
 
     def _see_off(self, name: str) -> None:
         for pair in [pair for pair in self._answered if name in pair]:
@@ -221,7 +220,8 @@ class Membership:
                 self._answered[accuser, accused] = now
             elif ago >= GRACE:
                 del self._answered[accuser, accused]
-                self._outside.expel(self._worse(accuser, accused))
+                self._cut_off = self._members[self._worse(accuser, accused)]
+                self._outside.expel(self._cut_off.name)
 
         self._context.call(accused, ReportNode(), PATIENCE, answered)
 

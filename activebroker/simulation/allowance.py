@@ -15,7 +15,7 @@ from activebroker.directory.context import PATIENCE
 from activebroker.directory.deaths import Budget
 from activebroker.node.dataplane.inlet import LOST
 from activebroker.simulation import edge
-from activebroker.simulation.reference import Deadly
+from activebroker.simulation.reference import Deadly, Grouped
 from activebroker.simulation.scenario import SHORT, Scenario
 from activebroker.simulation.users import Channel, Consumer, Supplier
 from activebroker.simulation.world import World
@@ -96,11 +96,18 @@ class Allowance:
         return flatten(error) == LOST
 
     def _unlucky(self, channel: Channel) -> bool:
-        """Whether crashes have used up the budget of a channel's filter, or of one above it, with
-        no newer checkpoint in between. To the directory that looks just like a deadly event."""
-        crashes = self._world.crashes.items()
-        spent = {name for (name, _), count in crashes if count >= Budget().by_one_event}
+        """Whether crashes, and silence that was taken for one, have used up the budget of a
+        channel's filter, or of one above it, with no newer checkpoint between the crashes. To the
+        directory that looks just like a deadly event."""
+        enough = Budget().by_one_event - self._world.counts["hosts expelled"]
+        spent = {name for (name, _), count in self._world.crashes.items() if count >= enough}
         return not spent.isdisjoint(_lineage(channel))
+
+    def ahead(self, consumer: Consumer) -> bool:
+        """Whether a consumer may have got more of a `cut` stream than the state holds with which a
+        keyed filter ends. It was not there to say so, and nobody else had those events."""
+        gone = not consumer.there or consumer.host.expelled
+        return gone and consumer.channel.made_by(Grouped)
 
     def cut(self, supplier: Supplier, channel: Channel) -> bool:
         """Whether the last of what the supplier handed over may be missing in a channel."""

@@ -16,7 +16,7 @@ from activebroker.node.dataplane.outlet import RETAINED, WINDOW
 from activebroker.node.dataplane.stage import WORK_BYTES, Stage
 from activebroker.node.dataplane.states import BUSY, StageState
 from activebroker.simulation.allowance import Allowance
-from activebroker.simulation.contents import Element, Fits, Stream
+from activebroker.simulation.contents import Content, Element, Fits, Stream
 from activebroker.simulation.host import Host, Intake
 from activebroker.simulation.machines import leftovers, served
 from activebroker.simulation.reference import REASON, Seen
@@ -98,20 +98,33 @@ def deliveries(users: Users, allowance: Allowance) -> Iterator[str]:
                 Subscriber(each, seen.get(name, ()), name, channel.content.sure, name not in cut)
                 for each, seen in zip(mine, got, strict=True)
             ]
-            right: list[Stream] = []
-            found: list[str] = []
-            for stream in channel.content.possible(name, fitting(subscribers), name in cut):
-                if wrong := next(
-                    filter(None, (subscriber.wrong(stream) for subscriber in subscribers)), None
-                ):
-                    found.append(wrong)
-                else:
-                    right.append(stream)
-            if right:
-                channel.content.settled[name] = right
+            right, wrong = _fit(channel.content, name, subscribers, name in cut)
+            gone = [s for s, each in zip(subscribers, mine, strict=True) if allowance.ahead(each)]
+            if wrong and gone and name in cut:
+                survivors = [each for each in subscribers if each not in gone]
+                right, wrong = _fit(channel.content, name, survivors, cut=True)
+                wrong = wrong or _fit(channel.content.unsettled(), name, gone, cut=True)[1]
+            if wrong:
+                yield wrong
             else:
-                # Where it is not known what is right, the mildest way to see it.
-                yield min(found, key=lambda wrong: wrong.startswith(("foreign", "state")))
+                channel.content.settled[name] = right
+
+
+def _fit(
+    content: Content, supplier: str, subscribers: Sequence[Subscriber], cut: bool
+) -> tuple[list[Stream], str | None]:
+    """The contents that fit what all these got; if there is none, what is wrong."""
+    right: list[Stream] = []
+    found: list[str] = []
+    for stream in content.possible(supplier, fitting(subscribers), cut):
+        if wrong := next(filter(None, (each.wrong(stream) for each in subscribers)), None):
+            found.append(wrong)
+        else:
+            right.append(stream)
+    if right:
+        return right, None
+    # Where it is not known what is right, the mildest way to see it.
+    return [], min(found, key=lambda wrong: wrong.startswith(("foreign", "state")))
 
 
 class Subscriber:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import copy
 import itertools
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from activebroker.events import Event
 from activebroker.filters import FIFOFilter, KeyedFilter
@@ -281,6 +281,10 @@ class Content:
         if self.parent is None or self.filter is None:
             return True
         return self.parent.sure and self.filter not in (*RAISING, *RECONFIGURED)
+
+    def unsettled(self) -> Content:
+        """The same without what the consumers of it, and of the channels above, have settled."""
+        return replace(self, settled={}, parent=self.parent and self.parent.unsettled())
 
     def lengths(self) -> dict[str, int]:
         """The raw offsets now, by supplier."""
