@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from deaths_for_tests import NAME, Deaths
 from outside_for_tests import Fabric
 
 from activebroker.core.errors import DeadlineExceeded
@@ -55,6 +56,22 @@ def test_of_two_that_do_not_hear_each_other_for_a_while_one_has_to_go(
         judge(fabric, accuser, accused)
         fabric.answer(answers())
     assert fabric.expelled == [goes]
+
+
+@pytest.mark.parametrize("silent", [True, False])
+def test_filters_are_blamed_only_for_a_broker_that_does_not_answer(silent: bool) -> None:
+    """After a second death a filter has to wait."""
+    fabric = Deaths()
+    fabric.dies("b1")
+    broker = fabric.place()
+    for _ in range(2):
+        judge(fabric, "a", broker)
+        fabric.answer(answers(), SILENT if silent else None)
+        fabric.time += GRACE
+    fabric.membership.lost(fabric.expelled[-1])
+    fabric.queue.go_on()
+    fabric.go_on()
+    assert fabric.place() != broker and fabric.recoveries.waits(NAME) is silent
 
 
 @pytest.mark.parametrize("again", [GRACE - 0.1, FORGOTTEN + 0.1], ids=["soon", "later"])

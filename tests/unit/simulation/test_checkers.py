@@ -32,6 +32,7 @@ from activebroker.simulation.host import Answered, Host, Intake, Supply
 from activebroker.simulation.reference import (
     ITEM,
     Count,
+    Grouped,
     HoldBack,
     Item,
     Seen,
@@ -408,3 +409,22 @@ def test_a_harmless_filter_may_be_in_quarantine_only_after_three_crashes_at_one_
     scene.world.crashes.update((channel, frozenset({("s1", (1, at))})) for at in checkpoints)
     scene.consumer.intake.error = Unreachable("it is in quarantine: 3 processes died with it")
     assert scene.allowance().end(scene.consumer) is excused
+
+
+def test_only_a_consumer_of_a_keyed_filter_that_is_gone_may_be_ahead_of_its_state() -> None:
+    for filter in (Count, Grouped):
+        scene = Scene(Content(filter))
+        assert not scene.allowance().ahead(scene.consumer)
+        scene.world.kill("west")
+        assert scene.allowance().ahead(scene.consumer) is (filter is Grouped)
+
+
+def test_what_a_dead_consumer_got_of_a_dead_supplier_is_checked_all_the_same() -> None:
+    scene = Scene(Content(Grouped))
+    scene.publish(2)
+    scene.world.kill("east")
+    scene.world.kill("west")
+    scene.see((0, 0, "/g1"))
+    assert scene.deliveries() == []
+    scene.see((0, 0, "/g1"))
+    assert scene.deliveries() != []
