@@ -167,8 +167,8 @@ class Channels:
                     )
                 return each
         raise InvalidSubscription(
-            f"Channel {channel.name!r} has no log, so that only what is published from now on can "
-            "come: keep its events with channel.log(path, at=broker), or subscribe without since."
+            f"Channel {channel.name!r} has no log, which since=, positions() and publish_once() "
+            "need: keep its events with channel.log(path, at=broker)."
         )
 
     def unsubscribe(self, body: Unsubscribe) -> Change:

@@ -322,12 +322,13 @@ def host_of(address: str) -> str:
     Raises Unreachable for anything else.
     """
     try:
-        parts = urlsplit(address.replace(":*", ":0"))
+        parts = urlsplit(str.replace(address, ":*", ":0"))
         if parts.scheme == "tcp" and parts.hostname and parts.port is not None:
             return parts.hostname
-    except ValueError:  # a port that is no number
+    except (TypeError, ValueError):  # no text, or a port that is no number
         pass
-    raise Unreachable(f"{address!r} is not an address. Expected tcp://host:port.")
+    hint = " An embedded fabric has none: start `activebroker broker`." if address is None else ""
+    raise Unreachable(f"{address!r} is not an address. Expected tcp://host:port.{hint}")
 
 
 def probe(address: str, key: str, patience: float, claim: Claim | None = None) -> Hello:

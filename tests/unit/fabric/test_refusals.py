@@ -267,6 +267,7 @@ def test_beyond_this_machine_a_key_is_needed(monkeypatch: pytest.MonkeyPatch) ->
     [
         *("", "127.0.0.1", "127.0.0.1:7400", "localhost:7400", "http://127.0.0.1:7400"),
         *("tcp://", "tcp://127.0.0.1", "tcp://127.0.0.1:port", "tcp://127.0.0.1:99999"),
+        *(None, 7400, ("127.0.0.1", 7400), b"tcp://127.0.0.1:7400"),
     ],
 )
 def test_what_is_no_address(address: str, key: str | None, monkeypatch: pytest.MonkeyPatch) -> None:
