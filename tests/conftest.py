@@ -28,6 +28,10 @@ os.environ.setdefault("RAY_ENABLE_UV_RUN_RUNTIME_ENV", "0")
 # As by default, but with a token of this run's own instead of one in the home directory.
 os.environ.setdefault("RAY_AUTH_MODE", "token")
 os.environ.setdefault("RAY_AUTH_TOKEN", secrets.token_hex(32))
+# Ray gives actors a low priority, so that brokers would starve beside the other tests.
+os.environ.setdefault("RAY_worker_niceness", "0")
+# Else its threads spin for a tenth of a second in each of the hundreds of processes that we start.
+os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
 # Jobs of tests are tiny: Java's optimising compiler would take half of its time, and never pay.
 os.environ.setdefault("SPARK_SUBMIT_OPTS", "-XX:TieredStopAtLevel=1 -XX:ReservedCodeCacheSize=256m")
 

@@ -101,7 +101,7 @@ class Publishing:
     def _publish(self, name: str) -> None:
         with self._channel.supplier(name) as supplier:
             for n in itertools.count():
-                if self._over.wait(0.001 if n % 200 == 0 else 0.0):
+                if self._over.wait(0.01 if n % 100 == 0 else 0.0):  # 10,000 a second at most
                     break
                 supplier.publish(Trade(n), timeout=PATIENCE)
                 with self._more:

@@ -35,23 +35,29 @@ def deadly(seed: int) -> Scenario:
     return replace(scenario, faults=kills)
 
 
+def blocks(first: int, end: int) -> list[object]:
+    """The first seed of each test; all but one test are for the night."""
+    later = range(first + SEEDS_A_TEST, end, SEEDS_A_TEST)
+    return [first, *(pytest.param(each, marks=pytest.mark.table) for each in later)]
+
+
 def check(first: int, scenario_of: Callable[[int], Scenario]) -> None:
     for seed in range(first, first + SEEDS_A_TEST):
         outcome = run(scenario_of(seed), record=False)
         assert not outcome.violations, f"seed {seed}: " + "\n".join(outcome.violations)
 
 
-@pytest.mark.parametrize("first", range(0, 160, SEEDS_A_TEST))
+@pytest.mark.parametrize("first", blocks(0, 160))
 def test_random_programs(first: int) -> None:
     check(first, undisturbed)
 
 
-@pytest.mark.parametrize("first", range(1000, 1060, SEEDS_A_TEST))
+@pytest.mark.parametrize("first", blocks(1000, 1060))
 def test_random_programs_on_a_network_that_loses_and_repeats(first: int) -> None:
     check(first, lossy)
 
 
-@pytest.mark.parametrize("first", range(3000, 3080, SEEDS_A_TEST))
+@pytest.mark.parametrize("first", blocks(3000, 3080))
 def test_random_programs_whose_processes_die(first: int) -> None:
     """Survivors get all that was not lost with the dead, or are told; nobody waits for ever."""
     check(first, deadly)

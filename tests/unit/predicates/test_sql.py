@@ -177,10 +177,14 @@ def test_conditions_on_fields_keep_what_python_keeps(duck, predicate, batch):
     duck.check_all([predicate], batch)
 
 
-@settings(max_examples=500)
-@given(on_terms, batches())
-def test_conditions_on_terms_keep_what_python_keeps(duck, predicate, batch):
-    duck.check_all([predicate], batch)
+@pytest.mark.parametrize("examples", [150, pytest.param(2000, marks=pytest.mark.table)])
+def test_conditions_on_terms_keep_what_python_keeps(duck, examples):
+    @settings(max_examples=examples)
+    @given(on_terms, batches())
+    def check(predicate, batch):
+        duck.check_all([predicate], batch)
+
+    check()
 
 
 # -- each kind of value and each function, on chosen values ------------------------------------
