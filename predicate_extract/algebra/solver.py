@@ -169,7 +169,7 @@ class Solver:
         for condition, (function, text) in unordered.items():
             own = self._variable("result", condition)
             for result in (HOLDS, FAILS):
-                self._boxes[condition][result][variable] |= gaps
+                self._boxes[condition][result][variable] |= gaps if text else 0
                 self._boxes[condition][result][own] = result
             for other, (where, longer) in searches.items():
                 if function in ("contains", where) and FUNCTIONS[function].run(longer, text):
