@@ -32,7 +32,13 @@ from activebroker.directory.requests import (
 )
 from activebroker.directory.stories import Stories
 from activebroker.directory.wiring import Wiring
-from activebroker.protocol.messages import CheckpointTaken, OutletDrained, PeerSuspected
+from activebroker.protocol.flows import FlowDropped
+from activebroker.protocol.messages import (
+    CheckpointTaken,
+    FlowRefused,
+    OutletDrained,
+    PeerSuspected,
+)
 from activebroker.protocol.requests import (
     ChangeRequest,
     ClaimName,
@@ -224,7 +230,9 @@ class Directory:
 
         return carry_out()
 
-    def told(self, source: str, body: CheckpointTaken | OutletDrained | PeerSuspected) -> None:
+    def told(
+        self, source: str, body: CheckpointTaken | OutletDrained | FlowRefused | PeerSuspected
+    ) -> None:
         """Take news from a node. One that has left goes on for a while, and its filters are
         elsewhere by then."""
         if source not in self.members:
@@ -234,6 +242,9 @@ class Directory:
                 self._checkpoints.taken(body)
             case OutletDrained(outlet, stopped):
                 self._endings.drained(outlet, stopped)
+            case FlowRefused(node, flow, outlet):
+                if node in self.members:
+                    self._context.tell(node, FlowDropped(flow, outlet))
             case PeerSuspected():
                 self._membership.judge(source, body)
 

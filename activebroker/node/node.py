@@ -94,6 +94,7 @@ from activebroker.protocol.messages import (
     ExpectFlow,
     Expelled,
     FailuresReported,
+    FlowRefused,
     Greet,
     Heard,
     MembersChanged,
@@ -304,7 +305,7 @@ class Node:
                 self.peers.greet(peer, self._context.now)
             case FailuresReported():
                 self._context.effects.append(ShowFailures(body))
-            case CheckpointTaken() | OutletDrained() | PeerSuspected():
+            case CheckpointTaken() | OutletDrained() | FlowRefused() | PeerSuspected():
                 if self.directory is not None:
                     self.directory.told(source, body)
             case Heard():

@@ -166,6 +166,18 @@ class OutletDrained(Message, frozen=True):
     stopped: bool = False  # an error stopped its filter, and all subscribers know
 
 
+class FlowRefused(Message, frozen=True):
+    """A node to the directory: a flow has begun to a filter that an error has stopped.
+
+    Only the directory can tell the `source` to retain nothing for it: if the node was lost before
+    the directory knew of the error, the filter goes on elsewhere, and needs those events.
+    """
+
+    source: str
+    flow: int
+    outlet: int
+
+
 class PrepareMove(Message, frozen=True):
     """`Prepare`, and what the node needs for it."""
 
@@ -227,6 +239,7 @@ Body = (
     | CheckpointTaken
     | CheckpointStored
     | OutletDrained
+    | FlowRefused
     | PeerSuspected
     | Greet
     | ExpectFlow

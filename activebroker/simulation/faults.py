@@ -59,7 +59,7 @@ class Faults:
         def granted(_: object) -> None:
             if world.hosts[host.name] is not host or not host.alive:
                 return
-            if self._answers(host):
+            if self._answers(host) and host.name not in world.leaving:  # else it gave its name up
                 world.violated("name", f"{host.name} answers, and has lost its name")
             world.silence.excuse(host.name, world.env.now)
 

@@ -30,6 +30,7 @@ from activebroker.protocol.flows import (
     FlowRewound,
     StreamEnded,
 )
+from activebroker.protocol.messages import FlowRefused
 from activebroker.protocol.specs import FlowSpec, Offsets
 
 log = logging.getLogger(__name__)
@@ -126,9 +127,11 @@ class Inlets:
                     self._opened(inlet_, body, source)
                 else:
                     # A filter may be elsewhere by now: the directory sees to what is retained.
-                    subscriber = body.subscriber in ("", f"inlet {inlet_id}")
-                    gone = subscriber or inlet_id in self._plane.stopped
+                    gone = body.subscriber in ("", f"inlet {inlet_id}")
                     self._plane.tell(source, FlowDropped(flow, outlet, gone))
+                    if inlet_id in self._plane.stopped:
+                        refused = FlowRefused(source, flow, outlet)
+                        self._context.send(self._context.directory, refused, ())
 
     def arrived(self, arrival: Arrival) -> None:
         if (inlet := self._plane.inlets.get(arrival.inlet)) is not None:
