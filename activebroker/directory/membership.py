@@ -102,6 +102,8 @@ class Membership:
         if (bearer := self._bears(name)) is None or name == self._me:
             then()
             return
+        if name not in self._members:
+            patience = SOON  # it waits to join, and may be out of reach until its next heartbeat
 
         def answered(result: Any, error: ActiveBrokerError | None) -> None:
             if error is not None and self._bears(name) is bearer:

@@ -6,7 +6,13 @@ import pytest
 from whole_for_tests import SILENT, Whole
 
 from activebroker.core.errors import MoveFailed, NameTaken, Unreachable
-from activebroker.protocol.messages import CheckpointStored, CheckpointTaken, PeerSuspected
+from activebroker.protocol.flows import FlowDropped
+from activebroker.protocol.messages import (
+    CheckpointStored,
+    CheckpointTaken,
+    FlowRefused,
+    PeerSuspected,
+)
 from activebroker.protocol.orders import Deploy, OpenFlow, ReportNode
 from activebroker.protocol.requests import (
     ClaimName,
@@ -145,6 +151,14 @@ def test_a_checkpoint_is_kept_and_its_node_told(bench: Whole) -> None:
     bench.lose("b1")
     (spec,) = [body.stage for _, body in bench.asked if isinstance(body, Deploy)]
     assert spec.checkpoint == saved
+
+
+def test_a_refused_flow_is_dropped_for_good_only_on_the_word_of_a_member(bench: Whole) -> None:
+    bench.directory.told("one that has left", FlowRefused("a", 3, 103))
+    bench.directory.told("b1", FlowRefused("one that has left", 3, 103))
+    assert bench.told == []
+    bench.directory.told("b1", FlowRefused("a", 3, 103))
+    assert bench.told == [("a", FlowDropped(3, 103, subscriber=True))]
 
 
 def test_a_suspicion_is_looked_into(bench: Whole) -> None:

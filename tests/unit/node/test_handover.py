@@ -14,7 +14,7 @@ from activebroker.events import TypeDescription, TypeRegistry
 from activebroker.matching import Chunk
 from activebroker.node.handover import Item, pack, unpack
 from activebroker.protocol.flows import StreamEnded
-from activebroker.protocol.frame import Frame, decode, encode
+from activebroker.protocol.frame import PROTOCOL_VERSION, Frame, decode, encode
 from activebroker.protocol.messages import ChunkHead
 from derivation.protocol import HandOver
 
@@ -29,7 +29,7 @@ def sent(items: Sequence[Item]) -> tuple[tuple[ChunkHead, ...], list[bytes]]:
     """The heads and the buffers as they arrive."""
     heads, buffers = pack(items)
     body = HandOver(1, "atlanta", {}, heads, ())
-    arrived = decode(encode(Frame(8, "atlanta", 1, 1, 1, 0, (), body))).body
+    arrived = decode(encode(Frame(PROTOCOL_VERSION, "atlanta", 1, 1, 1, 0, (), body))).body
     assert isinstance(arrived, HandOver) and arrived == body
     return arrived.buffer, [bytes(each) for each in buffers]
 

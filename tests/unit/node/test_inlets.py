@@ -20,6 +20,7 @@ from activebroker.protocol.flows import (
     FlowEnded,
     FlowOpened,
 )
+from activebroker.protocol.messages import FlowRefused
 
 
 def opened(flow: int, inlet: int, after: tuple[int, ...] = (), **more: Any) -> FlowOpened:
@@ -60,6 +61,15 @@ def test_who_opens_a_flow_to_a_inlet_that_is_gone_is_told(parts: Parts) -> None:
     # What is kept for a filter is the directory's to tell.
     parts.inlets.receive("east", opened(3, 4, subscriber="notes.Late"), ())
     assert parts.take() == [("east", FlowDropped(3, 103, subscriber=False))]
+
+
+def test_only_the_directory_can_say_that_a_stopped_filter_is_gone_for_good(parts: Parts) -> None:
+    parts.plane.stopped[4] = "FilterStopped", "planted"
+    parts.inlets.receive("east", opened(3, 4, subscriber="notes.Late"), ())
+    assert parts.take() == [
+        ("east", FlowDropped(3, 103, subscriber=False)),
+        (parts.context.directory, FlowRefused("east", 3, 103)),
+    ]
 
 
 @pytest.mark.parametrize("what", ["no batch", "no type"])
