@@ -55,6 +55,8 @@ class Doors:
 
     def absent(self) -> list[str]:
         """The peers at whose doors nobody was, since this was asked before."""
+        if not self._until and not self._absent:
+            return []
         now = time.monotonic()
         for peer, until in list(self._until.items()):
             if until <= now:

@@ -99,7 +99,8 @@ class UnixSockets:
                 self._complaints.say(peer, f"Dropped a connection: {peer!r} sent {error}")
                 self._drop(wire)
             else:
-                self._flush(wire)
+                if wire.waiting:
+                    self._flush(wire)
 
     def cut(self, descriptor: int) -> bool:
         """End a connection; False if it is none of these."""

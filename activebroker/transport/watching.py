@@ -8,6 +8,8 @@ itself, until it says that there is nothing.
 
 from __future__ import annotations
 
+import io
+import os
 import select
 import selectors
 import socket
@@ -18,6 +20,7 @@ import zmq
 
 # Plain ints: operations on pyzmq's enums cost a microsecond each.
 EVENTS, POLLIN = int(zmq.EVENTS), int(zmq.POLLIN)
+_ONE = struct.pack("=Q", 1)
 
 Source = zmq.Socket[Any]
 
@@ -27,7 +30,9 @@ class Watch:
     no room for one more."""
 
     def __init__(self) -> None:
-        self._descriptors = _Epoll() if hasattr(select, "epoll") else _Selector()
+        self._descriptors = (
+            _Epoll() if hasattr(os, "eventfd") and hasattr(select, "epoll") else _Selector()
+        )
         self._sources: dict[int, Source] = {}  # by descriptor
         self._unsure: dict[Source, None] = {}  # in order, so that all get their turn
 
@@ -73,6 +78,13 @@ class Watch:
                     ready.append(source)
         return ready
 
+    def wake(self) -> None:
+        """End the wait, or the next one. Any thread may call this."""
+        try:  # noqa: SIM105 - each lone event comes by here
+            self._descriptors.wake()
+        except (OSError, ValueError):
+            pass  # full of wakes already, or closed in the meantime
+
     def close(self) -> None:
         self._descriptors.close()
 
@@ -82,6 +94,9 @@ class _Selector:
 
     def __init__(self) -> None:
         self._selector = selectors.DefaultSelector()
+        self._woken, self._waker = socket.socketpair()
+        self._waker.setblocking(False)
+        self._selector.register(self._woken, selectors.EVENT_READ)
 
     def watch(self, descriptor: int, writable: bool) -> None:
         events = selectors.EVENT_READ | (selectors.EVENT_WRITE if writable else 0)
@@ -94,10 +109,19 @@ class _Selector:
         self._selector.unregister(descriptor)
 
     def wait(self, timeout: float | None) -> list[int]:
-        return [key.fd for key, _ in self._selector.select(timeout)]
+        ready = [key.fd for key, _ in self._selector.select(timeout)]
+        if self._woken.fileno() in ready:
+            ready.remove(self._woken.fileno())
+            self._woken.recv(4096)
+        return ready
+
+    def wake(self) -> None:
+        self._waker.send(b"\0")
 
     def close(self) -> None:
         self._selector.close()
+        self._woken.close()
+        self._waker.close()
 
 
 class _Epoll:
@@ -106,6 +130,10 @@ class _Epoll:
     def __init__(self) -> None:
         self._epoll = select.epoll()
         self._watched: set[int] = set()
+        # Edge-triggered: each write ends a wait, and nobody has to read the counter.
+        self._waking = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+        self._waker = io.FileIO(self._waking, "w")  # unlike the number, it knows when it is closed
+        self._epoll.register(self._waking, select.EPOLLIN | select.EPOLLET)
 
     def watch(self, descriptor: int, writable: bool) -> None:
         events = select.EPOLLIN | (select.EPOLLOUT if writable else 0)
@@ -120,11 +148,16 @@ class _Epoll:
         self._epoll.unregister(descriptor)
 
     def wait(self, timeout: float | None) -> list[int]:
-        # `maxevents` has to be above 0, also where there is nothing to watch.
-        return [each for each, _ in self._epoll.poll(timeout, len(self._watched) + 1)]
+        ready = dict(self._epoll.poll(timeout, len(self._watched) + 1))
+        ready.pop(self._waking, None)
+        return list(ready)
+
+    def wake(self) -> None:
+        self._waker.write(_ONE)
 
     def close(self) -> None:
         self._epoll.close()
+        self._waker.close()
 
 
 def told_by(monitor: Source) -> tuple[int, int]:

@@ -155,7 +155,8 @@ def _extent(data: memoryview) -> tuple[int, tuple[int, ...]]:
     if len(data) < end:
         return end, ()
     sizes = struct.unpack_from(f"={count}Q", data, STEP)
-    end += sum([-size % STEP + size for size in sizes])
+    for size in sizes:
+        end += -size % STEP + size
     if end > FRAME_BYTES:
         raise Malformed(f"a message of {end} bytes")
     return end, sizes

@@ -98,12 +98,6 @@ class ZeroMQTransport:
         self._unix = UnixSockets(name, self._watch, self._newcomers)
         self._doors = Doors(self._watch)
         self._gate: Gate | None = None
-        # A socket pair rather than an eventfd: it exists on every system.
-        self._woken, self._waker = socket.socketpair()
-        self._woken.setblocking(False)
-        self._waker.setblocking(False)
-        self._waking = self._woken.fileno()
-        self._watch.add(self._woken)
         if listen is not None:
             try:
                 self._listen(listen)
@@ -116,9 +110,7 @@ class ZeroMQTransport:
     def receive(self, timeout: float | None) -> list[Arrival]:
         arrivals: list[Arrival] = []
         for ready in self._watch.wait(self._unix.rest(timeout)):
-            if ready == self._waking:
-                self._drain_wakes()
-            elif isinstance(ready, int):
+            if isinstance(ready, int):
                 if not self._doors.ready(ready):
                     self._unix.ready(ready, arrivals)
             elif ready is self._router or ready in self._dialled:
@@ -172,12 +164,7 @@ class ZeroMQTransport:
             dealer.close(linger=0)
 
     def wake(self) -> None:
-        try:
-            self._waker.send(b"\0")
-        except BlockingIOError:
-            pass  # it is full of wakes already
-        except OSError:
-            pass  # closed in the meantime: there is nobody to wake
+        self._watch.wake()
 
     def close(self) -> None:
         for peer in list(self._dealers):
@@ -190,8 +177,6 @@ class ZeroMQTransport:
             self._gate.close()
         self._watch.close()
         self._context.destroy(linger=0)
-        self._woken.close()
-        self._waker.close()
 
     # --- inside -------------------------------------------------------------------------------
 
@@ -306,9 +291,6 @@ class ZeroMQTransport:
             return
         with suppress(*UNDECODABLE):  # who sends anything else gets no answer
             self.claimed(msgspec.msgpack.decode(claims[0], type=Claim), told)
-
-    def _drain_wakes(self) -> None:
-        self._woken.recv(4096)  # it is readable; should there be more, the next poll says so
 
 
 def generate_key() -> str:

@@ -131,3 +131,15 @@ def test_what_is_not_watched_any_more_is_not_told(
 
 def is_readable_soon(source: Socket) -> bool:
     return bool(source.poll(int(SOON * 1000))) and is_readable(source)
+
+
+def test_no_wake_is_lost_however_many_came_before(watch: Watch) -> None:
+    for wakes in (1, 1, 10_000, 1):
+        for _ in range(wakes):
+            watch.wake()
+        assert watch.wait(None) == []
+
+
+def test_a_wake_after_the_end_does_nothing(watch: Watch) -> None:
+    watch.close()
+    watch.wake()
