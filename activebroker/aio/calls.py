@@ -22,11 +22,13 @@ class Calls:
 
     def __init__(self) -> None:
         self._free = asyncio.Semaphore(CALLS)
+        self._starting = asyncio.Lock()
 
     async def run(self, work: Callable[[], R], undo: Callable[[R], object] | None = None) -> R:
         """What `work` returns or raises. `undo` is done to what nobody takes any more."""
         await self._free.acquire()
         try:
+            await self._turn()
             future = _start(work)
         except BaseException:
             self._free.release()
@@ -40,10 +42,18 @@ class Calls:
                 future.add_done_callback(functools.partial(_undo, undo))
             raise
 
+    async def run_to_its_end(self, work: Callable[[], None]) -> None:
+        """Run what closes something, to its end, in a thread that is always there for it."""
+        try:
+            await self._turn()
+        finally:
+            future = _start(work)
+        await _result(future)
 
-async def run_to_its_end(work: Callable[[], None]) -> None:
-    """Run what closes something, to its end, in a thread that is always there for it."""
-    await _result(_start(work))
+    async def _turn(self) -> None:
+        """Starting a thread blocks until the thread runs: start one in each turn of the loop."""
+        await self._starting.acquire()
+        asyncio.get_running_loop().call_soon(self._starting.release)
 
 
 def _start(work: Callable[[], R]) -> Future[R]:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine, Generator
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
-from activebroker.aio.calls import Calls, run_to_its_end
+from activebroker.aio.calls import Calls
 from activebroker.fabric.closing import Closing
 
 P = ParamSpec("P")
@@ -38,7 +38,7 @@ class ClosingWrapper(Wrapper[C]):
         if self.sync._closes_at_once:
             work()
         else:
-            await run_to_its_end(work)
+            await self._calls.run_to_its_end(work)
 
     async def __aenter__(self) -> Self:
         return self

@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 
     Waiter = asyncio.Future[None]
 
+TOGETHER = 8  # coroutines that are woken in one turn of their event loop
+
 
 class Condition:
     """Like `threading.Condition`, but faster, since each event may use it; and for coroutines, too.
@@ -93,17 +95,19 @@ class Condition:
 
 
 class _Waker:
-    """Wakes the coroutines of one event loop. It wakes the loop once for all that are due."""
+    """Wakes the coroutines of one event loop. It wakes the loop once for all that are due, and
+    lets only a few go on in each turn, so that the loop's timers and sockets do not wait for all.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = weakref.ref(loop)
         self._due: deque[Waiter] = deque()
         self._told = False
-        self.woken = 1  # coroutines that were woken together, the last time
+        self.woken = 1  # coroutines that were due together, the last time
 
     def wake(self, futures: Iterable[Waiter]) -> None:
         self._due.extend(futures)
-        # `_run` resets the flag before it looks, so it sees all that came before.
+        # `_wake_some` resets the flag before it looks, so it sees all that came before.
         if not self._told and (loop := self._loop()) is not None:
             self._told = True
             try:
@@ -112,13 +116,19 @@ class _Waker:
                 self._due.clear()
 
     def _run(self) -> None:
-        self._told = False
-        self.woken = 0
-        while self._due:
+        self.woken = len(self._due)
+        self._wake_some()
+
+    def _wake_some(self) -> None:
+        for _ in range(min(TOGETHER, len(self._due))):
             future = self._due.popleft()
             if not future.done():
                 future.set_result(None)
-                self.woken += 1
+        self._told = False
+        if self._due:
+            self._told = True
+            self.woken = max(self.woken, len(self._due))
+            self._due[0].get_loop().call_soon(self._wake_some)
 
 
 def turn(rows: int) -> int:

@@ -6,7 +6,7 @@ import asyncio
 import doctest
 import inspect
 import threading
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sized
 from itertools import pairwise
 from typing import Any
 
@@ -27,6 +27,7 @@ from activebroker.core.errors import (
     Unreachable,
 )
 from activebroker.fabric.subscription import TURN
+from activebroker.runtime.waiting import TOGETHER
 
 Main = Callable[[aio.Fabric], Coroutine[Any, Any, None]]
 
@@ -231,6 +232,52 @@ def test_many_that_are_woken_together_share_the_turn_of_their_loop() -> None:
         assert max(after - before for before, after in pairwise(turns)) <= 2 * TURN
         await channel.close()
         assert await asyncio.gather(*readers) == [256] * 32
+
+    run(main)
+
+
+async def most_in_a_turn(work: Awaitable[object], done: Sized) -> int:
+    """By how much `done` grows at most in one turn of the loop, until `work` has ended."""
+    working, counts = asyncio.ensure_future(work), [len(done)]
+    while not working.done():
+        await asyncio.sleep(0)
+        counts.append(len(done))
+    await working
+    return max(after - before for before, after in pairwise(counts))
+
+
+def test_one_event_for_many_wakes_a_few_in_each_turn_of_the_loop() -> None:
+    async def main(fabric: aio.Fabric) -> None:
+        channel = await fabric.channel("trades", Trade)
+        subscriptions = [await channel.subscribe() for _ in range(50)]
+        nyse = await channel.supplier("NYSE")
+        came: list[Event] = []
+
+        async def take(events: aio.Subscription) -> None:
+            came.append(await anext(events))
+
+        readers = asyncio.gather(*map(take, subscriptions))
+        await asyncio.sleep(0)
+        nyse.sync.publish(Trade("IBM", 1.0))
+        nyse.sync.flush()
+        assert await most_in_a_turn(readers, came) <= 2 * TOGETHER
+
+    run(main)
+
+
+def test_many_calls_start_one_thread_in_each_turn_of_the_loop(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    started: list[None] = []
+    start = threading.Thread.start
+
+    async def main(fabric: aio.Fabric) -> None:
+        channel = await fabric.channel("trades", Trade)
+        monkeypatch.setattr(threading.Thread, "start", lambda thread: started.append(start(thread)))
+        opened = asyncio.gather(*(channel.subscribe() for _ in range(20)))
+        assert await most_in_a_turn(opened, started) == 1
+        closed = asyncio.gather(*(each.close() for each in await opened))
+        assert await most_in_a_turn(closed, started) == 1
 
     run(main)
 
