@@ -10,6 +10,8 @@ How the code is followed is in `analysis`.
     "dep_delay > 60 AND carrier = 'DL'"
 """
 
+from typing import TYPE_CHECKING
+
 from predicate_extract.algebra.constants import Member
 from predicate_extract.algebra.predicate import (
     FALSE,
@@ -28,8 +30,20 @@ from predicate_extract.algebra.predicate import (
 from predicate_extract.algebra.sets import intersection, overlaps, union
 from predicate_extract.algebra.terms import Call, Const, Field, Term
 from predicate_extract.errors import NotAFilter, PredicateError, PredicateFormatError
-from predicate_extract.extraction import extract
 from predicate_extract.report import Extraction, FieldUse, Reason
+
+if TYPE_CHECKING:
+    from predicate_extract.extraction import extract
+else:
+
+    def __getattr__(name):
+        """Import the analysis when it is first used: devices and brokers only evaluate."""
+        if name != "extract":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from predicate_extract.extraction import extract
+
+        return extract
+
 
 __all__ = [
     "FALSE",

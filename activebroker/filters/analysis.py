@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pyarrow as pa
 
+import predicate_extract
 from activebroker.core.errors import UnknownField, suggestion
 from activebroker.events import ANY, EventType, type_of
 from activebroker.filters.filter import FunctionFilter
 from activebroker.filters.payload import FilterSpec
-from predicate_extract import Extraction, Predicate, extract
+from predicate_extract import Extraction, Predicate
 
 
 def analyse(spec: FilterSpec, input_type: EventType) -> Extraction:
@@ -22,7 +23,9 @@ def analyse(spec: FilterSpec, input_type: EventType) -> Extraction:
     args = spec.args if spec.instance is None else ()
     if spec.cls is FunctionFilter:
         target, args = spec.args[0], ()
-    extraction = extract(target, *args, schema=schema, content=content, parameters=spec.values)
+    extraction = predicate_extract.extract(
+        target, *args, schema=schema, content=content, parameters=spec.values
+    )
     if schema is not None:
         _check_fields(extraction, input_type)
     return extraction

@@ -13,7 +13,6 @@ import csv
 import sysconfig
 from collections.abc import Iterator
 from functools import cache
-from importlib.metadata import distributions
 from pathlib import Path
 from types import ModuleType
 
@@ -57,6 +56,8 @@ def _is_installed(name: str, place: str, is_package: bool) -> bool:
 @cache
 def _recorded(root: Path) -> frozenset[str]:
     """The files that distributions have put below a directory, relative to it."""
+    from importlib.metadata import distributions  # here: slow to import, and rarely needed
+
     return frozenset(
         row[0]
         for distribution in distributions(path=[str(root)])

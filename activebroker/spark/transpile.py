@@ -17,9 +17,10 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
+import predicate_extract
 from activebroker.core.errors import MissingExtra
 from activebroker.spark.session import require_extra
-from predicate_extract import Call, Compare, Const, Field, In, Predicate, Term, extract
+from predicate_extract import Call, Compare, Const, Field, In, Predicate, Term
 from predicate_extract.algebra.constants import Plain
 
 if TYPE_CHECKING:
@@ -91,7 +92,7 @@ def _column(function: ast.FunctionDef, params: list[str], kinds: dict[int, str])
     schema = pa.schema(
         [(f"_udf_param_{n}", _TYPES[kinds.get(n, "numeric")]) for n in range(len(params))]
     )
-    found = extract(_rule(function, schema.names), schema=schema)
+    found = predicate_extract.extract(_rule(function, schema.names), schema=schema)
     numbers = {each.name for each in schema if each.type == pa.float64()}
     sql = where(found.predicate, schema, "spark")
     told = found.raises or sql.raised is None
