@@ -102,13 +102,14 @@ async def gateway(pipe: Connection, address: str, key: str) -> None:
 
 
 def timed_steps() -> list[float]:
-    """How many seconds each step of event loops takes, from now on."""
+    """Seconds of each step of event loops that is the longest so far, from now on."""
     run_step, steps = asyncio.Handle._run, [0.0]
 
     def run(handle: asyncio.Handle) -> None:
         begin = time.monotonic()
         run_step(handle)
-        steps.append(time.monotonic() - begin)
+        if (took := time.monotonic() - begin) > steps[-1]:
+            steps.append(took)
 
     asyncio.Handle._run = run  # type: ignore[method-assign]
     return steps

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     Waiter = asyncio.Future[None]
 
-TOGETHER = 8  # coroutines that are woken in one turn of their event loop
+TOGETHER = 4  # coroutines that are woken in one turn of their event loop
 
 
 class Condition:
