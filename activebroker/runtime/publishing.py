@@ -105,16 +105,21 @@ class PublishBuffer:
         Unreachable; and DeadlineExceeded if there was no room and nothing was taken for `patience`
         seconds.
         """
-        if not self._fits(content):
-            content = self._type.check(content, self.channel)
-        type_ = self._type.concrete(content)
+        type_ = self._type
+        if not self._fits(content):  # what fits as it is has exactly this type
+            content = type_.check(content, self.channel)
+            type_ = type_.concrete(content)
         now = time.time_ns()
         with self._lock:
             if self._closed is not None or self._refused or self._rows >= self._limit:
                 self._wait_for_room(patience)
             parts = self._parts
             last = parts[-1] if parts else None
-            if not isinstance(last, _Rows) or last.type is not type_ or len(last) >= BATCH_ROWS:
+            if (
+                not isinstance(last, _Rows)
+                or last.type is not type_
+                or len(last.times) >= BATCH_ROWS
+            ):
                 last = _Rows(type_, self._next_seq)
                 parts.append(last)
             last.contents.append(content)
