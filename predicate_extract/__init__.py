@@ -6,6 +6,7 @@ evaluated here (`matches`), on whole Arrow columns, in Spark or as SQL (`backend
 (`covers`, `overlaps`), combined (`union`, `intersection`), read and sent.
 How the code is followed is in `analysis`.
 
+    >>> from predicate_extract import extract
     >>> str(extract(lambda flight: flight.dep_delay > 60 and flight.carrier == "DL").predicate)
     "dep_delay > 60 AND carrier = 'DL'"
 """
