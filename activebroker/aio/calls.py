@@ -46,7 +46,7 @@ class Calls:
         """Run what closes something, to its end, in a thread that is always there for it."""
         try:
             await self._turn()
-        finally:
+        finally:  # also if this is cancelled while it waits for its turn
             future = _start(work)
         await _result(future)
 
