@@ -15,7 +15,7 @@ from predicate_extract.algebra.simplify import widened
 from predicate_extract.analysis.changes import may_change_something
 from predicate_extract.analysis.code import code_of
 from predicate_extract.analysis.content import Content
-from predicate_extract.analysis.fields import field_uses
+from predicate_extract.analysis.fields import Reader, field_uses
 from predicate_extract.analysis.filters import Analysis, Found
 from predicate_extract.analysis.following import Hazards
 from predicate_extract.analysis.instance import FilterInstance
@@ -137,18 +137,18 @@ class _Text:
     def of_function(cls, source: Source, content: str | None) -> _Text:
         if content is None:
             return cls(source, as_it_is=True)
-        uses = tuple(field_uses(source, content=content))
-        return cls(source, uses, fields_read(source, content=content), as_it_is=True)
+        reader = Reader(source, content=content)
+        return cls(source, field_uses(reader), fields_read(reader), as_it_is=True)
 
     @classmethod
     def of_enqueue(cls, source: Source, instance: FilterInstance) -> _Text:
         names = _parameters(source)
         if len(names) < 2:
             return cls(source)
-        event = names[1]
-        forwards = instance.forwards_itself and forwards_as_it_is(source, event)
-        reads = fields_read(source, event=event) if instance.forwards_itself else None
-        return cls(source, tuple(field_uses(source, event=event)), reads, forwards)
+        reader = Reader(source, event=names[1])
+        if not instance.forwards_itself:
+            return cls(source, field_uses(reader))
+        return cls(source, field_uses(reader), fields_read(reader), forwards_as_it_is(reader))
 
 
 def _extract_function(

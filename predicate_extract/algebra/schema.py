@@ -19,6 +19,18 @@ from predicate_extract.algebra.terms import Call, Const, Field, Key, Term
 
 _KIND = b"activebroker.kind"
 _NAME = b"activebroker.name"
+_FAMILIES: dict[type, str] = {
+    timedelta: "delta",
+    time: "time",
+    Member: "member",
+    bool: "integer",
+    int: "integer",
+    float: "float",
+    str: "str",
+    bytes: "bytes",
+    date: "date",
+    Decimal: "decimal",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +84,8 @@ def is_plain_column(column: pa.Field) -> bool:
     """Whether a column's values are themselves what an event holds, and not what stands for it."""
     if (column.metadata or {}).get(_KIND, b"plain") not in (b"plain", b"struct"):
         return False
-    return not hasattr(column.type, "value_field") or is_plain_column(column.type.value_field)
+    item = getattr(column.type, "value_field", None)
+    return item is None or is_plain_column(item)
 
 
 def enum_of(column: pa.Field) -> str | None:
@@ -109,23 +122,14 @@ def family_of(value: Plain) -> str | None:
     """The family of a constant; None for None."""
     if isinstance(value, datetime):
         return "naive" if value.utcoffset() is None else "aware"
-    named: dict[type, str] = {
-        timedelta: "delta",
-        time: "time",
-        Member: "member",
-        bool: "integer",
-        int: "integer",
-        float: "float",
-        str: "str",
-        bytes: "bytes",
-        date: "date",
-        Decimal: "decimal",
-    }
-    return named.get(type(value))
+    return _FAMILIES.get(type(value))
 
 
 def family_of_term(term: Term, schema: pa.Schema) -> str | None:
     """The family of a term's values if it surely never raises and is never null; else None."""
+    if isinstance(term, Field):
+        slot = find(schema, term)
+        return slot.family if slot and slot.reachable and not slot.nullable else None
     family = _family_of_term(term, schema)
     return None if family == "integer" and _bits(term) > FLOAT_BITS else family
 
@@ -134,9 +138,6 @@ def _family_of_term(term: Term, schema: pa.Schema) -> str | None:
     match term:
         case Const(value):
             return family_of(value)
-        case Field():
-            slot = find(schema, term)
-            return slot.family if slot and slot.reachable and not slot.nullable else None
         case Call("/" | "//" | "%", (part, Const(int() | float() as value))) if value != 0:
             kinds = {family_of_term(part, schema), family_of_term(term.args[1], schema)}
             if not kinds <= {"integer", "float"}:
@@ -165,6 +166,8 @@ def _bits(term: Term) -> int:
 def can_raise(term: Term, schema: pa.Schema) -> bool:
     """Whether some content of this schema makes a term or predicate raise; True when in doubt."""
     match term:
+        case Compare(op, left, right):
+            return _comparison_can_raise(op, left, right, schema)
         case Always() | Const():
             return False
         case Field():
@@ -177,8 +180,6 @@ def can_raise(term: Term, schema: pa.Schema) -> bool:
             return family_of_term(term, schema) is None
         case Truthy(Call(function) as match) if function in MATCHING:
             return can_raise(match, schema)
-        case Compare(op, left, right):
-            return _comparison_can_raise(op, left, right, schema)
         case In(item) | Truthy(item):
             # Lists and structs are left out: they are not hashable, or have a truth of their own.
             if isinstance(item, Field):
@@ -192,7 +193,7 @@ def can_raise(term: Term, schema: pa.Schema) -> bool:
 def _comparison_can_raise(op: str, left: Term, right: Term, schema: pa.Schema) -> bool:
     if op in ("==", "!="):
         return any(_unlike_plain(side, schema) for side in (left, right))
-    one, two = (family_of_term(side, schema) for side in (left, right))
+    one, two = family_of_term(left, schema), family_of_term(right, schema)
     if one is None or two is None:
         return True
     if "decimal" in (one, two):

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from predicate_extract.analysis.nodes import FunctionNode, Nodes
 
 COMPREHENSIONS = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
-_LOOPS = (ast.For, ast.AsyncFor, ast.While, *COMPREHENSIONS)
+LOOPS = (ast.For, ast.AsyncFor, ast.While, *COMPREHENSIONS)
 _SCOPES = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda, ast.ClassDef)
 
 
@@ -40,7 +40,7 @@ def names_of(scope: ast.AST, nodes: Nodes) -> Names:
             own.extend(nodes.walk_open(part, _SCOPES))
         bound = bound_name(node)
         if bound is not None:
-            looped = any(isinstance(each, _LOOPS) for each in nodes.above(node, scope))
+            looped = any(isinstance(each, LOOPS) for each in nodes.above(node, scope))
             bindings.setdefault(bound, []).append((node, looped))
     return Names(bindings, _declared(own), _declared(nodes.walk(scope)))
 
@@ -65,9 +65,9 @@ def _declared(nodes: Iterable[ast.AST]) -> frozenset[str]:
 
 def bound_name(node: ast.AST) -> str | None:
     """The name that a node binds; `*` for any."""
+    if isinstance(node, ast.expr):  # most nodes are
+        return node.id if type(node) is ast.Name and type(node.ctx) is not ast.Load else None
     match node:
-        case ast.Name(id=name, ctx=ast.Store() | ast.Del()):
-            return name
         case ast.alias(name=name, asname=None):
             return name.partition(".")[0]
         case ast.alias(asname=name):

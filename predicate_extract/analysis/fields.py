@@ -7,50 +7,52 @@ nothing else. A chain ends before a method call (`s.name.upper()` reads `name`).
 from __future__ import annotations
 
 import ast
+from collections import Counter
 from collections.abc import Iterator
 
+from predicate_extract.analysis.bindings import bound_name
 from predicate_extract.analysis.source import Source
 from predicate_extract.report import FieldUse
 
 Path = tuple[str, ...]
 
 
-def field_uses(
-    source: Source, *, content: str | None = None, event: str | None = None
-) -> list[FieldUse]:
-    """The reads in a function whose parameter is the `content`, or the `event`."""
-    reader = Reader(source, content, event)
-    guarded = set(reader.asked())
+def field_uses(reader: Reader) -> tuple[FieldUse, ...]:
+    """The reads in a function, by line."""
+    guarded = reader.asked()
     uses = {
         (path, node.lineno): FieldUse(path, node.lineno, path in guarded or reader.in_try(node))
         for node, path in reader.chains()
     }
-    for path, line in reader.asked().items():
+    for path, line in guarded.items():
         uses.setdefault((path, line), FieldUse(path, line, guarded=True))
-    return sorted(uses.values(), key=lambda use: (use.line, use.path))
+    return tuple(sorted(uses.values(), key=lambda use: (use.line, use.path)))
 
 
 class Reader:
     """Follows the content, and the names that stand for it, through a function.
 
-    `follows`: the parameter itself is not bound anew.
+    Its parameter is the `content`, or the `event`. `follows`: that parameter is not bound anew.
     """
 
-    def __init__(self, source: Source, content: str | None, event: str | None) -> None:
-        self._source = source
+    def __init__(
+        self, source: Source, *, content: str | None = None, event: str | None = None
+    ) -> None:
+        self.source = source
         self._parents = source.file.parents
         self._nodes = source.walk()
-        self._event = event
+        self.event = event
         self._names: dict[str, Path] = {}
         bound = self._bound_names()
-        self.follows = not (bound.get(content or "") or bound.get(event or ""))
-        if content is not None and not bound.get(content):
+        self.follows = not (bound[content] or bound[event])
+        if content is not None and not bound[content]:
             self._names[content] = ()
-        if event is not None and bound.get(event):
-            self._event = None
+        if bound[event]:
+            self.event = None
+        assignments = [node for node in self._nodes if isinstance(node, ast.Assign)]
         # An alias of an alias needs another round.
         for _ in range(3):
-            for node in self._nodes:
+            for node in assignments:
                 match node:
                     case ast.Assign([ast.Name(id=name)], value) if bound[name] == 1:
                         path = self.path(value)
@@ -60,7 +62,7 @@ class Reader:
     def chains(self) -> Iterator[tuple[ast.expr, Path]]:
         """The longest chains, each with its path."""
         for node in self._nodes:
-            if not isinstance(node, ast.Attribute | ast.Subscript):
+            if not isinstance(node, (ast.Attribute, ast.Subscript)):
                 continue
             path = self.path(node)
             if not path or not isinstance(node.ctx, ast.Load):
@@ -91,7 +93,7 @@ class Reader:
     def in_try(self, node: ast.AST) -> bool:
         """Whether an exception of this node is caught in the function."""
         child: ast.AST = node
-        while child is not self._source.node:
+        while child is not self.source.node:
             parent = self._parents[child]
             if (
                 isinstance(parent, ast.Try | ast.TryStar)
@@ -107,32 +109,21 @@ class Reader:
         match node:
             case ast.Name(id=name):
                 return self._names.get(name)
-            case ast.Attribute(ast.Name(id=name), "content") if name == self._event:
+            case ast.Attribute(ast.Name(id=name), "content") if name == self.event:
                 return ()
             case ast.Attribute(owner, name) | ast.Subscript(owner, ast.Constant(str() as name)):
                 path = self.path(owner)
                 return None if path is None else (*path, name)
         return None
 
-    def _bound_names(self) -> dict[str, int]:
+    def _bound_names(self) -> Counter[str | None]:
         """How often each name is bound in the function, its parameters aside."""
-        counts: dict[str, int] = {}
-        for node in self._nodes:
-            names: list[str | None] = []
-            match node:
-                case ast.Name(id=name, ctx=ast.Store() | ast.Del()):
-                    names = [name]
-                case ast.arg(arg=name) if self._parents.get(node) is not self._source.node.args:
-                    names = [name]
-                case (
-                    ast.ExceptHandler(name=name) | ast.MatchAs(name=name) | ast.MatchStar(name=name)
-                ):
-                    names = [name]
-                case ast.FunctionDef() | ast.ClassDef() if node is not self._source.node:
-                    names = [node.name]
-                case ast.Global() | ast.Nonlocal():
-                    names = [*node.names, *node.names]
-            for bound in names:
-                if bound is not None:
-                    counts[bound] = counts.get(bound, 0) + 1
+        counts: Counter[str | None] = Counter()
+        for node in self._nodes[1:]:
+            if name := bound_name(node):
+                counts[name] += 1
+            elif isinstance(node, ast.arg) and self._parents[node] is not self.source.node.args:
+                counts[node.arg] += 1
+            elif isinstance(node, (ast.Global, ast.Nonlocal)):
+                counts.update(node.names * 2)  # other code may bind it, too
         return counts

@@ -10,6 +10,7 @@ import ast
 import math
 from collections.abc import Iterable
 
+from predicate_extract.analysis.bindings import LOOPS
 from predicate_extract.analysis.fields import Reader
 from predicate_extract.analysis.nodes import FunctionNode
 from predicate_extract.analysis.source import Source
@@ -18,15 +19,14 @@ _HEADER = ("type", "supplier", "seq", "time", "datetime")
 _CONSUMERS = frozenset(
     ("all", "any", "dict", "frozenset", "list", "max", "min", "set", "sorted", "sum", "tuple")
 )
+_REPEATING = (FunctionNode, *LOOPS)
 _FRAMES = frozenset(("locals", "vars", "dir", "eval", "exec"))
 
 
-def fields_read(
-    source: Source, *, content: str | None = None, event: str | None = None
-) -> frozenset[str] | None:
-    """The fields that a function can read off the `content`, or the `event`, it is given; None if
+def fields_read(reader: Reader) -> frozenset[str] | None:
+    """The fields that a function can read off the content, or the event, it is given; None if
     either may get out of its hands, to be read anywhere."""
-    reader = Reader(source, content, event)
+    source, event = reader.source, reader.event
     if not reader.follows:
         return None
     parents = source.file.parents
@@ -58,26 +58,27 @@ def fields_read(
     return frozenset(names)
 
 
-def forwards_as_it_is(source: Source, event: str) -> bool:
+def forwards_as_it_is(reader: Reader) -> bool:
     """Whether all that an `enqueue` can forward is the event it is given, once at the most."""
-    if not Reader(source, None, event).follows:
+    source, event = reader.source, reader.event
+    if not reader.follows or isinstance(source.node, ast.Lambda):
         return False
     parents = source.file.parents
+    forwards = 0
     for node in source.walk():
         match node:
             case ast.Attribute(attr="enqueue"):
                 call = parents.get(node)
                 if not (_is_forward(call) and _first(call) == event):
                     return False
-                if any(isinstance(above, FunctionNode) for above in _above(node, source)):
+                if any(isinstance(above, _REPEATING) for above in _above(node, source)):
                     return False
+                forwards += 1
             case ast.Name(ctx=ast.Load(), id=name) if name == event:
                 parent = parents.get(node)
                 if not (_is_forward(parent) or _reads_header(parent) or _is_content(parent)):
                     return False
-    if isinstance(source.node, ast.Lambda):
-        return False
-    return max(_most(source.node.body)) <= 1
+    return forwards <= 1 or max(_most(source.node.body)) <= 1
 
 
 def _may_run_later(node: ast.AST, source: Source) -> bool:
@@ -128,7 +129,7 @@ def _loads(node: ast.Attribute) -> bool:
 
 def _most(block: Iterable[ast.stmt]) -> tuple[float, float]:
     """How many times a block forwards at the most: where it is gone through to its end, and where
-    it is left before that. `-inf`: neither happens."""
+    it is left before that. `-inf`: neither happens. No forward is in a loop."""
     goes_on, ended = 0.0, -math.inf
     for statement in block:
         if goes_on == -math.inf:  # nothing gets here
@@ -150,17 +151,11 @@ def _of(statement: ast.stmt) -> tuple[float, float]:
             ways = _either((0.0, -math.inf), *(_most(case.body) for case in cases))
             return _plus(_calls(subject) + guards, ways)
         case ast.With(items, body):
-            return _plus(sum(map(_calls, items)), _most(body))
-        case ast.Try(body, handlers, orelse, final) | ast.TryStar(body, handlers, orelse, final):
-            # Any part of the body may have been run before a handler is.
-            parts = [body, orelse, final, *(handler.body for handler in handlers)]
-            most = float(sum(_calls(each) for part in parts for each in part))
+            # The context manager may swallow an exception, wherever the body raises it.
+            most = sum(map(_calls, items)) + max(_most(body))
             return most, most
-        case ast.For() | ast.While():
-            most = math.inf if _calls(statement) else 0.0
-            return most, most
-    most = float(_calls(statement))
-    return most, most if isinstance(statement, ast.Break | ast.Continue) else -math.inf
+    most = _calls(statement)  # of a `try`, every part may run
+    return most, most
 
 
 def _plus(more: float, ways: tuple[float, float]) -> tuple[float, float]:

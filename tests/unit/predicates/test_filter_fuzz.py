@@ -50,10 +50,12 @@ def load(text: str, base: type = FIFOFilter) -> dict[str, Any]:
 @dataclass(frozen=True)
 class Seen:
     """What a filter did with one content: `counts` if anything of it is to be seen outside, `plain`
-    if it forwarded the event, alone and unchanged, and nothing else."""
+    if it forwarded the event, alone and unchanged, and nothing else; `other` if it forwarded
+    another event, or several."""
 
     counts: bool
     plain: bool
+    other: bool
     changed: bool
     raised: bool
     shown: str
@@ -73,6 +75,7 @@ def watch(namespace: dict[str, Any], contents: Iterable[Any]) -> Iterator[Seen]:
         yield Seen(
             counts=bool(did.sent or did.raised or changed),
             plain=itself and not (did.raised or changed),
+            other=bool(did.sent) and not itself,
             changed=did.changed,
             raised=bool(did.raised),
             shown=f"{did} for {shown}",
@@ -100,6 +103,8 @@ def violations(text: str, some: list[dict[str, Any]]) -> Iterator[str]:
     yield from compare(f"{found.predicate}", verdicts, found.exact, seen)
     if not found.stateful:
         yield from (f"stateful: {each.shown}" for each in seen if each.changed)
+    if found.as_it_is:
+        yield from (f"not as it is: {each.shown}" for each in seen if each.other)
 
 
 def typed_violations(text: str, batch: pa.RecordBatch, database: Any) -> Iterator[str]:

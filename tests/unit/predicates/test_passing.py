@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
 import math
+from textwrap import indent
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from test_filter_fuzz import violations
 
 from activebroker import FIFOFilter
 from predicate_extract import extract
@@ -199,3 +202,60 @@ def test_what_it_reads_is_all_it_needs():
     found = extract(Remembers)
     content = SimpleNamespace(**dict.fromkeys(found.reads or (), 3.0))
     assert found.predicate.matches(content)
+
+
+FORWARD = "super().enqueue(event)"
+PROGRAM = """
+import contextlib
+def rebind(): pass
+class Filter(FIFOFilter):
+    def __init__(self, limit):
+        super().__init__()
+    def enqueue(self, event):
+        NOTES.append("so that no predicate is exact")
+"""
+BLOCKS = {
+    "if": "if event.content.a:\n{}",
+    "for": "for _ in 'ab':\n{}",
+    "while": "left = [0, 1, 1]\nwhile left and left.pop():\n{}",
+    "try": "try:\n{}\nexcept KeyError:\n pass",
+    "except": "try:\n raise KeyError\nexcept KeyError:\n{}",
+    "finally": "try:\n pass\nfinally:\n{}",
+    "with": "with contextlib.suppress(KeyError):\n{}",
+    "match": "match event.content.a:\n case 1:\n{}",
+}
+INNERMOST = (
+    FORWARD,
+    f"{FORWARD}\nreturn",
+    f"{FORWARD}\nraise KeyError",
+    f"{FORWARD}\nreturn dict()[0]",
+    f"[{FORWARD} for _ in 'ab']",
+)
+
+
+def wrong_about(body: str) -> list[str]:
+    return list(violations(PROGRAM + indent(body, " " * 8), [{"a": 0}, {"a": 1}]))
+
+
+@pytest.mark.parametrize("outer", BLOCKS)
+def test_a_second_forward_is_seen_however_blocks_are_nested(outer):
+    for inner, body, after in itertools.product(BLOCKS, INNERMOST, ("", FORWARD)):
+        nested = BLOCKS[outer].format(indent(BLOCKS[inner].format(indent(body, "  ")), "  "))
+        assert not wrong_about(f"{nested}\n{after}"), f"{nested}\n{after}"
+
+
+@pytest.mark.parametrize(
+    "binding",
+    [
+        "event = 1",
+        "import math as event",
+        "from math import pi as event",
+        "def event(): pass",
+        "async def event(): pass",
+        "class event: pass",
+        "match {}:\n case {**event}: pass",
+        "match []:\n case [*event]: pass",
+    ],
+)
+def test_a_name_that_is_bound_anew_is_not_the_event(binding):
+    assert not wrong_about(f"{binding}\n{FORWARD}")
