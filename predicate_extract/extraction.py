@@ -171,7 +171,7 @@ def _extract_function(
         found = _followed(lambda: analysis.of_function(code_of(function), given, keywords))
     except Weaken as weaken:
         return _unknown(name, weaken, text)
-    return _result(name, found, may_change_something(source, function), text)
+    return _result(name, found, lambda: may_change_something(source, function), text)
 
 
 def _extract_partial(target: functools.partial[object], content: Content) -> Extraction:
@@ -198,14 +198,17 @@ def _extract_filter(
     except Weaken as weaken:
         text = replace(text, reads=None, as_it_is=False)
         return _unknown(cls.__qualname__, weaken, text, instance.stateful)
-    stateful = instance.stateful or instance.keyed
+
+    def stateful() -> bool:
+        return instance.stateful or instance.keyed
+
     why = instance.every_event(content.typed)
     if why and not ignores:
         return _unknown(cls.__qualname__, Weaken("every-event", why, _BEFORE), text)
     try:
         found = _followed(analysis.of_filter)
     except Weaken as weaken:
-        return _unknown(cls.__qualname__, weaken, text, stateful)
+        return _unknown(cls.__qualname__, weaken, text, stateful())
     line = text.source.first_line if text.source else 0
     hooks = tuple(
         Reason(line, hook, "hook", f"{hook} runs apart from the events, whatever they are")
@@ -229,7 +232,7 @@ def _followed(follow: Callable[[], Found]) -> Found:
     return found
 
 
-def _result(name: str, found: Found, stateful: bool, text: _Text) -> Extraction:
+def _result(name: str, found: Found, stateful: Callable[[], bool], text: _Text) -> Extraction:
     source = text.source
     reasons = tuple(sorted(dict.fromkeys(found.reasons), key=lambda reason: reason.line))
     return Extraction(
@@ -238,7 +241,7 @@ def _result(name: str, found: Found, stateful: bool, text: _Text) -> Extraction:
         predicate=widened(found.predicate) if reasons else found.predicate,
         exact=not reasons,
         raises=not reasons and not found.catches,
-        stateful=stateful and bool(reasons),  # where it is exact, it does nothing but forward
+        stateful=bool(reasons) and stateful(),  # where it is exact, it does nothing but forward
         reasons=reasons,
         fields=text.uses,
         source=source.text if source else None,
@@ -255,7 +258,7 @@ def _unknown(name: str, weaken: Weaken, text: _Text, stateful: bool = True) -> E
     line = source.first_line if source else 0
     code = source.file.lines[line - 1].strip() if source and line else name
     reason = Reason(line, code, weaken.kind, weaken.message, weaken.hint)
-    return _result(name, Found(TRUE, (reason,)), stateful, text)
+    return _result(name, Found(TRUE, (reason,)), lambda: stateful, text)
 
 
 def _source_of(enqueue: object, cls: type) -> Source:

@@ -169,7 +169,9 @@ class Const(Term):
         return type(value), repr(value) if isinstance(value, (float, Decimal)) else value
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Const) and self._key() == other._key()
+        if not isinstance(other, Const):
+            return False
+        return self.value is other.value or self._key() == other._key()
 
     def __hash__(self) -> int:
         value = self.value

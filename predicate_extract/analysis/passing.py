@@ -41,7 +41,7 @@ def fields_read(reader: Reader) -> frozenset[str] | None:
                     return None
                 if _may_run_later(node, source):
                     return None
-            case ast.Name(ctx=ast.Load()) | ast.Attribute(ctx=ast.Load()) if (
+            case ast.Name(ctx=ast.Load()) | ast.Attribute(attr="content", ctx=ast.Load()) if (
                 reader.path(node) == ()
             ):
                 if _may_run_later(node, source):

@@ -82,8 +82,7 @@ class SourceFile:
     def compiles_to(self, code: CodeType) -> bool:
         """Whether exactly this code object results from the file."""
         candidates = self.codes(code.co_qualname, code.co_firstlineno)
-        positions = list(code.co_positions())
-        return any(c == code and list(c.co_positions()) == positions for c in candidates)
+        return any(c == code and c.co_linetable == code.co_linetable for c in candidates)
 
     def node_of(self, code: CodeType) -> FunctionNode | None:
         """The function that `code` was compiled from, or None if several could be it."""
