@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from activebroker.node.effects import FrameArrived
@@ -31,6 +31,7 @@ class Route:
     cut_until: float = 0.0
     lasts: bool = False  # the cut goes on when all else heals
     lost: int = 0  # frames in a row, by chance
+    heard: list[int] = field(default_factory=list)  # incarnations that got a frame through
 
 
 class Network:
@@ -128,9 +129,14 @@ class Network:
     def _arrive(self, source: Member, peer: str, frame: tuple[bytes, Any]) -> None:
         if self._severed and (source, peer) in self._severed:
             return
-        if self._routes[source.name, peer].cut_until > self._course.env.now:
+        route = self._routes[source.name, peer]
+        if route.cut_until > self._course.env.now:
             self._course.frame_fault("cut", source.name, peer, frame)
             return
+        if source.incarnation not in route.heard:
+            if route.heard and source.incarnation < route.heard[-1]:
+                return  # a dead process cannot connect after its successor has
+            route.heard.append(source.incarnation)
         head, buffers = frame
         arrived = FrameArrived(head, [memoryview(part) for part in buffers], source.name)
         self._arrives(peer, source.name, frame, arrived)

@@ -234,6 +234,24 @@ def test_a_peer_that_died_and_came_back_is_dialled_anew(make):
     assert bytes(frames[0][1]) == b"2"
 
 
+@pytest.mark.parametrize("connected", [False, True])
+def test_a_successor_does_not_overtake_the_first_frame_of_a_dead_peer(make, connected):
+    """A node would take it for yet another restart. The simulated network relies on this."""
+    b, old = make("b"), make("a", listen=None)
+    if connected:
+        old.transmit("b", b.address, [(b"to connect", [])])
+        assert receive(b, 1)
+    old.transmit("b", b.address, [(b"old", [])])
+    old.close()
+    new = make("a", listen=None)
+    heads: list[bytes] = []
+    for head in (b"new", b"last"):
+        new.transmit("b", b.address, [(head, [])])
+        while head not in heads:
+            heads += [bytes(head) for peer, head, _ in b.receive(0.1) if peer == "a"]
+    assert heads[heads.index(b"new") :] == [b"new", b"last"]
+
+
 def test_wake_ends_the_wait(make):
     a = make("a")
     a.wake()
