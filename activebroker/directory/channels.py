@@ -139,7 +139,7 @@ class Channels:
             channel = self._log_of(channel, body.since)
         channel.inlets[body.inlet] = Inlet(body.inlet, body.node, body.interest, log=body.since)
         try:
-            yield from self._placing.connect(channel)
+            yield from self._wiring.connect(channel)
         except ActiveBrokerError:
             yield from self._wiring.remove_inlet(channel, body.inlet)
             raise
@@ -232,7 +232,8 @@ class Channels:
         try:
             if body.at != SUPPLIER:
                 yield from self._wiring.deploy(child, nodes, engine)
-            yield from self._placing.connect(parent)
+            yield from self._placing.place(child)
+            yield from self._wiring.connect(parent)
             if child.closed and child.instead:
                 raise PayloadRefused(child.instead)
             if child.closed:  # together with its parent

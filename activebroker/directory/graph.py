@@ -82,11 +82,19 @@ class Graph:
         """The channels derived from `channel`."""
         return [each for each in self.derived if each.parent is channel]
 
-    def below(self, channel: Channel) -> Iterator[Derived]:
-        """The channels derived from `channel`, directly or not, parents first."""
-        for child in self.children(channel):
-            yield child
-            yield from self.below(child)
+    def below(self, *channels: Channel) -> Iterator[Derived]:
+        """The channels derived from these, directly or not, parents first."""
+        children: dict[Channel, list[Derived]] = {}
+        for each in self.derived:
+            children.setdefault(each.parent, []).append(each)
+
+        def descend(parent: Channel) -> Iterator[Derived]:
+            for child in children.get(parent, ()):
+                yield child
+                yield from descend(child)
+
+        for channel in channels:
+            yield from descend(channel)
 
     def subtree(self, channel: Channel) -> list[Channel]:
         """`channel` and all below it, parents first."""
@@ -98,7 +106,7 @@ class Graph:
 
     def derived_downwards(self) -> list[Derived]:
         """All derived channels, parents first."""
-        return [each for root in self.roots for each in self.below(root)]
+        return list(self.below(*self.roots))
 
     def bury(self, closed: Channel, kept: int) -> None:
         """Put a closed channel, with all below it, after those that were closed before; forget the

@@ -45,11 +45,15 @@ class Placing:
         """Give every inlet of a channel a flow from every outlet; the same for the channels that
         are derived from it at the supplier."""
         for child in self._graph.children(channel):
-            if self._is_beside(child):
-                yield from self._beside(child)
-                if not child.closed:
-                    yield from self.connect(child)
+            yield from self.place(child)
         yield from self._wiring.connect(channel)
+
+    def place(self, child: Derived) -> Change:
+        """If a filter is to run at the suppliers, put it beside each, and connect its output."""
+        if self._is_beside(child):
+            yield from self._beside(child)
+            if not child.closed:
+                yield from self.connect(child)
 
     def _is_beside(self, child: Derived) -> bool:
         """Whether a filter runs, or is to run, wherever the parent channel has an outlet."""
