@@ -9,33 +9,26 @@ from __future__ import annotations
 
 import dataclasses
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 from activebroker.core.errors import EventTypeError, InvalidFilter
-from activebroker.events import ANY, EventType
+from activebroker.events import EventType
 from activebroker.filters.shipping import classes_in
 
 
-def meant(name: str, code: object, module: str, input_type: EventType) -> EventType:
-    """The event type of a channel as the code of a filter of this module knows it: with its own
-    class.
+def meant(name: str, classes: Collection[type], input_type: EventType) -> EventType:
+    """The event type of a channel as a filter knows it whose code refers to these `classes`.
 
     Raises InvalidFilter where the code refers to a class, and the channel's events are made of
     another one of that name.
     """
-    if input_type is ANY:
-        return input_type
-    try:
-        classes = _classes(code, module)
-    except Exception:  # noqa: BLE001 - it cannot be pickled: `pack` tells that
-        return input_type
     same = [type_ for type_ in _event_types(classes) if type_ == input_type]
     if input_type.cls not in classes:  # code that goes by name refers to what its module has now
         input_type = same[-1] if same else input_type.latest()
     parts = {
         _key(each): each
         for each in (
-            *_classes(input_type.cls, input_type.cls.__module__),
+            *classes_of(input_type.cls, input_type.cls.__module__),
             *input_type.cls.__mro__,
         )
     }
@@ -51,9 +44,9 @@ def meant(name: str, code: object, module: str, input_type: EventType) -> EventT
     return input_type
 
 
-def subtypes(code: object, module: str, input_type: EventType) -> list[type]:
-    """The classes of more special events to which the code of a filter refers."""
-    found = _event_types(_classes(code, module))
+def subtypes(classes: Iterable[type], input_type: EventType) -> list[type]:
+    """Those of the classes that are of more special events."""
+    found = _event_types(classes)
     return [each.cls for each in found if each.parent is not None and each.is_a(input_type)]
 
 
@@ -63,7 +56,8 @@ def is_live(code: Callable[..., object]) -> bool:
     return module is not None and getattr(code, "__globals__", None) is vars(module)
 
 
-def _classes(code: object, module: str) -> dict[type, None]:
+def classes_of(code: object, module: str) -> dict[type, None]:
+    """The classes to which code of this module refers. Raises whatever pickling raises."""
     try:
         return classes_in(code, module)
     except Exception:  # noqa: BLE001 - not all modules are made to be looked into

@@ -14,6 +14,7 @@ import sys
 import typing
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from typing import Any, Literal
 
 import msgspec
@@ -25,7 +26,7 @@ from activebroker.core.errors import (
     suggestion,
 )
 from activebroker.events import ANY, Batch, EventType, TypeDescription, TypeRegistry, describe
-from activebroker.filters.definitions import is_live, meant, subtypes
+from activebroker.filters.definitions import classes_of, is_live, meant, subtypes
 from activebroker.filters.filter import FIFOFilter, FunctionFilter
 from activebroker.filters.fitting import check_class, check_function
 from activebroker.filters.keyed import KeyedFilter
@@ -93,7 +94,7 @@ class Payload:
                 setattr(instance, name, value)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class FilterSpec:
     """What a user gave to `derive`, brought to one form: a class and its arguments, or an
     instance of which each stream gets its own copy; and the `values` that were set since."""
@@ -114,10 +115,21 @@ class FilterSpec:
         written = self.args[0] if self.cls is FunctionFilter else self.cls
         return getattr(written, "__module__", None) or ""
 
+    @cached_property
+    def classes(self) -> dict[type, None]:
+        """The classes to which its code refers. Raises whatever pickling raises."""
+        return classes_of(self.code, self.module)
+
     def input_type(self, channel: EventType) -> EventType:
         """A channel's event type with the class that the filter's code means. Raises InvalidFilter
         where there are several of that name."""
-        return meant(self.name, self.code, self.module, channel)
+        if channel is ANY:
+            return channel
+        try:
+            classes = self.classes
+        except Exception:  # noqa: BLE001 - it cannot be pickled: `pack` tells that
+            return channel
+        return meant(self.name, classes, channel)
 
     @classmethod
     def of(cls, given: object) -> FilterSpec:
@@ -232,9 +244,7 @@ def pack(
     check_keyed(spec.cls, input_type)
     output = spec.output_type(input_type)
     try:
-        body = dumps(
-            (*spec.code, input_type.cls, output.cls, subtypes(spec.code, spec.module, input_type))
-        )
+        body = dumps((*spec.code, input_type.cls, output.cls, subtypes(spec.classes, input_type)))
     except Exception as error:
         raise FilterNotPicklable(
             f"Filter {spec.name} cannot be shipped: {error}. Create such objects in on_start, "
