@@ -8,7 +8,8 @@ that it served.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from activebroker.core.errors import Unreachable
 from activebroker.events import Batch, load

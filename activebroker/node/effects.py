@@ -6,8 +6,9 @@ The driver is the runtime, with threads and sockets, or the simulation, in virtu
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import Any
+
+from msgspec import Struct, field
 
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.events import Batch, in_order
@@ -22,8 +23,7 @@ from derivation.protocol import Error
 # --- inputs -----------------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
-class FrameArrived:
+class FrameArrived(Struct, frozen=True):
     """A frame came from the wire: its encoded head, the buffers that follow, and the node at the
     other end of the connection."""
 
@@ -32,44 +32,38 @@ class FrameArrived:
     source: str
 
 
-@dataclass(frozen=True, slots=True)
-class PeerHeard:
+class PeerHeard(Struct, frozen=True):
     """Part of a frame has come from a peer: the peer is alive, though its link may be slow."""
 
     peer: str
 
 
-@dataclass(frozen=True, slots=True)
-class PeerHungUp:
+class PeerHungUp(Struct, frozen=True):
     """A peer has closed its connection: its process may have ended."""
 
     peer: str
 
 
-@dataclass(frozen=True, slots=True)
-class PeerEnded:
+class PeerEnded(Struct, frozen=True):
     """No process listens any more at the address where a peer was dialled."""
 
     peer: str
 
 
-@dataclass(frozen=True, slots=True)
-class PeerAbsent:
+class PeerAbsent(Struct, frozen=True):
     """No process listens at the address of a silent peer: the answer to `Knock`."""
 
     peer: str
 
 
-@dataclass(frozen=True, slots=True)
-class BatchPublished:
+class BatchPublished(Struct, frozen=True):
     """The user's supplier published a batch at `outlet`, which must be ready."""
 
     outlet: int
     batch: Batch
 
 
-@dataclass(frozen=True, slots=True)
-class SupplierDrained:
+class SupplierDrained(Struct, frozen=True):
     """All that the user's supplier had published was handed over: the answer to
     `DrainSupplier`."""
 
@@ -77,8 +71,7 @@ class SupplierDrained:
     finished: bool
 
 
-@dataclass(frozen=True, slots=True)
-class BatchConsumed:
+class BatchConsumed(Struct, frozen=True):
     """The user took `nbytes` of a flow from a subscription."""
 
     inlet: int
@@ -86,8 +79,7 @@ class BatchConsumed:
     nbytes: int
 
 
-@dataclass(frozen=True, slots=True)
-class RequestMade:
+class RequestMade(Struct, frozen=True):
     """The user asked the directory for something; `Reply` with the same id answers."""
 
     id: int
@@ -95,8 +87,7 @@ class RequestMade:
     patience: float  # seconds
 
 
-@dataclass(frozen=True, slots=True)
-class SyncAsked:
+class SyncAsked(Struct, frozen=True):
     """The user wants to know when all that was published at an outlet so far is acknowledged.
     `Reply` with the same id tells."""
 
@@ -104,8 +95,7 @@ class SyncAsked:
     outlet: int
 
 
-@dataclass(frozen=True, slots=True)
-class InletOpened:
+class InletOpened(Struct, frozen=True):
     """The user opened the receiving end of a subscription."""
 
     inlet: int
@@ -114,13 +104,11 @@ class InletOpened:
     ends: bool = False  # it ends with its flow, though the channel goes on
 
 
-@dataclass(frozen=True, slots=True)
-class InletClosed:
+class InletClosed(Struct, frozen=True):
     inlet: int
 
 
-@dataclass(frozen=True, slots=True)
-class LogState:
+class LogState(Struct, frozen=True):
     """What a log has: all from the position `first` to `position`, and of each supplier all before
     its offset."""
 
@@ -129,8 +117,7 @@ class LogState:
     offsets: Offsets
 
 
-@dataclass(frozen=True, slots=True)
-class StageLoaded:
+class StageLoaded(Struct, frozen=True):
     """A payload was verified and unpacked, or refused with `error`."""
 
     stage: int
@@ -138,8 +125,7 @@ class StageLoaded:
     log: LogState | None = None  # of a log's stage
 
 
-@dataclass(frozen=True, slots=True)
-class WorkDone:
+class WorkDone(Struct, frozen=True):
     """The answer to `RunStage`."""
 
     stage: int
@@ -147,8 +133,7 @@ class WorkDone:
     cpu_seconds: float = 0.0  # used by the filter since the last answer, also for snapshots
 
 
-@dataclass(frozen=True, slots=True)
-class LogAppended:
+class LogAppended(Struct, frozen=True):
     """The items are on disk, or could not be written; then nothing more can."""
 
     stage: int
@@ -156,8 +141,7 @@ class LogAppended:
     error: Error | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class LogRead:
+class LogRead(Struct, frozen=True):
     """What was read for a flow."""
 
     stage: int
@@ -168,14 +152,12 @@ class LogRead:
     error: Error | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class StateSnapshotted:
+class StateSnapshotted(Struct, frozen=True):
     stage: int
     state: dict[str, bytes]
 
 
-@dataclass(frozen=True, slots=True)
-class StateFailed:
+class StateFailed(Struct, frozen=True):
     """A filter's `snapshot` or `restore` raised: the filter goes on without the state of its old
     place."""
 
@@ -183,8 +165,7 @@ class StateFailed:
     failures: tuple[Failure, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class StageChanged:
+class StageChanged(Struct, frozen=True):
     """A filter has taken other parameters, and this is its state; or it could not: `error`."""
 
     stage: int
@@ -192,8 +173,7 @@ class StageChanged:
     error: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class TimerFired:
+class TimerFired(Struct, frozen=True):
     key: str
 
 
@@ -223,8 +203,7 @@ Input = (
 # --- effects ----------------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
-class Knock:
+class Knock(Struct, frozen=True):
     """See whether a process listens at the address of a silent peer. Repeated as long as the peer
     is silent."""
 
@@ -232,8 +211,7 @@ class Knock:
     address: str
 
 
-@dataclass(frozen=True, slots=True)
-class Transmit:
+class Transmit(Struct, frozen=True):
     """Put frames on the wire to `peer`, in order. They may be lost: the link sends them again."""
 
     peer: str
@@ -241,15 +219,13 @@ class Transmit:
     frames: Sequence[tuple[bytes, Buffers]]
 
 
-@dataclass(frozen=True, slots=True)
-class ForgetPeer:
+class ForgetPeer(Struct, frozen=True):
     """The peer is lost: drop its connection."""
 
     peer: str
 
 
-@dataclass(frozen=True, slots=True)
-class Deliver:
+class Deliver(Struct, frozen=True):
     """Put a batch in the queue of a subscription; `BatchConsumed` follows when it is taken."""
 
     inlet: int
@@ -258,16 +234,14 @@ class Deliver:
     nbytes: int
 
 
-@dataclass(frozen=True, slots=True)
-class EndSubscription:
+class EndSubscription(Struct, frozen=True):
     """Nothing more will come; `error` says why, if that is not the end of the channel."""
 
     inlet: int
     error: ActiveBrokerError | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class DrainSupplier:
+class DrainSupplier(Struct, frozen=True):
     """Take no more from the user's supplier; `SupplierDrained` answers when all that it has
     published was handed over."""
 
@@ -275,8 +249,7 @@ class DrainSupplier:
     finished: bool
 
 
-@dataclass(frozen=True, slots=True)
-class EndSupplier:
+class EndSupplier(Struct, frozen=True):
     """Take no more from the user's supplier: its outlet is closed."""
 
     outlet: int
@@ -286,8 +259,7 @@ class EndSupplier:
     acknowledged: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Legacy:
+class Legacy(Struct, frozen=True):
     """What a node has left when it left a fabric that it could not reach; the program's next node
     goes on with it."""
 
@@ -324,29 +296,25 @@ class Legacy:
         return in_order(self.unacknowledged.get(stream, ()))
 
 
-@dataclass(frozen=True, slots=True)
-class Depart:
+class Depart(Struct, frozen=True):
     """End the node, which has left its fabric, and let another one go on with what it leaves."""
 
     legacy: Legacy
 
 
-@dataclass(frozen=True, slots=True)
-class ResumeOutlet:
+class ResumeOutlet(Struct, frozen=True):
     """The outlet is ready again."""
 
     outlet: int
 
 
-@dataclass(frozen=True, slots=True)
-class LoadStage:
+class LoadStage(Struct, frozen=True):
     """Verify and unpack the stage's payload; `StageLoaded` answers."""
 
     stage: StageSpec
 
 
-@dataclass(frozen=True, slots=True)
-class RunStage:
+class RunStage(Struct, frozen=True):
     """Run the filter. `WorkDone` answers; until then the node asks for nothing more of this
     stage."""
 
@@ -356,8 +324,7 @@ class RunStage:
     end: bool = False  # all streams have ended
 
 
-@dataclass(frozen=True, slots=True)
-class AppendLog:
+class AppendLog(Struct, frozen=True):
     """Append to the stage's log, in order, and bring it to disk. `LogAppended` answers; until then
     the node asks for nothing more to be appended."""
 
@@ -365,8 +332,7 @@ class AppendLog:
     items: tuple[Chunk | StreamEnded, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class ReadLog:
+class ReadLog(Struct, frozen=True):
     """Read from the stage's log for a flow, from a position on; `LogRead` answers.
 
     Without a position it is looked up: where `start` says, and after what the subscriber has
@@ -383,63 +349,54 @@ class ReadLog:
     selects: bool = False  # the subscriber has a predicate: it may have come further than `since`
 
 
-@dataclass(frozen=True, slots=True)
-class SnapshotStage:
+class SnapshotStage(Struct, frozen=True):
     """Take the filter's state; `StateSnapshotted` answers."""
 
     stage: int
 
 
-@dataclass(frozen=True, slots=True)
-class RestoreStage:
+class RestoreStage(Struct, frozen=True):
     """Give the filter the state from its old place, before any further work."""
 
     stage: int
     state: dict[str, bytes]
 
 
-@dataclass(frozen=True, slots=True)
-class ChangeFilter:
+class ChangeFilter(Struct, frozen=True):
     """Give the stage's filter the parameters of this envelope; `StageChanged` answers."""
 
     stage: int
     envelope: Envelope
 
 
-@dataclass(frozen=True, slots=True)
-class UnloadStage:
+class UnloadStage(Struct, frozen=True):
     stage: int
 
 
-@dataclass(frozen=True, slots=True)
-class LeaveFabric:
+class LeaveFabric(Struct, frozen=True):
     """Let the process leave the fabric: it is not needed any more."""
 
 
-@dataclass(frozen=True, slots=True)
-class ShowFailures:
+class ShowFailures(Struct, frozen=True):
     """Events were lost by a filter that this node derived."""
 
     report: FailuresReported
 
 
-@dataclass(frozen=True, slots=True)
-class Reply:
+class Reply(Struct, frozen=True):
     request: int
     result: Any = None
     error: ActiveBrokerError | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class SetTimer:
+class SetTimer(Struct, frozen=True):
     """Give `TimerFired(key)` in `after` seconds; replaces an earlier timer of the same key."""
 
     key: str
     after: float
 
 
-@dataclass(frozen=True, slots=True)
-class CancelTimer:
+class CancelTimer(Struct, frozen=True):
     key: str
 
 

@@ -491,11 +491,9 @@ def _placeless(answer: Answer) -> Answer:
     failures = [structs.replace(each, traceback="") for each in _failures(answer)]
     match answer:
         case fx.WorkDone(_, result):
-            return dataclasses.replace(
-                answer, result=dataclasses.replace(result, failures=failures)
-            )
+            return structs.replace(answer, result=dataclasses.replace(result, failures=failures))
         case fx.StateFailed():
-            return dataclasses.replace(answer, failures=tuple(failures))
+            return structs.replace(answer, failures=tuple(failures))
     return answer
 
 

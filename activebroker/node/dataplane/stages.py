@@ -6,7 +6,8 @@ A stage goes on only when all other consequences of an input are known: see `go_
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from activebroker.core.errors import ProtocolError
 from activebroker.matching import Chunk

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
 
+from msgspec.structs import replace
 from planting_for_tests import Original, Plants
 
 from activebroker.directory.parts import Flow, Made
