@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import pickle
+from collections.abc import Iterator
 from itertools import pairwise
 from typing import Any
 
@@ -66,6 +67,8 @@ class Untyped:
 
     def decode(self, columns: list[pa.Array], rows: int) -> list[Any]:
         """Unpickle; raises what unpickling raises, for want of a class say."""
+        if not len(columns[1].values):
+            return list(map(pickle.loads, _slices(columns[0])))
         return [
             pickle.loads(data, buffers=beside)
             for data, beside in zip(*_parts(columns), strict=True)
@@ -111,18 +114,18 @@ def _pickle(content: Any) -> tuple[bytes, list[memoryview]]:
         raise Misfit.of("an object that can be pickled", content, reason) from error
 
 
-def _parts(columns: list[pa.Array]) -> tuple[list[memoryview], list[list[memoryview]]]:
+def _parts(columns: list[pa.Array]) -> tuple[Iterator[memoryview], list[list[memoryview]]]:
     """The pickle of each row, and the buffers beside it."""
-    buffers = _slices(columns[1].values)
+    buffers = list(_slices(columns[1].values))
     bounds = pairwise(columns[1].offsets.to_pylist())
     return _slices(columns[0]), [buffers[a:b] for a, b in bounds]
 
 
-def _slices(array: pa.Array) -> list[memoryview]:
+def _slices(array: pa.Array) -> Iterator[memoryview]:
     """The values of a large_binary array as views of its buffer."""
     _, offsets, data = array.buffers()
     if not len(array):
-        return []
+        return iter(())
     bounds = np.frombuffer(offsets, np.int64, len(array) + 1, 8 * array.offset).tolist()
     view = memoryview(data if data is not None else b"")
-    return [view[a:b] for a, b in pairwise(bounds)]
+    return (view[a:b] for a, b in pairwise(bounds))
