@@ -172,8 +172,7 @@ class End(Message, frozen=True):
     move: int
 
 
-@dataclass(frozen=True, slots=True)
-class PartyLost:
+class PartyLost(msgspec.Struct, frozen=True):
     """A node is gone, and what it has not sent will not come. Not a message of any party."""
 
     party: Party
@@ -182,81 +181,68 @@ class PartyLost:
 # --- effects on the party's own node ----------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
-class Send:
+class Send(msgspec.Struct, frozen=True):
     """Send `message` to a party, which may be this one."""
 
     to: Party
     message: Message
 
 
-@dataclass(frozen=True, slots=True)
-class EndFlow:
+class EndFlow(msgspec.Struct, frozen=True):
     """End a flow, with an end marker."""
 
     flow: FlowId
 
 
-@dataclass(frozen=True, slots=True)
-class OpenFlow:
+class OpenFlow(msgspec.Struct, frozen=True):
     """Begin a flow, with a begin marker."""
 
     flow: FlowId
 
 
-@dataclass(frozen=True, slots=True)
-class SaveFilter:
+class SaveFilter(msgspec.Struct, frozen=True):
     """Let the filter be recovered elsewhere from now on, from a checkpoint and what is retained
     since then."""
 
 
-@dataclass(frozen=True, slots=True)
-class ForgetSaved:
+class ForgetSaved(msgspec.Struct, frozen=True):
     """Let the filter be lost with its node again: it stays here."""
 
 
-@dataclass(frozen=True, slots=True)
-class CaptureState:
+class CaptureState(msgspec.Struct, frozen=True):
     """Let the running batch end, start no other, and report the state and the buffer."""
 
 
-@dataclass(frozen=True, slots=True)
-class RestoreState:
+class RestoreState(msgspec.Struct, frozen=True):
     state: dict[str, bytes]
 
 
-@dataclass(frozen=True, slots=True)
-class MergeBuffer:
+class MergeBuffer(msgspec.Struct, frozen=True):
     """Put the events of the hand-over before all that the new flows brought; drop flows that follow
     a gap."""
 
     hand_over: HandOver[Any]
 
 
-@dataclass(frozen=True, slots=True)
-class StartFilter:
+class StartFilter(msgspec.Struct, frozen=True):
     """Open the output flows, and run the filter."""
 
 
-@dataclass(frozen=True, slots=True)
-class StopFilter:
+class StopFilter(msgspec.Struct, frozen=True):
     """Open the output flows and end them with this error: no filter can go on."""
 
     error: Error
 
 
-@dataclass(frozen=True, slots=True)
-class RemoveFilter:
+class RemoveFilter(msgspec.Struct, frozen=True):
     """Drop the filter and its inlet."""
 
 
-@dataclass(frozen=True, slots=True)
-class SetDeadline:
+class SetDeadline(msgspec.Struct, frozen=True):
     at: float
 
 
-@dataclass(frozen=True, slots=True)
-class CancelDeadline:
+class CancelDeadline(msgspec.Struct, frozen=True):
     pass
 
 
@@ -267,8 +253,7 @@ class Outcome(Enum):
     OVERDUE = "overdue"  # still under way, past its time
 
 
-@dataclass(frozen=True, slots=True)
-class Finish:
+class Finish(msgspec.Struct, frozen=True):
     """Tell the user the outcome."""
 
     outcome: Outcome
