@@ -129,7 +129,7 @@ def use(batch: Batch) -> None:
         select(Chunk(batch, upto=(1, rows)), Interest(predicate.to_json()))
     if batch.type is ANY:
         # What is in a pickle is another matter: whoever may publish untyped events may run code.
-        assert len(_parts(batch.columns.columns[2:])[0]) == rows
+        assert len(list(_parts(batch.columns.columns[2:])[0])) == rows
         return
     readable, events, unreadable = batch.read()
     assert len(events) + len(unreadable) == rows == len(readable) + len(unreadable)
