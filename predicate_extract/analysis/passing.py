@@ -39,12 +39,12 @@ def fields_read(reader: Reader) -> frozenset[str] | None:
                 parent = parents.get(node)
                 if not (_is_forward(parent) or _reads_header(parent) or _is_content(parent)):
                     return None
-                if _may_run_later(node, source):
+                if _may_outlive(node, source):
                     return None
             case ast.Name(ctx=ast.Load()) | ast.Attribute(attr="content", ctx=ast.Load()) if (
                 reader.path(node) == ()
             ):
-                if _may_run_later(node, source):
+                if _may_outlive(node, source):
                     return None
                 match parents.get(node):
                     case ast.Attribute(attr=name, ctx=ast.Load()):
@@ -81,10 +81,10 @@ def forwards_as_it_is(reader: Reader) -> bool:
     return forwards <= 1 or max(_most(source.node.body)) <= 1
 
 
-def _may_run_later(node: ast.AST, source: Source) -> bool:
-    """Whether a part of a function may run when the function has returned: it may be kept."""
+def _may_outlive(node: ast.AST, source: Source) -> bool:
+    """Whether a part of a function may run, or its names be read, after the function returns."""
     for above in _above(node, source):
-        if isinstance(above, FunctionNode):
+        if isinstance(above, (FunctionNode, ast.ClassDef)):
             return True
         if isinstance(above, ast.GeneratorExp):
             match source.file.parents.get(above):

@@ -146,6 +146,13 @@ class DefersTheEvent(FIFOFilter):
         super().enqueue(event)
 
 
+def held(s):
+    class Holder:
+        content = s
+
+    return s.a and Holder.content.b
+
+
 class Looked(FIFOFilter):
     def __getattribute__(self, name):
         return super().__getattribute__(name)
@@ -187,6 +194,7 @@ class Looked(FIFOFilter):
         (lambda s: STORE.append(s.a + x for x in STORE), True, None),
         (lambda s: STORE.append(x for x in s.l if s.a), True, None),
         (lambda s: sorted(STORE, key=lambda x: x + s.a), True, None),
+        (held, True, None),
         (Defers, True, None),
         (DefersTheEvent, True, None),
     ],
