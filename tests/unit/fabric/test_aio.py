@@ -17,7 +17,7 @@ from trading_for_tests import PATIENCE, Count, Dear, Trade, eventually, prices, 
 import activebroker as ab
 from activebroker import Event, aio
 from activebroker import fabric as blocking
-from activebroker.aio.calls import CALLS
+from activebroker.aio.calls import CALLS, Calls
 from activebroker.core.errors import (
     Closed,
     DeadlineExceeded,
@@ -413,6 +413,22 @@ def test_what_was_cancelled_leaves_nothing_open(
         assert await ask(channel) if ask is not enter_subscription else True
 
     run(main)
+
+
+def test_a_close_that_is_cancelled_before_its_turn_still_runs() -> None:
+    closed = [threading.Event() for _ in range(5)]
+
+    async def main() -> None:
+        calls = Calls()
+        tasks = [asyncio.create_task(calls.run_to_its_end(each.set)) for each in closed]
+        await asyncio.sleep(0)
+        assert not closed[-1].is_set()
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+
+    asyncio.run(main())
+    assert all(each.wait(PATIENCE) for each in closed)
 
 
 def test_a_fabric_whose_opening_was_cancelled_is_closed() -> None:
