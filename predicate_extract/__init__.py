@@ -29,6 +29,7 @@ from predicate_extract.algebra.predicate import (
     Truthy,
 )
 from predicate_extract.algebra.sets import intersection, overlaps, union
+from predicate_extract.algebra.substitution import Output, precondition
 from predicate_extract.algebra.terms import Call, Const, Field, Term
 from predicate_extract.errors import NotAFilter, PredicateError, PredicateFormatError
 from predicate_extract.report import Extraction, FieldUse, Reason
@@ -64,6 +65,7 @@ __all__ = [
     "Not",
     "NotAFilter",
     "Or",
+    "Output",
     "Predicate",
     "PredicateError",
     "PredicateFormatError",
@@ -73,5 +75,6 @@ __all__ = [
     "extract",
     "intersection",
     "overlaps",
+    "precondition",
     "union",
 ]

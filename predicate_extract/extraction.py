@@ -6,20 +6,23 @@ import functools
 import inspect
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from types import FunctionType
 from typing import TYPE_CHECKING
 
 from predicate_extract.algebra.predicate import TRUE, Predicate
 from predicate_extract.algebra.simplify import widened
+from predicate_extract.algebra.substitution import Output
 from predicate_extract.analysis.changes import may_change_something
 from predicate_extract.analysis.code import code_of
-from predicate_extract.analysis.content import Content
+from predicate_extract.analysis.content import Content, is_frozen
 from predicate_extract.analysis.fields import Reader, field_uses
 from predicate_extract.analysis.filters import Analysis, Found
 from predicate_extract.analysis.following import Hazards
 from predicate_extract.analysis.instance import FilterInstance
-from predicate_extract.analysis.passing import fields_read, forwards_as_it_is
+from predicate_extract.analysis.outputs import outputs_of
+from predicate_extract.analysis.passing import fields_read, forwards_once
 from predicate_extract.analysis.source import Source, trusted_source
 from predicate_extract.errors import NotAFilter
 from predicate_extract.report import Extraction, FieldUse, Reason, Weaken
@@ -44,6 +47,7 @@ def extract(
     schema: pa.Schema | None = None,
     content: type | None = None,
     parameters: Mapping[str, object] | None = None,
+    header: bool = False,
     **kwargs: object,
 ) -> Extraction:
     """Find the predicate of a filter class, of an instance of one, or of a function of the content.
@@ -54,12 +58,16 @@ def extract(
     and constants are followed too. `parameters` are the values that attributes of a filter are
     given once it is made. What cannot be analysed weakens the predicate and never fails.
 
+    With `header`, `event.supplier`, `.type`, `.seq` and `.time` are the fields `$supplier`,
+    `$type`, `$seq` and `$time`, and a test for a subtype `T` needs `$is.T`. Such a predicate is
+    for those who have whole events: on a content alone it raises.
+
     A filter class may have the attribute `effects = "ignore"`: then an event that would only change
     its state, or be logged, need not arrive.
 
     Raises: NotAFilter, if the target is none of the three, or if only a class can take arguments.
     """
-    known = Content(schema, content)
+    known = Content(schema, content, header)
     return _unfailing(target, lambda: _extract(target, known, args, kwargs, parameters))
 
 
@@ -84,20 +92,20 @@ def _extract(
 ) -> Extraction:
     if isinstance(target, FunctionType):
         _refuse_arguments(target.__qualname__, args, kwargs)
-        return _extract_function(target, known)
+        return _of_function(_extract_function(target, known), known)
     if isinstance(target, type):
         if not callable(getattr(target, "enqueue", None)):
             raise NotAFilter(
                 f"{target.__qualname__} is not a filter: it has no method enqueue(self, event)."
             )
-        return _extract_filter(FilterInstance(target, None, args, kwargs, parameters), known)
+        return _with_outputs(FilterInstance(target, None, args, kwargs, parameters), known)
     if isinstance(target, functools.partial):
         _refuse_arguments(repr(target), args, kwargs)
-        return _extract_partial(target, known)
+        return _of_function(_extract_partial(target, known), known)
     cls = type(target)
     if callable(getattr(cls, "enqueue", None)):
         _refuse_arguments(f"an instance of {cls.__qualname__}", args, kwargs)
-        return _extract_filter(FilterInstance(cls, target, (), {}, parameters), known)
+        return _with_outputs(FilterInstance(cls, target, (), {}, parameters), known)
     if callable(target):
         _refuse_arguments(repr(target), args, kwargs)
         name = getattr(target, "__qualname__", cls.__qualname__)
@@ -106,10 +114,29 @@ def _extract(
             f"{name} is a {cls.__name__}, not a plain function",
             "give a def or a lambda that takes the content",
         )
-        return _unknown(name, weaken, _Text(as_it_is=True))
+        return _of_function(_unknown(name, weaken, _Text(as_it_is=True)), known)
     raise NotAFilter(
         f"{target!r} is neither a filter class, nor an instance of one, nor a predicate function."
     )
+
+
+def _of_function(found: Extraction, content: Content) -> Extraction:
+    """With what holds for every function: its events go on as they came."""
+    outputs = None if found.stateful else (Output(TRUE, content.scalars()),)
+    return replace(found, in_step=True, outputs=outputs)
+
+
+def _with_outputs(instance: FilterInstance, content: Content) -> Extraction:
+    found = _extract_filter(instance, content)
+    harmless = found.in_step and not found.stateful
+    only_reads = found.reads is not None and found.reads <= set(content.names)
+    if found.exact or (harmless and found.as_it_is and (only_reads or is_frozen(content.cls))):
+        return replace(found, outputs=(Output(TRUE, content.scalars()),))
+    transforms = any(reason.kind in ("transforms", "call") for reason in found.reasons)
+    if transforms and content.typed and not (instance.keyed or instance.overridden_hooks()):
+        with suppress(Weaken, RecursionError):
+            return replace(found, outputs=outputs_of(instance, content, harmless))
+    return replace(found, outputs=(Output(TRUE, {}),) if harmless else None)
 
 
 def extract_unrun(target: type | FunctionType, hazards: Hazards) -> Extraction:
@@ -132,6 +159,7 @@ class _Text:
     uses: tuple[FieldUse, ...] = ()
     reads: frozenset[str] | None = None
     as_it_is: bool = False
+    in_step: bool = False
 
     @classmethod
     def of_function(cls, source: Source, content: str | None) -> _Text:
@@ -148,7 +176,11 @@ class _Text:
         reader = Reader(source, event=names[1])
         if not instance.forwards_itself:
             return cls(source, field_uses(reader))
-        return cls(source, field_uses(reader), fields_read(reader), forwards_as_it_is(reader))
+        as_it_is = forwards_once(reader)
+        in_step = (
+            as_it_is or forwards_once(reader, replaced=True)
+        ) and instance.forwards_in_enqueue
+        return cls(source, field_uses(reader), fields_read(reader), as_it_is, in_step)
 
 
 def _extract_function(
@@ -196,7 +228,7 @@ def _extract_filter(
             text = _Text.of_enqueue(_source_of(enqueue, cls), instance)
         _check_lookup(instance)
     except Weaken as weaken:
-        text = replace(text, reads=None, as_it_is=False)
+        text = replace(text, reads=None, as_it_is=False, in_step=False)
         return _unknown(cls.__qualname__, weaken, text, instance.stateful)
 
     def stateful() -> bool:
@@ -249,6 +281,7 @@ def _result(name: str, found: Found, stateful: Callable[[], bool], text: _Text) 
         first_line=source.first_line if source else 0,
         reads=text.reads,
         as_it_is=text.as_it_is or not reasons,
+        in_step=text.in_step,
     )
 
 

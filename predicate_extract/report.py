@@ -6,6 +6,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from predicate_extract.algebra.predicate import Predicate
+from predicate_extract.algebra.substitution import Output
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +49,10 @@ class Extraction:
     of the content are taken to change nothing else). `reads` are the fields that it can read at
     all, and None where it may read any. `as_it_is` says that all it can forward is the event it is
     given, once, while it has it.
+
+    `in_step` says that it forwards one event at most for each that it is given, at once and with
+    the same header, whatever its attributes are. `outputs` are the ways in which it forwards, in
+    step, if it does nothing else but raise; otherwise None. See `precondition`.
     """
 
     name: str
@@ -62,6 +67,8 @@ class Extraction:
     reads: frozenset[str] | None = None
     as_it_is: bool = False
     raises: bool = False
+    in_step: bool = False
+    outputs: tuple[Output, ...] | None = None
 
     def to_dict(self) -> dict[str, Any]:
         """As plain data, with the predicate as text and in the form that is sent to brokers."""

@@ -31,7 +31,7 @@ from activebroker.core.errors import (
 from activebroker.events import ANY, EventType
 from activebroker.fabric import connect
 from activebroker.filters import FilterSpec, analyse
-from activebroker.observe import explanation, placement, report, survey
+from activebroker.observe import explanation, hops, placement, report, survey
 from predicate_extract import Extraction
 
 
@@ -108,7 +108,7 @@ def explain(
     input_type = ANY if event_type is None else _type(event_type)
     found = load(target)
     filters = filters_in(found) if isinstance(found, ModuleType) else [found]
-    extractions = [analyse(FilterSpec.of(each), input_type) for each in filters]
+    extractions = [analyse(FilterSpec.of(each), input_type, header=not as_sql) for each in filters]
     if as_json:
         _print_json([each.to_dict() for each in extractions])
         return
@@ -133,6 +133,8 @@ def _explain_channel(name: str, address: str, key: str | None, as_json: bool) ->
         _print_json([msgspec.to_builtins(channel)])
     else:
         console().print(placement(channel, told.derivations))
+        if not channel.closed:
+            console().print(hops(channel, told.channels))
 
 
 def _type(target: str) -> EventType:

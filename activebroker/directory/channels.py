@@ -18,6 +18,7 @@ from activebroker.core.errors import (
     suggestion,
 )
 from activebroker.directory.context import Context
+from activebroker.directory.demand import demand
 from activebroker.directory.endings import Endings
 from activebroker.directory.leases import Leases
 from activebroker.directory.names import (
@@ -121,10 +122,14 @@ class Channels:
             raise
         channel.outlets[outlet.id] = outlet
         try:
+            if body.again:
+                yield from self._wiring.pushdown.returned(channel, outlet, body.supplier)
             yield from self._placing.connect(channel)
         except ActiveBrokerError:
             yield from self._endings.remove_supplier(channel, body.supplier)
             raise
+        if body.node in self._members:
+            channel.absent.pop(body.supplier, None)
         return outlet.id
 
     def close_supplier(self, body: CloseSupplier) -> Change:
@@ -228,6 +233,8 @@ class Channels:
             log=body.log,
         )
         share_versions(child, parent)
+        child.onward = demand(child)
+        parent.subscribers.pop(name, None)  # of an earlier channel
         self._graph.channels[name] = child
         try:
             if body.at != SUPPLIER:
@@ -241,7 +248,7 @@ class Channels:
         except ActiveBrokerError:
             yield from self._wiring.remove_stages(child)
             self._graph.channels.pop(name, None)
-            yield from self._wiring.feed_relays(parent)
+            yield from self._wiring.pushdown.update(parent)
             raise
         return child.info
 

@@ -77,7 +77,7 @@ class Checkpoints:
         if (next := channel.next) is not None and next.id == change:
             channel.envelope, channel.next = next.envelope, None
             if next.late:
-                narrow = self._wiring.narrow(channel)
+                narrow = self._wiring.pushdown.narrow(channel)
                 self._queue.submit(narrow, lambda result, error: None)
 
     def _stay(self, channel: Derived) -> Change:

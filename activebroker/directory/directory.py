@@ -147,7 +147,7 @@ class Directory:
             case Offload():
                 return self._moves.offload(body)
             case Reconfigure():
-                return reconfigure(self._wiring, body)
+                return reconfigure(self._context, self._wiring, body)
 
     def tick(self) -> None:
         """Called several times a second."""
@@ -161,6 +161,8 @@ class Directory:
             case "lease":
                 end, obstacle = self._channels.end_unheld(name), self._obstacle(CloseChannel(name))
                 self._queue.submit(end, lambda result, error: None, obstacle, math.inf)
+            case "returned":
+                self._queue.submit(self._wiring.await_no_more(name), lambda result, error: None)
             case "recover":
                 go_on = self._endings.go_on(name)
                 self._queue.submit(go_on, lambda result, error: None, patience=math.inf)
@@ -254,6 +256,7 @@ class Directory:
 
     def lost(self, node: str) -> None:
         """A member fell silent: all that it had is gone."""
+        self._wiring.pushdown.lost(node)
         self._membership.lost(node)
 
     def ended(self, node: str) -> None:

@@ -24,6 +24,7 @@ from activebroker.protocol.orders import (
 )
 
 log = logging.getLogger(__name__)
+FLUSH = 5.0  # seconds that a channel waits at its end for the filters above it
 CLOSED_KEPT = 100  # closed channels that the status still shows
 
 
@@ -69,6 +70,10 @@ class Endings:
 
     def _finish(self, top: Derived) -> Change:
         """The calls that let a filter end when it has all that was published before."""
+        if isinstance(top.parent, Derived) and top.inlets:
+            flushed = yield from self._wiring.pushdown.flush(top.parent, self._context.now + FLUSH)
+            if not flushed:
+                log.warning("channel %r ends without what is held up in filters above it", top.name)
         on_its_way = yield from self._on_its_way(top)
         calls: Calls = []
         for inlet in self._graph.feeding_inlets(top):
@@ -111,7 +116,8 @@ class Endings:
             channel.subscribers.clear()
             channel.left.clear()
         self._graph.bury(top, CLOSED_KEPT)
-        yield from self._wiring.feed_relays(top.root)
+        if isinstance(top, Derived):
+            yield from self._wiring.pushdown.update(top.parent)
 
     def remove_supplier(self, channel: Root, supplier: str) -> Change:
         """End a supplier's outlet. The supplier's relays stay until they have passed on all its
@@ -249,7 +255,7 @@ class Endings:
         happened, in words. `also`: see `Recovery`."""
         if channel.next is not None:
             channel.next = None  # the filter goes on with the checkpoint's parameters
-            self._queue.submit(self._wiring.narrow(channel), lambda result, error: None)
+            self._queue.submit(self._wiring.pushdown.narrow(channel), lambda result, error: None)
         if why := (yield from self._recoveries.recover(channel, also)):
             yield from self._wiring.tidy((node, Undeploy(stage, True)) for node, stage in also)
             remedy = "Repair its filter, if it is the cause, and derive the channel again."

@@ -156,6 +156,12 @@ class Root(_Channel):
     """A channel with suppliers; each has an outlet in its own process."""
 
     recovers: ClassVar[bool] = False
+    sequenced: ClassVar[bool] = True
+
+    # By supplier whose process was lost: the subscribers below for which it had selected events.
+    absent: dict[str, frozenset[str]] = field(default_factory=dict)
+    # Of those that have come back: up to here they may publish such events again.
+    repeated: Offsets = field(default_factory=dict)
 
     @property
     def root(self) -> Root:
@@ -194,6 +200,10 @@ class Derived(_Channel):
     stopped: bool = False  # by an error, so that it does not go on anywhere
     log: LogSpec | None = None  # it is the log of its parent's events
     home: str = ""  # then: the broker on whose disk it is
+    onward: Interest = EVERYTHING  # what its subscribers want, of the filter's input
+    # Up to here, events may have been selected by an earlier `onward`. None: not asked yet.
+    whole_after: Offsets | None = field(default_factory=dict)
+    awaits: bool = False  # a stage keeps events for subscribers that are to join the fabric again
 
     @property
     def root(self) -> Root:
@@ -217,7 +227,19 @@ class Derived(_Channel):
 
     @property
     def interest(self) -> Interest:
-        return Interest(self.envelope.predicate)
+        return Interest(self.envelope.predicate, onward=self.onward.json)
+
+    @property
+    def sequenced(self) -> bool:
+        """Whether its offsets are the suppliers' sequence numbers. Then they do not depend on which
+        other events the filter has seen, as counts would."""
+        return self.envelope.in_step and not self.home and self.parent.sequenced
+
+    @property
+    def wide(self) -> bool:
+        """Whether the filter is sent events for old and new parameters."""
+        feeding = (self.parent.inlets[stage] for stage in self.stages)
+        return self.next is not None or not all(each.interest.certain for each in feeding)
 
     @property
     def wanting(self) -> list[Inlet]:
@@ -243,6 +265,8 @@ class Derived(_Channel):
             checkpoint,
             stream=stage.stream,
             log=self.log,
+            sequenced_input=self.parent.sequenced,
+            sequenced=self.sequenced,
         )
 
 

@@ -117,7 +117,7 @@ def plan_move(
                 origin=before[0].inlet.node if before else None,
             )
         )
-        sources[flow.id] = outlet, flow.spec(after)
+        sources[flow.id] = outlet, flow.spec(after, began=parent.subscribers.get(channel.name))
         suppliers += [(supplier, stage.node) for supplier in graph.suppliers(outlet)]
 
     new_outlets = {stage.node: Outlet(stage.id, stage.node) for stage in new}
@@ -129,7 +129,7 @@ def plan_move(
             flow = Flow(graph.new_id(), channel, outlet, inlet)
             out_flows.append(flow)
             after = tuple(each.id for each in old_flows if each.inlet.id == inlet.id)
-            outputs[node].append(flow.spec(after))
+            outputs[node].append(flow.spec(after, began=channel.subscribers.get(inlet.subscriber)))
 
     plan = Plan(
         move=graph.new_id(),

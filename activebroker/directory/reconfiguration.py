@@ -10,11 +10,13 @@ from __future__ import annotations
 from typing import Any
 
 from activebroker.core.errors import ActiveBrokerError, InvalidFilter, ReconfigurationFailed
+from activebroker.directory.context import Context
 from activebroker.directory.names import channel_named
 from activebroker.directory.parts import Derived, Flow, Next, Outlet
+from activebroker.directory.pushdown import Pushdown
 from activebroker.directory.requests import Attempt, Change
 from activebroker.directory.wiring import Wiring
-from activebroker.matching import Interest, union
+from activebroker.matching import EVERYTHING, Interest, union
 from activebroker.protocol.orders import ChangeStage, KeepStage, ReportSent
 from activebroker.protocol.requests import Reconfigure
 from activebroker.protocol.specs import Offsets, later
@@ -24,7 +26,7 @@ LATE = "did not get so far in time"
 CHANGING = "is still changing: what it has made before is not acknowledged"
 
 
-def reconfigure(wiring: Wiring, body: Reconfigure) -> Change:
+def reconfigure(context: Context, wiring: Wiring, body: Reconfigure) -> Change:
     """Give the filter of a derived channel the parameters of another envelope.
 
     Raises ReconfigurationFailed, or an error about the request.
@@ -40,14 +42,16 @@ def reconfigure(wiring: Wiring, body: Reconfigure) -> Change:
             f"The filter of channel {channel.name!r} {STAYS}: supplier "
             f"{relays[0].supplier!r} has handed it over to {relays[0].at!r}. Derive it anew."
         )
-    wanted = dict.fromkeys(
-        [channel.interest, *(each.interest for each in graph.feeding_inlets(channel))]
-    )
-    wide = union([*wanted, Interest(body.envelope.predicate)], certain=False)
+    wanted = [channel.interest, *(each.interest for each in graph.feeding_inlets(channel))]
+    predicates = [*(each.json for each in wanted), body.envelope.predicate]
+    wide = union(map(Interest, predicates), certain=False)
     change = channel.next = Next(graph.new_id(), body.envelope)
-    outcome: str | None = f"{STAYS}: a source of its events did not answer"
+    if channel.onward != EVERYTHING:
+        channel.onward, channel.whole_after = EVERYTHING, None
+    outcome: str | None = f"{STAYS}: a source of its events did not answer, or {LATE}"
+    until = context.now + body.patience
     try:
-        widened = yield from wiring.want(channel, wide)
+        widened = yield from _widen(wiring.pushdown, channel, wide, until)
         if widened is not None:
             sent = yield Attempt(
                 [(outlet.node, ReportSent(outlet.id, channel.name)) for outlet, _ in feeds]
@@ -58,14 +62,28 @@ def reconfigure(wiring: Wiring, body: Reconfigure) -> Change:
                 )
     except ActiveBrokerError:
         channel.next = None
-        yield from wiring.narrow(channel)
+        yield from wiring.pushdown.narrow(channel)
         raise
     if not change.late:
         channel.next = None
         if outcome is None or channel.envelope is not change.envelope:  # else some did not change
-            yield from wiring.narrow(channel)
+            yield from wiring.pushdown.narrow(channel)
     if outcome is not None:
         raise ReconfigurationFailed(f"The filter of channel {channel.name!r} {outcome}.")
+
+
+def _widen(pushdown: Pushdown, channel: Derived, wide: Interest, until: float) -> Change:
+    """Let the filter be sent what it wants with either parameters, over all hops. Returns as
+    `Pushdown.want` does, once all that was selected before has been sent to the filter."""
+    parent = channel.parent
+    widened = yield from pushdown.want(channel, wide)
+    if widened is None or not (isinstance(parent, Derived) and parent.sequenced):
+        return widened
+    whole = yield from pushdown.widen(parent)
+    if not (yield from pushdown.flush(parent, until)):
+        return None
+    # A parent that is recovered may forward more of those events than it did, but not all.
+    return {id: later(at, whole) for id, at in widened.items()} if parent.recovers else widened
 
 
 def _change(

@@ -7,6 +7,7 @@ from typing import Any
 from msgspec import structs
 
 from activebroker.directory.context import Context, Done
+from activebroker.directory.demand import wants, why_no_less
 from activebroker.directory.graph import Graph
 from activebroker.directory.parts import Channel, Root
 from activebroker.directory.stories import Stories
@@ -74,6 +75,8 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
         filter=channel.envelope.name,
         predicate=channel.envelope.predicate,
         exact=channel.envelope.exact,
+        wants=None if channel.closed else wants(channel),
+        why="" if channel.closed else why_no_less(channel),
         owner=channel.owner if channel.owned else "",
         lease=channel.lease,
         runs_out_in=None if channel.runs_out is None else channel.runs_out - now,

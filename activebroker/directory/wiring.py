@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 
-from activebroker.core.errors import ActiveBrokerError, Unreachable
-from activebroker.directory.context import Context
+from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, Unreachable
+from activebroker.directory.context import PATIENCE, Context
 from activebroker.directory.parts import Channel, Derived, Flow, Stage
+from activebroker.directory.pushdown import Pushdown
 from activebroker.directory.requests import Attempt, Calls, Change
-from activebroker.matching import Interest
 from activebroker.protocol.messages import CallBody, ExpectFlow, Greet
 from activebroker.protocol.orders import (
     CloseFlow,
     Deploy,
     ForgetSubscriber,
     OpenFlow,
-    SetPredicate,
     Undeploy,
 )
 from activebroker.protocol.specs import Offsets, later
@@ -28,6 +28,7 @@ class Wiring:
         self._context = context
         self.graph = context.graph
         self.members = context.members
+        self.pushdown = Pushdown(context)
 
     def tidy(self, calls: Iterable[tuple[str, CallBody]]) -> Change:
         """Take things down. On a node that is gone, or goes meanwhile, they are down already.
@@ -67,62 +68,36 @@ class Wiring:
         """Give every inlet of a channel a flow from every outlet."""
         missing = list(self.graph.missing(channel))
         self.check((outlet.node, inlet.node) for outlet, inlet in missing)
+        new = {inlet.subscriber for _, inlet in missing} - channel.subscribers.keys()
+        whole: Offsets = {}
+        if isinstance(channel, Derived) and new:
+            whole = yield from self.pushdown.widen(channel)
         flows = [self.graph.connect(channel, outlet, inlet) for outlet, inlet in missing]
         joined = [(self.graph.relay_at(flow.outlet), flow.inlet.subscriber) for flow in flows]
         for relay, subscriber in joined:
             if relay is not None:
                 relay.subscribers[subscriber] = {}
-        yield from self.feed_relays(channel)
+        yield from self.pushdown.update(channel)
         calls: Calls = []
         for flow, (relay, subscriber) in zip(flows, joined, strict=True):
-            since: Offsets = {}
+            since = began = whole if subscriber in new else {}
             if relay is not None:
                 # What the relay was sent before has holes for a new subscriber.
                 since = relay.subscribers[subscriber] = dict(relay.since)
-            calls.append((flow.outlet.node, OpenFlow(flow.spec(since=since))))
+            calls.append((flow.outlet.node, OpenFlow(flow.spec(since=since, began=began))))
         self.expect(flows)
         # A source may be lost meanwhile: the consumer's request does not fail for that.
         begun = yield Attempt(calls)
         for (relay, subscriber), at in zip(joined, begun, strict=True):
             subscribers = channel.subscribers if relay is None else relay.subscribers
-            subscribers[subscriber] = later(subscribers.get(subscriber, {}), at or {})
-
-    def feed_relays(self, channel: Channel) -> Change:
-        """Let the relays of a channel be sent what their subscribers want together."""
-        for relay in self.graph.relays_of(channel):
-            if self.graph.rewant(relay) and relay.own.id in channel.outlets:
-                call = relay.own.node, SetPredicate(relay.own.id, relay.name, relay.interest)
-                answers = yield from self.tidy([call])
-                if answers and answers[0] is not None:
-                    relay.since = answers[0]
-
-    def narrow(self, channel: Derived) -> Change:
-        """Let a channel's filter be sent exactly what its envelope wants."""
-        if not channel.closed and channel.next is None:
-            yield from self.want(channel, channel.interest)
-
-    def want(self, channel: Derived, interest: Interest) -> Change:
-        """Change what a channel's filter is sent.
-
-        Returns the offsets from which on each outlet that feeds it does so, None if one of them has
-        not answered.
-        """
-        for inlet in self.graph.feeding_inlets(channel):
-            inlet.interest = interest
-        feeds = [outlet for outlet, flows in self.graph.feeds(channel) if flows]
-        answers = yield from self.tidy(
-            (outlet.node, SetPredicate(outlet.id, channel.name, interest)) for outlet in feeds
-        )
-        if len(answers) < len(feeds) or None in answers:
-            return None
-        return {outlet.id: at for outlet, at in zip(feeds, answers, strict=True)}
+            subscribers[subscriber] = later(subscribers.get(subscriber, whole), at or {})
 
     def remove_inlet(self, channel: Channel, inlet: int) -> Change:
         """Take an inlet that is gone for good out of the picture, and stop what flows into it."""
         subscriber = channel.inlets[inlet].subscriber if inlet in channel.inlets else ""
         flows = self.graph.remove_inlet(channel, inlet)
         yield from self.tidy(self.close_flows(channel, flows, subscriber))
-        yield from self.feed_relays(channel)
+        yield from self.pushdown.update(channel)
 
     def close_flows(self, channel: Channel, flows: list[Flow], subscriber: str) -> Calls:
         """The calls that stop the flows of a subscriber that is gone for good, and forget it where
@@ -146,12 +121,24 @@ class Wiring:
         try:
             self.greet([(node, channel.owner) for node in nodes])  # to report failures
             spec, recovers = channel.stage_spec, channel.recovers
-            yield [(stage.node, Deploy(spec(stage, recovers))) for stage in stages]
+            awaits = yield [(stage.node, Deploy(spec(stage, recovers))) for stage in stages]
         except ActiveBrokerError:
             for stage in stages:
                 self.graph.displace(channel, stage.id)
             yield from self.tidy((stage.node, Undeploy(stage.id)) for stage in stages)
             raise
+        if any(awaits):
+            channel.awaits = True
+            self._context.set_timer("returned", channel.name, PATIENCE)
+            with suppress(DeadlineExceeded):  # then they begin when they are back
+                yield from self.pushdown.widen(channel)
+
+    def await_no_more(self, name: str) -> Change:
+        """The subscribers that a filter had before its process lost the fabric have had their time
+        to come back."""
+        if isinstance(channel := self.graph.channels.get(name), Derived):
+            channel.awaits = False
+            yield from self.pushdown.update(channel)
 
     def remove_stages(self, channel: Derived) -> Change:
         """Take a derived channel's filter away from all its places."""

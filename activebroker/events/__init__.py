@@ -16,6 +16,7 @@ from activebroker.events.wire import (
     differences,
     dump,
     load,
+    schema_of,
 )
 
 __all__ = [
@@ -40,6 +41,7 @@ __all__ = [
     "in_order",
     "load",
     "piecewise",
+    "schema_of",
     "sketch",
     "type_of",
 ]

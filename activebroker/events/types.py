@@ -120,6 +120,11 @@ class EventType:
             self._defaults = self.codec.defaults if isinstance(self.codec, Record) else {}
         return self._defaults
 
+    @property
+    def names(self) -> tuple[str, ...]:
+        """Its name, and those of its ancestors."""
+        return (self.name, *(self.parent.names if self.parent else ()))
+
     def latest(self) -> EventType:
         """This event type with its class as that is defined now, if it was defined anew."""
         cls = self.cls

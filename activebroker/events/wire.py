@@ -65,19 +65,23 @@ def describe(type: EventType) -> TypeDescription:
     return TypeDescription(type.name, schema, parent, type.fingerprint, tuple(defaults))
 
 
+def schema_of(type: TypeDescription) -> pa.Schema:
+    """The columns of a type's contents. Raises `ProtocolError` if they are malformed."""
+    try:
+        schema = pa.ipc.read_schema(pa.py_buffer(type.schema))
+        _ = schema.names  # which may be no text
+    except _MALFORMED as error:
+        raise ProtocolError(f"an event type's description is malformed: {error}") from error
+    return schema
+
+
 def differences(one: TypeDescription, other: TypeDescription) -> str:
     """Why these types of one name are not two versions of one type, whose events each can read as
     its own; empty if they are. In versions, all fields are equal, or have a default where they are.
 
     Raises `ProtocolError` as `resolve` does.
     """
-    try:
-        ours, theirs = (
-            {field.name: field for field in pa.ipc.read_schema(pa.py_buffer(each.schema))}
-            for each in (one, other)
-        )
-    except _MALFORMED as error:
-        raise ProtocolError(f"an event type's description is malformed: {error}") from error
+    ours, theirs = ({field.name: field for field in schema_of(each)} for each in (one, other))
     parts = []
     if added := [name for name in ours if name not in theirs and name not in one.defaulted]:
         parts.append(f"adds {', '.join(map(repr, added))} without a default of its type")

@@ -12,8 +12,8 @@ from activebroker.filters.payload import FilterSpec
 from predicate_extract import Extraction, Predicate
 
 
-def analyse(spec: FilterSpec, input_type: EventType) -> Extraction:
-    """Find the predicate of a filter on events of a type.
+def analyse(spec: FilterSpec, input_type: EventType, header: bool = True) -> Extraction:
+    """Find the predicate of a filter on events of a type; without `header`, on their contents.
 
     Raises UnknownField where the filter reads a field that the type lacks.
     """
@@ -24,7 +24,7 @@ def analyse(spec: FilterSpec, input_type: EventType) -> Extraction:
     if spec.cls is FunctionFilter:
         target, args = spec.args[0], ()
     extraction = predicate_extract.extract(
-        target, *args, schema=schema, content=content, parameters=spec.values
+        target, *args, schema=schema, content=content, parameters=spec.values, header=header
     )
     if schema is not None:
         _check_fields(extraction, input_type)
@@ -39,7 +39,7 @@ def predicate_of(filter: object, event_type: type | pa.Schema) -> Predicate:
     Raises InvalidFilter, EventTypeError, UnknownField.
     """
     spec = FilterSpec.of(filter)
-    return analyse(spec, spec.input_type(type_of(event_type))).predicate
+    return analyse(spec, spec.input_type(type_of(event_type)), header=False).predicate
 
 
 def _check_fields(extraction: Extraction, input_type: EventType) -> None:

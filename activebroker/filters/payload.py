@@ -25,16 +25,26 @@ from activebroker.core.errors import (
     PayloadRefused,
     suggestion,
 )
-from activebroker.events import ANY, Batch, EventType, TypeDescription, TypeRegistry, describe
+from activebroker.events import (
+    ANY,
+    Batch,
+    Event,
+    EventType,
+    TypeDescription,
+    TypeRegistry,
+    describe,
+)
 from activebroker.filters.definitions import classes_of, is_live, meant, subtypes
 from activebroker.filters.filter import FIFOFilter, FunctionFilter
 from activebroker.filters.fitting import check_class, check_function
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.keys import check_keyed
+from activebroker.filters.outputs import PackedOutput
 from activebroker.filters.shipping import dumps, loads
 from predicate_extract import Extraction, Predicate, PredicateFormatError
+from predicate_extract.algebra.header import reader
 
-PAYLOAD_VERSION = 3
+PAYLOAD_VERSION = 4
 PYTHON_VERSION = (sys.version_info.major, sys.version_info.minor)
 
 
@@ -50,6 +60,8 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
     exact: bool  # the predicate alone does all that the filter would
     only_looks: bool  # it does no more than look at an event, and forwards it as it came
     reads: tuple[str, ...] | None  # the fields it reads, if it forwards each event at once or never
+    in_step: bool = False  # of each event it makes one at most, at once and with the same header
+    outputs: tuple[PackedOutput, ...] | None = None  # None: it has state or effects, or may have
     stateful: bool
     shared: bool
     on_error: Literal["skip", "stop"]
@@ -251,6 +263,11 @@ def pack(
             "which runs where the filter runs."
         ) from error
     keyed = issubclass(spec.cls, KeyedFilter)  # other methods than enqueue see events, too
+    outputs = None
+    if extraction.outputs is not None:
+        outputs = tuple(PackedOutput.of(each, input_type, output) for each in extraction.outputs)
+    # Other parameters may lead to other paths, and a channel is in step for all its life or never.
+    in_step = extraction.in_step or (outputs is not None and not spec.cls.parameters)
     unsigned = Envelope(
         name=spec.name,
         source=extraction.source,
@@ -260,6 +277,8 @@ def pack(
         exact=extraction.exact and input_type is not ANY and spec.output is None,
         only_looks=(extraction.exact or spec.cls is FunctionFilter) and spec.output is None,
         reads=_reads(extraction, input_type) if spec.output is None and not keyed else None,
+        in_step=in_step and not keyed,
+        outputs=outputs,
         stateful=extraction.stateful,
         shared=spec.cls.shared,
         on_error=spec.cls.on_error,
@@ -312,15 +331,22 @@ def load(envelope: Envelope, key: bytes, registry: TypeRegistry) -> Payload:
         except PredicateFormatError as error:
             raise PayloadRefused(f"Filter {envelope.name} cannot be loaded here: {error}") from None
         type_ = registry.resolve(envelope.output)  # an exact filter forwards what it gets
-
-        def holds(content: object) -> bool:
-            return predicate.holds(lambda field: field.read(content))
-
-        return Payload(lambda: FunctionFilter(holds), type_, type_, stateless=True)
+        return Payload(lambda: _Deciding(predicate), type_, type_, stateless=True)
     # Before the first event comes: the filter meets instances of its own classes.
     registry.register(payload.input)
     registry.register(payload.output)
     return payload
+
+
+class _Deciding(FIFOFilter):
+    """Stands in for a filter whose predicate is exact."""
+
+    def __init__(self, predicate: Predicate) -> None:
+        self.predicate = predicate
+
+    def enqueue(self, event: Event) -> None:
+        if self.predicate.holds(reader(event)):
+            super().enqueue(event)
 
 
 def unpack(envelope: Envelope, key: bytes) -> Payload:

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any
 
 import numpy as np
 
-from activebroker.events import ANY, Batch, Reading, dump
+from activebroker.events import ANY, Batch, Event, Reading, dump
 from activebroker.matching.interest import EVERYTHING, Interest
-from predicate_extract import Predicate
-from predicate_extract.backends.columns import mask
+from predicate_extract import Always, Const, Predicate
+from predicate_extract.algebra.header import IS, SUPPLIER, TYPE, reader
+from predicate_extract.algebra.substitution import substituted
+from predicate_extract.backends.columns import Mask, mask
 
 
 @dataclass(slots=True)
@@ -94,32 +97,63 @@ class Selection:
         predicate.
         """
         if interest not in self._found:
-            part = self._select(interest.predicate)
+            part = self._select(interest)
             self._found[interest] = part if part is None or interest.certain else doubted(part)
         return self._found[interest]
 
-    def _select(self, predicate: Predicate | None) -> Chunk | None:
-        if predicate is None:
+    def _select(self, interest: Interest) -> Chunk | None:
+        if interest.predicate is None:
             return doubted(self._chunk)
         chunk, batch = self._chunk, self._chunk.batch
-        if batch.type is ANY:
-            if self._read is None:
-                self._read = batch.read()
-            _, events, unreadable = self._read
-            keep = np.ones(batch.num_rows, np.bool_)
-            readable = np.ones(batch.num_rows, np.bool_)
-            readable[[each.row for each in unreadable]] = False
-            # Not `matches`, which takes a mapping for a row; for the filter it is a dict.
-            keep[readable] = [predicate.evaluate(event.content) is not False for event in events]
-            certain = False
-        else:
-            found = mask(predicate, batch.columns)
-            keep, certain = found.keep, found.raised is None or not found.raised.any()
+        found = self._judge(interest.predicate)
+        if interest.onward != EVERYTHING.onward and found.true.any():
+            found = Mask(found.true & self._judge(interest.further).keep, found.raised)
+        keep = found.keep
+        certain = batch.type is not ANY and (found.raised is None or not found.raised.any())
         if keep.all():
             return Chunk(batch, certain, chunk.upto, chunk._buffers, chunk._rows)
         if not keep.any():
             return None
         return Chunk(batch.filter(keep), certain, chunk.upto, None, chunk.rows[keep])
+
+    def _judge(self, predicate: Predicate) -> Mask:
+        batch = self._chunk.batch
+        if _reads_origin(predicate):
+            predicate = _for_origin(predicate, batch.supplier, batch.type.names)
+        if isinstance(predicate, Always):  # no column is made, and no object
+            return Mask(np.full(batch.num_rows, predicate.value), None)
+        if batch.type is not ANY:
+            return mask(predicate, batch.columns)
+        if self._read is None:
+            self._read = batch.read()
+        _, events, unreadable = self._read
+        answers = [_answer(predicate, event) for event in events]
+        for each in unreadable:
+            answers.insert(each.row, None)
+        true, raised = ([each is wanted for each in answers] for wanted in (True, None))
+        return Mask(np.array(true, np.bool_), np.array(raised, np.bool_))
+
+
+def _answer(predicate: Predicate, event: Event) -> bool | None:
+    try:
+        return predicate.holds(reader(event))
+    except Exception:  # noqa: BLE001 - whatever the filter would raise
+        return None
+
+
+@lru_cache(maxsize=1 << 16)
+def _reads_origin(predicate: Predicate) -> bool:
+    return any(each.path[:1] in (SUPPLIER.path, TYPE.path, IS.path) for each in predicate.fields())
+
+
+@lru_cache(maxsize=4096)
+def _for_origin(predicate: Predicate, supplier: str, types: tuple[str, ...]) -> Predicate:
+    """What is left of a predicate for the events of one supplier and one type, whose name is
+    followed by those of its ancestors."""
+    known = {SUPPLIER: Const(supplier), TYPE: Const(types[0])}
+    asked = (each for each in predicate.fields() if each.path[:1] == IS.path)
+    known |= {each: Const(each.path[-1] in types) for each in asked}
+    return substituted(predicate, known.get)
 
 
 def select(chunk: Chunk, interest: Interest) -> Chunk | None:

@@ -20,11 +20,25 @@ class Interest(msgspec.Struct, frozen=True, cache_hash=True, omit_defaults=True,
     # The predicate. It stays a text, so that a node can pass on what its release cannot read.
     json: str = TRUE.to_json()
     certain: bool = True  # False: it is wider than the filter's, which has to see all that it gets
+    # What the filter's own subscribers want: where the predicate is true, this has to match, too.
+    onward: str = TRUE.to_json()
 
     @cached_property
     def predicate(self) -> Predicate | None:
         """None if this release cannot read it, so that anything may be wanted."""
         return _parse(self.json)
+
+    @cached_property
+    def further(self) -> Predicate:
+        """`onward` as a predicate."""
+        return _parse(self.onward) or TRUE
+
+    @cached_property
+    def whole(self) -> Predicate:
+        """One predicate that matches all that is wanted."""
+        if self.predicate is None or self.further == TRUE:
+            return self.predicate or TRUE
+        return sets.intersection([self.predicate, self.further])
 
 
 EVERYTHING = Interest()
@@ -37,8 +51,7 @@ def union(interests: Iterable[Interest], certain: bool = True) -> Interest:
 
 @lru_cache(maxsize=64)  # each relay of a channel asks at each change, mostly for the same
 def _union(interests: tuple[Interest, ...]) -> str:
-    wanted = (TRUE if each.predicate is None else each.predicate for each in interests)
-    return sets.union(wanted).to_json()
+    return sets.union(each.whole for each in interests).to_json()
 
 
 @lru_cache(maxsize=4096)

@@ -52,9 +52,11 @@ from activebroker.protocol.orders import (
     ReleaseInlet,
     ReportLog,
     ReportNode,
+    ReportOffsets,
     ReportSent,
     ReportStory,
     SetPredicate,
+    SkipEvents,
     StepDown,
     Undeploy,
 )
@@ -150,8 +152,13 @@ class Orders:
                 self._outlets.forget_subscriber(outlet, subscriber)
             case ReportSent(outlet, subscriber):
                 return self._outlets.sent_to(outlet, subscriber)
+            case ReportOffsets(outlet):
+                return self._outlets.offsets(outlet)
             case SetPredicate(outlet, subscriber, interest):
                 return self._outlets.set_predicate(outlet, subscriber, interest)
+            case SkipEvents(outlet, subscriber, upto):
+                self._outlets.skip(outlet, subscriber, upto)
+                return True
             case CloseInlet(inlet, flows):
                 self._inlets.complete(inlet, flows)
             case AbandonInlet(inlet, reason):
@@ -204,7 +211,7 @@ class Orders:
         else:
             if (stage := self._plane.stages.get(stage_id)) is not None:  # else it was taken down
                 self._stages.start(stage)
-            done(None, None)
+            done(stage is not None and bool(stage.outlet.awaited), None)
 
     def _begin_log(self, stage: Stage, log: LogState) -> str | None:
         """Let a log's stage go on after what is on disk. Returns why it cannot: the numbers of

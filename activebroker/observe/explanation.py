@@ -52,6 +52,22 @@ def placement(channel: Channel, derivations: list[Derivation]) -> RenderableType
     return Group(heading, Padding(table, (1, 2), expand=False))
 
 
+def hops(channel: Channel, channels: list[Channel]) -> Table:
+    """What is asked of each hop from the suppliers to a derived channel, and why no less."""
+    named = {each.name: each for each in channels if each.wants is not None}
+    way, hop = [], named.pop(channel.name, None)
+    while hop is not None:
+        way.append(hop)
+        hop = named.pop(hop.parent or "", None)
+    table = Table(box=box.SIMPLE_HEAD)
+    for heading in ("from", "to", "at", "is sent", "why no less"):
+        table.add_column(heading, overflow="fold")
+    for each in reversed(way):
+        cells = each.parent, each.name, each.at, each.wants, each.why
+        table.add_row(*(Text(cell or "") for cell in cells))
+    return table
+
+
 def _heading(extraction: Extraction) -> Text:
     place = f"  {extraction.filename}:{extraction.first_line}" if extraction.filename else ""
     return Text.assemble((extraction.name, "bold"), (place, "dim"))

@@ -40,6 +40,7 @@ class Node(msgspec.Struct, frozen=True):
 class Channel(msgspec.Struct, frozen=True):
     """`parent`, `at`, `filter`, `predicate` (reads like SQL) and `exact` say how it is derived;
     `asked` is the place where its filter was asked to run, `instead` why it is not there.
+    `wants` is the predicate by which the parent sends it events, `why` the reason for it.
 
     `owner` is the process that derived it, empty if that is gone; `runs_out_in`: seconds after
     which it ends if nobody takes it; `ended`: why it did, if no user closed it.
@@ -60,6 +61,8 @@ class Channel(msgspec.Struct, frozen=True):
     owner: str = ""
     runs_out_in: float | None = None
     ended: str = ""
+    wants: str | None = None
+    why: str = ""
 
 
 class Derivation(msgspec.Struct, frozen=True):
@@ -201,9 +204,12 @@ def _node(member: MemberStatus, counters: NodeStatus) -> Node:
 
 
 def _channel(told: ChannelStatus) -> Channel:
-    wire = told.predicate
-    predicate = None if wire is None else str(Interest(wire).predicate or "of another release")
-    return msgspec.convert({**asdict(told), "predicate": predicate}, Channel)
+    texts = {"predicate": _text(told.predicate), "wants": _text(told.wants)}
+    return msgspec.convert(asdict(told) | texts, Channel)
+
+
+def _text(wire: str | None) -> str | None:
+    return None if wire is None else str(Interest(wire).predicate or "of another release")
 
 
 def _move(told: MoveStatus, parts: list[Part]) -> Move:

@@ -12,6 +12,7 @@ import msgspec
 
 from activebroker.events import TypeDescription
 from activebroker.protocol.specs import (
+    Count,
     Offset,
     Offsets,
 )
@@ -39,7 +40,15 @@ class FlowOpened(Message, frozen=True):
     began: Offset | None = None  # where it was when the subscriber came, if that is known
 
 
-MOST_TO = 64  # flows that share a message
+MOST_TO = 1 << 14  # flows that share a message
+
+
+class Share(msgspec.Struct, frozen=True, array_like=True):
+    """The rows of a batch that some of its flows get."""
+
+    flows: Count  # so many, the next in `Events.to`
+    certain: bool  # their predicate raises on none of these rows
+    rows: bytes  # a bit for each row
 
 
 class Events(Message, frozen=True):
@@ -50,6 +59,7 @@ class Events(Message, frozen=True):
     type: str  # fingerprint
     certain: bool  # the predicate raises on none of the rows
     upto: Offset  # after the batch
+    shares: Annotated[tuple[Share, ...], msgspec.Meta(max_length=MOST_TO)] = ()  # none: all get all
 
 
 class StreamEnded(Message, frozen=True):

@@ -81,13 +81,27 @@ class ReportSent(Message, frozen=True):
     subscriber: str
 
 
+class ReportOffsets(Message, frozen=True):
+    """Answer with how far events have come to an outlet, or to its stage, by supplier."""
+
+    outlet: int
+
+
 class SetPredicate(Message, frozen=True):
-    """A relay's predicate has changed with its consumers, or a filter's with its parameters. The
-    answer is the offset from which on the outlet applies the new one."""
+    """A subscriber wants other events, for its own subscribers or its parameters. The answer is
+    the offset from which on the outlet applies the new predicate."""
 
     outlet: int
     subscriber: str
     interest: Interest
+
+
+class SkipEvents(Message, frozen=True):
+    """Events up to these offsets are not for a subscriber."""
+
+    outlet: int
+    subscriber: str
+    upto: Offsets
 
 
 class ChangeStage(Message, frozen=True):
@@ -99,7 +113,7 @@ class ChangeStage(Message, frozen=True):
 
     stage: int
     change: int  # tells this change from others
-    envelope: Envelope
+    envelope: Envelope | None  # None: only answer at that point
     # By outlet: the offsets after which the filter changes. Flows from other outlets that have not
     # ended come before the change as a whole.
     after: dict[int, Offsets]
@@ -149,6 +163,9 @@ class ReportStory(Message, frozen=True):
 
 
 class Deploy(Message, frozen=True):
+    """Start a stage. The answer is whether it waits for subscribers that its process served before
+    it lost its fabric."""
+
     stage: StageSpec
 
 
@@ -173,7 +190,9 @@ Order = (
     | ForgetSaved
     | FinishFlow
     | ReportSent
+    | ReportOffsets
     | SetPredicate
+    | SkipEvents
     | ChangeStage
     | KeepStage
     | CloseInlet

@@ -124,6 +124,10 @@ class StageSpec(msgspec.Struct, frozen=True):
     relay: str = ""  # a relay's name
     stream: int = 0  # higher than the numbers of all streams that began before it
     log: LogSpec | None = None  # of the stage of a log
+    # Whether the offsets of its input, and of its output, are the suppliers' sequence numbers.
+    # Otherwise they count what a filter has forwarded.
+    sequenced_input: bool = False
+    sequenced: bool = False
 
     @property
     def makes(self) -> str:

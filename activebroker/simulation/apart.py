@@ -7,6 +7,7 @@ import random
 from collections.abc import Iterator
 from dataclasses import replace
 
+from activebroker.simulation.chains import chained
 from activebroker.simulation.scenario import (
     DEADLY,
     FROM_ITS_BEGIN,
@@ -31,6 +32,9 @@ def vary(scenario: Scenario) -> Scenario:
     """The scenario, or one of a rare kind that is made of it."""
     seed, options = scenario.seed, scenario.options
     steps, faults = scenario.steps, scenario.faults
+    rng = random.Random(f"chained {seed}")
+    if rng.random() < 0.15:
+        return chained(rng, scenario)
     rng = random.Random(f"rejoin {seed}")
     if rng.random() < 0.06 and options.blob < HEAVY:
         return rejoining(rng, scenario)

@@ -96,7 +96,9 @@ def _error(content: Content, element: Element, surely: bool) -> str | None:
     filter = content.filter
     assert filter is not None and element.event is not None
     if not element.readable:
-        passes = envelope_of(filter).exact or not (content.parent and content.parent.sure)
+        # A filter without effects is not sent what none of its subscribers wants.
+        unseen = envelope_of(filter).outputs is not None
+        passes = unseen or not (content.parent and content.parent.sure)
         return None if surely and passes else REASON
     if element.event.content.group == 3 and filter in RAISED:
         return RAISED[filter].format(element.event.content.n)

@@ -182,6 +182,24 @@ class CountAbove(FIFOFilter):
             super().enqueue(event.replace(event.content.marked(self.seen)))
 
 
+class Even(FIFOFilter):
+    """Stateless; its predicate is exact, and about the header."""
+
+    def enqueue(self, event: Event) -> None:
+        if event.seq % 2 == 0 or event.supplier == "s2":
+            super().enqueue(event)
+
+
+class Turn(FIFOFilter):
+    """A transform without state: what is wanted of its groups can be said of its input."""
+
+    def enqueue(self, event: Event) -> None:
+        item = event.content
+        if item.n % 5 != 4:
+            turned = Item(item.n, (item.group + 1) % 4, item.trace + "/t", item.blob)
+            super().enqueue(event.replace(turned))
+
+
 class Grouped(KeyedFilter):
     """Keyed: numbers what it has seen of a group. By the numbers of events, a timer runs two after
     the first of a group, and a group expires that none has come of for five."""
@@ -267,6 +285,7 @@ GROUPS = ((0, 1), (2, 3), (1, 2), (0,), (1, 2, 3))
 RECONFIGURED: tuple[type[FIFOFilter], ...] = (Above, CountAbove)
 RAISING: tuple[type[FIFOFilter], ...] = (Rated,)
 DEADLY: tuple[type[FIFOFilter], ...] = (Deadly,)
+CHAINED: tuple[type[FIFOFilter], ...] = (Few, Even, Turn, Above, Some, Rated, CountAbove, Twice)
 KEYED: tuple[type[FIFOFilter], ...] = (Grouped,)
 FILTERS: tuple[type[FIFOFilter], ...] = (Count, Few, HoldBack, Twice, Count, Some, CountAll, Faulty)
 

@@ -51,6 +51,7 @@ from activebroker.simulation.reference import (
 )
 from activebroker.simulation.scenario import (
     BROKER_NAMES,
+    CHAINED,
     DEADLY,
     FROM_ITS_BEGIN,
     HUB,
@@ -363,6 +364,7 @@ class Users:
         if parent is None or len(self.channels) >= MOST_CHANNELS:
             return
         sorts = (
+            (CHAINED, reference.CHAINED),
             (KEYED, reference.KEYED),
             (LOGGED, (All,)),
             (DEADLY, reference.DEADLY),

@@ -93,7 +93,7 @@ def apply(
     frame = Frame.of(df)
     type = spec.input_type(frame.event_type(event_type))
     try:
-        extraction = analyse(spec, type)
+        extraction = analyse(spec, type, header=False)
     except UnknownField as error:
         raise UnknownField(f"{error}{frame.refused()}") from None
     envelope = pack(spec, type, extraction, key=KEY)

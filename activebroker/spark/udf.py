@@ -40,7 +40,7 @@ def udf(
 
     spec = FilterSpec.of(filter)
     type = spec.input_type(EventType.of(event_type))
-    extraction = analyse(spec, type)
+    extraction = analyse(spec, type, header=False)
     envelope = pack(spec, type, extraction, key=KEY)
     if remembers(spec.cls, envelope) or spec.output is not None or not extraction.as_it_is:
         raise InvalidFilter(

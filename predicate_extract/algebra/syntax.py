@@ -19,7 +19,7 @@ OR, AND, NOT, COMPARE, NEGATED, ATOM = 0, 1, 2, 3, 10, 11
 
 
 def written_name(name: str, later: bool = False) -> str:
-    plain = name.isidentifier() and name.isascii()
+    plain = name.removeprefix("$").isidentifier() and name.isascii()
     taken = not later and (name == "content" or name in KEYWORDS)
     return name if plain and not taken else '"' + name.replace('"', '""') + '"'
 

@@ -12,7 +12,7 @@
                ENUM 'module:Level.HIGH' (where the field's own class is not known)
 
 A term that stands where a condition should is its truth; elsewhere that is `TRUTH(term)`.
-`"quoted"` names are fields.
+`"quoted"` names are fields. `$seq` and the like are of the header.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _TOKEN = re.compile(
       (?P<number>0x[0-9a-f]+|\d+(?:\.\d+)?(?:[eE][+-]?\d+)?)
     | (?P<string>'(?:[^']|'')*')
     | (?P<quoted>"(?:[^"]|"")*")
-    | (?P<name>[A-Za-z_]\w*)
+    | (?P<name>\$?[A-Za-z_]\w*)
     | (?P<symbol><=|>=|!=|//|[-+*/%&|^=<>()\[\]{},.])
     )""",
     re.VERBOSE,

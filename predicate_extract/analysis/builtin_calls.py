@@ -10,8 +10,9 @@ from types import UnionType
 from typing import Any
 
 from predicate_extract.algebra.functions import ISINSTANCE, MATCHING, METHODS
+from predicate_extract.algebra.header import IS
 from predicate_extract.algebra.linear import NotLinear, linear
-from predicate_extract.algebra.predicate import FALSE, TRUE, IsNull, Predicate
+from predicate_extract.algebra.predicate import FALSE, TRUE, IsNull, Predicate, Truthy
 from predicate_extract.algebra.simplify import checked, conjunction, disjunction, negation
 from predicate_extract.algebra.terms import Call, Const, Field, Term
 from predicate_extract.analysis.arguments import python_object
@@ -88,8 +89,6 @@ class BuiltinCalls(Expressions):
                 if isinstance(args[0], Field | Call):
                     return apply(it.__name__, args[0])
                 return join(*(truth(item, self.content.typed) for item in iterated(args[0])))
-            case _ if it is isinstance and len(args) == 2:
-                return self.is_instance(args[0], args[1])
             case _ if it is getattr and len(args) in (2, 3):
                 return self._getattr(*args)
             case _ if it is hasattr and len(args) == 2 and self.content.schema is None:
@@ -131,8 +130,15 @@ class BuiltinCalls(Expressions):
                 return holds_one(value.field, keys)
             test = checked(value.field) if self.content.can_raise(checked(value.field)) else TRUE
             return test if keys else conjunction(test, FALSE)
+        asked: tuple[Any, ...] = _classes(classes)
+        subtypes = (
+            asked and self.content.cls not in asked and all(map(self.content.is_subtype, asked))
+        )
+        if subtypes and value == Field(()):
+            named = disjunction(*(Truthy(IS.step(cls.__name__)) for cls in asked))
+            raise Uncertain(Unknown("integer", "which class has that name", "subtype"), named)
         names: list[Const] = []
-        for cls in _classes(classes):
+        for cls in asked:
             if isinstance(value, Field) and self.content.surely_is(value, cls):
                 return TRUE if not value.path else negation(IsNull(value))
             name = _isinstance_name(cls)

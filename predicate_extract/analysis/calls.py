@@ -220,7 +220,7 @@ class Calls(BuiltinCalls):
                 tree = check(hashed(arg), tree)
             return tree
         if it is isinstance and len(args) == 2 and not keywords:
-            return Leaf(Got(self.is_instance(*args), state))
+            return Leaf(Got(self.settled(lambda: self.is_instance(*args), node, frame), state))
 
         def call(values: tuple[Value, ...], named: dict[str, Value]) -> Tree[Got]:
             value = self.builtin(it, values, named)

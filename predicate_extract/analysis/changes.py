@@ -172,7 +172,7 @@ class _Outer:
             items = value.values() if isinstance(value, dict) else value
             return only_reads(place, parents, deep=not all(map(_is_constant, items)))
         if isinstance(value, type):
-            return _is_only_named(place, parents) or _makes_plainly(value)
+            return _is_only_named(place, parents) or makes_plainly(value)
         return self._is_pure(value)
 
     def _value(self, name: str) -> Any:
@@ -199,7 +199,7 @@ class _Outer:
             case BuiltinFunctionType(__self__=owner) if owner is builtins:
                 return value.__name__ in _BUILTINS
             case BuiltinFunctionType(__self__=type() as owner):
-                return _makes_plainly(owner)
+                return makes_plainly(owner)
             case MethodDescriptorType():
                 return value.__name__ not in _CHANGING
             case FunctionType() | BuiltinFunctionType():
@@ -237,7 +237,7 @@ def _is_only_named(place: ast.AST, parents: dict[ast.AST, ast.AST]) -> bool:
     return False
 
 
-def _makes_plainly(cls: type) -> bool:
+def makes_plainly(cls: type) -> bool:
     """Whether making an instance of a class, or of what its class methods make, runs no code of a
     user's."""
     if cls.__module__ == "builtins":

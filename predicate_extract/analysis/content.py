@@ -5,13 +5,15 @@ from __future__ import annotations
 import dataclasses
 import typing
 from enum import Enum
-from functools import lru_cache
 from types import FunctionType, MemberDescriptorType
 from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary
 
 from predicate_extract.algebra.enums import keeps
+from predicate_extract.algebra.header import SEQ, SUPPLIER, TIME, TYPE
 from predicate_extract.algebra.predicate import Predicate
-from predicate_extract.algebra.terms import Call, Const, Field
+from predicate_extract.algebra.terms import Call, Const, Field, Term
+from predicate_extract.analysis.changes import makes_plainly
 from predicate_extract.analysis.choices import choice_of
 from predicate_extract.analysis.code import Code, code_of
 from predicate_extract.analysis.scope import wrap
@@ -33,11 +35,14 @@ class Content:
 
     Without a schema and a class, every attribute and item is taken for plain data. With a schema
     only its fields are; with a class, its properties, methods and constants are known as well.
+    With `header`, the event's header counts as fields, too.
     """
 
-    def __init__(self, schema: pa.Schema | None, cls: type | None) -> None:
-        self.schema = schema
+    def __init__(self, schema: pa.Schema | None, cls: type | None, header: bool = False) -> None:
+        self.names: list[str] = [] if schema is None else schema.names
+        self.schema = _with_header(schema) if header and schema is not None else schema
         self.cls = cls
+        self.header = header
 
     @property
     def typed(self) -> bool:
@@ -50,6 +55,26 @@ class Content:
         from predicate_extract.algebra.schema import can_raise
 
         return can_raise(test, self.schema)
+
+    def is_scalar(self, term: Term) -> bool:
+        """Whether a term's values surely are simple ones, which cannot be changed in place."""
+        if self.schema is None:
+            return False
+        from predicate_extract.algebra.schema import family_of_term, find
+
+        slot = find(self.schema, term) if isinstance(term, Field) else None
+        return (slot.family if slot else family_of_term(term, self.schema)) is not None
+
+    def scalars(self) -> dict[str, Term]:
+        """The content's fields that hold simple values, by name."""
+        return {name: field for name in self.names if self.is_scalar(field := Field((name,)))}
+
+    def is_subtype(self, cls: object) -> bool:
+        """Whether the header tells which events may be of this class. It names one line of
+        ancestors only."""
+        if not self.header or not self.typed or self.cls is None or type(cls) is not type:
+            return False
+        return issubclass(cls, self.cls) and all(len(each.__bases__) == 1 for each in _family(cls))
 
     def check_item(self, owner: Field) -> None:
         """Refuse to read an item of what is an object.
@@ -118,6 +143,37 @@ class Content:
         return cls if not field.keyed and isinstance(cls, type) else None
 
 
+def _with_header(schema: pa.Schema) -> pa.Schema:
+    import pyarrow as pa
+
+    types = {SEQ: pa.int64(), TIME: pa.int64(), SUPPLIER: pa.string(), TYPE: pa.string()}
+    header = (pa.field(field.path[0], type, nullable=False) for field, type in types.items())
+    return pa.schema([*schema, *header])
+
+
+def _family(cls: type) -> list[type]:
+    """A class and all its subclasses."""
+    children: list[type] = cls.__subclasses__()
+    return [cls, *(each for child in children for each in _family(child))]
+
+
+def is_record(cls: type | None) -> bool:
+    """Whether this is a dataclass that holds what it is constructed with, as do its subclasses: no
+    code of a user's runs when fields are set or read."""
+    if cls is None or not dataclasses.is_dataclass(cls):
+        return False
+    return all(
+        makes_plainly(each)
+        and (is_frozen(each) or _in_class(each, "__setattr__") is object.__setattr__)
+        and all(f.init and not _is_computed(each, f.name) for f in dataclasses.fields(each))
+        for each in _family(cls)
+    )
+
+
+def is_frozen(cls: type | None) -> bool:
+    return bool(getattr(getattr(cls, "__dataclass_params__", None), "frozen", False))
+
+
 def _is_computed(cls: type, name: str) -> bool:
     """Whether reading an attribute runs code of the class, though it is a field."""
     kind = type(_in_class(cls, name))
@@ -145,13 +201,20 @@ def of_choice(choice: Choice, name: str) -> Value:
     return Choice(choice.field, tuple(rows))
 
 
-@lru_cache(maxsize=1024)
 def _field_names(cls: type) -> tuple[str, ...]:
     return tuple(f.name for f in dataclasses.fields(cls)) if dataclasses.is_dataclass(cls) else ()
 
 
-@lru_cache(maxsize=1024)
+_HINTS: WeakKeyDictionary[type, dict[str, Any]] = WeakKeyDictionary()  # classes come and go
+
+
 def _hints(cls: type) -> dict[str, Any]:
+    if cls not in _HINTS:
+        _HINTS[cls] = _read_hints(cls)
+    return _HINTS[cls]
+
+
+def _read_hints(cls: type) -> dict[str, Any]:
     try:
         hints = typing.get_type_hints(cls)
     except (NameError, TypeError, AttributeError, SyntaxError):
@@ -176,8 +239,7 @@ def _static(cls: type, name: str) -> object | None:
 
 
 def _overridden(cls: type, name: str) -> bool:
-    children: list[type] = cls.__subclasses__()
-    return any(name in vars(child) or _overridden(child, name) for child in children)
+    return any(name in vars(child) for child in _family(cls)[1:])
 
 
 def _class_member(cls: type, name: str) -> Value | Code | None:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from types import FunctionType
 
 from predicate_extract.algebra.functions import METHODS
+from predicate_extract.algebra.header import HEADER
 from predicate_extract.algebra.predicate import Predicate
 from predicate_extract.algebra.terms import Call, Const, Field
 from predicate_extract.analysis.arguments import bound_arguments, default_values
@@ -85,17 +86,24 @@ class Analysis(Statements):
 
         Raises: Weaken.
         """
+        tree, enqueue = self.paths()
+
+        def end(at: Point) -> Tree[bool]:
+            return self.checked(at.value, Leaf(at.state.forwarded is not None))
+
+        return self._found(bind(tree, end), enqueue)
+
+    def paths(self) -> tuple[Tree[Point], Code | None]:
+        """Where the paths through the filter's `enqueue` end, and its code.
+
+        Raises: Weaken.
+        """
         assert self._instance is not None
         enqueue = self._enqueue_of(self._instance.cls.__mro__)
         if enqueue is None:
-            return self._found(Leaf(True), None)
+            return Leaf(Point(State(forwarded=()))), None
         frame, state = self._start(enqueue, (Symbol.SELF, Symbol.EVENT), {})
-        tree = self.block(enqueue.body, frame, state)
-
-        def end(at: Point) -> Tree[bool]:
-            return self.checked(at.value, Leaf(at.state.forwarded))
-
-        return self._found(bind(tree, end), enqueue)
+        return self.block(enqueue.body, frame, state), enqueue
 
     def _start(
         self, code: Code, args: tuple[Value, ...], keywords: Mapping[str, Value]
@@ -173,9 +181,9 @@ class Analysis(Statements):
             raise Weaken("forwards", "enqueue is called with other arguments than the event")
         if args[0] is not Symbol.EVENT:
             raise Weaken("transforms", "what is forwarded is not the event itself")
-        if state.forwarded:
+        if state.forwarded is not None:
             raise Weaken("forwards-twice", "the event is forwarded more than once")
-        return Leaf(Got(Const(None), replace(state, forwarded=True)))
+        return Leaf(Got(Const(None), replace(state, forwarded=())))
 
     def stores(self, target: ast.expr, frame: Frame, state: State) -> Weaken | None:
         match target:
@@ -218,6 +226,8 @@ class Analysis(Statements):
     def _header(self, name: str) -> Value:
         if name not in _HEADER:
             raise Weaken("header", f"event.{name} is not part of the content")
+        if self.content.header:
+            return HEADER[name]
         return Unknown(_HEADER[name], f"event.{name}, which is not part of the content")
 
 

@@ -61,7 +61,7 @@ class State:
     """What a path has done so far: the local names, and whether the event was forwarded."""
 
     env: Env = ()
-    forwarded: bool = False
+    forwarded: Env | None = None  # with the values of its fields, where these are followed
     _hash: int | None = field(default=None, init=False, repr=False, compare=False)
 
     def __hash__(self) -> int:

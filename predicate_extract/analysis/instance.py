@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import ast
 import inspect
+import re
 from collections.abc import Callable, Mapping
 from functools import cached_property
 from types import FunctionType, MemberDescriptorType, MethodType
@@ -35,6 +36,7 @@ from predicate_extract.analysis.methods import (
     later,
     mentions,
 )
+from predicate_extract.analysis.passing import forwards_unseen
 from predicate_extract.analysis.scope import is_fresh, is_mutable, only_reads, wrap
 from predicate_extract.analysis.source import trusted_source
 from predicate_extract.analysis.values import Display, Function, Known, Symbol, Unknown, Value
@@ -94,6 +96,17 @@ class FilterInstance:
         line = [vars(cls)["enqueue"] for cls in self.cls.__mro__ if "enqueue" in vars(cls)]
         hooks = set(self.overridden_hooks()) & {"on_end", "on_idle"}
         return len(line) > 1 and forwards(line[1]) and not hooks
+
+    @property
+    def forwards_in_enqueue(self) -> bool:
+        """Whether it surely forwards only where its `enqueue` says so."""
+        if self.base is None or self.keyed or self._opaque or self._leaks:
+            return False
+        own = frozenset(name for name in self._names_of_base if re.match("_[a-z]", name))
+        return not any(
+            forwards_unseen(each.source, own if each.name == "enqueue" else own | {"enqueue"})
+            for each in self._methods
+        )
 
     @property
     def keyed(self) -> bool:

@@ -37,7 +37,7 @@ def fields_read(reader: Reader) -> frozenset[str] | None:
                 return None
             case ast.Name(ctx=ast.Load(), id=name) if name == event:
                 parent = parents.get(node)
-                if not (_is_forward(parent) or _reads_header(parent) or _is_content(parent)):
+                if not (_forwarded(parent) or _reads_header(parent) or _is_content(parent)):
                     return None
                 if _may_outlive(node, source):
                     return None
@@ -58,27 +58,43 @@ def fields_read(reader: Reader) -> frozenset[str] | None:
     return frozenset(names)
 
 
-def forwards_as_it_is(reader: Reader) -> bool:
-    """Whether all that an `enqueue` can forward is the event it is given, once at the most."""
+def forwards_once(reader: Reader, replaced: bool = False) -> bool:
+    """Whether all that an `enqueue` can forward is the event it is given, once at the most; if it
+    may be `replaced`, also with another content."""
     source, event = reader.source, reader.event
     if not reader.follows or isinstance(source.node, ast.Lambda):
         return False
     parents = source.file.parents
-    forwards = 0
+    forwarded: list[ast.AST] = []
+    for node in source.walk():
+        if isinstance(node, ast.Attribute) and node.attr == "enqueue":
+            name = _forwarded(parents.get(node), replaced)
+            if name is None or name.id != event:
+                return False
+            if any(isinstance(above, _REPEATING) for above in _above(node, source)):
+                return False
+            forwarded.append(name)
     for node in source.walk():
         match node:
-            case ast.Attribute(attr="enqueue"):
-                call = parents.get(node)
-                if not (_is_forward(call) and _first(call) == event):
+            case ast.Name(ctx=ast.Load(), id=id) if id == event and node not in forwarded:
+                if not (_reads_header(parents.get(node)) or _is_content(parents.get(node))):
                     return False
-                if any(isinstance(above, _REPEATING) for above in _above(node, source)):
-                    return False
-                forwards += 1
-            case ast.Name(ctx=ast.Load(), id=name) if name == event:
-                parent = parents.get(node)
-                if not (_is_forward(parent) or _reads_header(parent) or _is_content(parent)):
-                    return False
-    return forwards <= 1 or max(_most(source.node.body)) <= 1
+    return len(forwarded) <= 1 or max(_most(source.node.body)) <= 1
+
+
+def forwards_unseen(source: Source, own: frozenset[str]) -> bool:
+    """Whether a method may reach the attributes `own`, by which the base class forwards."""
+    for node in source.walk():
+        match node:
+            case ast.Attribute(attr=name) if name in own:
+                return True
+            case ast.Name(id=name) if name in _FRAMES:
+                return True
+            case ast.Name(id="super"):
+                parents = source.file.parents
+                if not isinstance(parents.get(parents[node]), ast.Attribute):
+                    return True
+    return False
 
 
 def _may_outlive(node: ast.AST, source: Source) -> bool:
@@ -98,20 +114,15 @@ def _above(node: ast.AST, source: Source) -> Iterable[ast.AST]:
     return source.file.nodes.above(node, source.node)
 
 
-def _is_forward(node: ast.AST | None) -> bool:
-    """`super().enqueue(one argument)`."""
+def _forwarded(node: ast.AST | None, replaced: bool = False) -> ast.Name | None:
+    """The name in `super().enqueue(name)`, or in `super().enqueue(name.replace(…))`."""
     match node:
-        case ast.Call(
-            ast.Attribute(ast.Call(ast.Name(id="super"), [], []), "enqueue"), [ast.Name()], []
-        ):
-            return True
-    return False
-
-
-def _first(call: ast.AST | None) -> str | None:
-    match call:
-        case ast.Call(args=[ast.Name(id=name)]):
-            return name
+        case ast.Call(ast.Attribute(ast.Call(ast.Name(id="super"), [], []), "enqueue"), [it], []):
+            match it:
+                case ast.Name():
+                    return it
+                case ast.Call(ast.Attribute(ast.Name() as name, "replace")) if replaced:
+                    return name
     return None
 
 
@@ -167,4 +178,4 @@ def _either(*ways: tuple[float, float]) -> tuple[float, float]:
 
 
 def _calls(node: ast.AST) -> float:
-    return float(sum(map(_is_forward, ast.walk(node))))
+    return float(sum(_forwarded(each, replaced=True) is not None for each in ast.walk(node)))

@@ -29,7 +29,7 @@ class Changing:
     def __init__(
         self,
         id: int,
-        envelope: Envelope,
+        envelope: Envelope | None,  # None: the filter stays as it is
         after: dict[int, Offsets],  # by outlet: how far the filter has to come first
         passed: Offsets,  # what was not sent up to here, the filter did not want
         ending: frozenset[int],  # flows from other outlets, which come first as a whole

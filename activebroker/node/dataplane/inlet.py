@@ -11,11 +11,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from functools import reduce
 
 from activebroker.core.errors import Unreachable, flatten
 from activebroker.matching import Chunk, split
 from activebroker.protocol.flows import FlowEnded, StreamEnded
-from activebroker.protocol.specs import NOWHERE, Offset, Offsets
+from activebroker.protocol.specs import NOWHERE, Offset, Offsets, later
 from derivation.protocol import Error
 
 LOST = flatten(
@@ -101,6 +102,12 @@ class Inlet:
     def failure(self) -> Error | None:
         """Why the inlet ends before the channel's end, if it does."""
         return self.error or (LOST if self.holes else None)
+
+    def arrivals(self) -> Offsets:
+        """How far items have arrived, with those that are held."""
+        held = [item for flow in self.flows.values() for item in flow.held]
+        items = ({supplier_of(each): each.upto} for each in held if not isinstance(each, FlowEnded))
+        return reduce(later, items, self.received)
 
     def close(self, flows: Iterable[int]) -> None:
         """The channel was closed: the inlet is complete when `flows` have finished."""

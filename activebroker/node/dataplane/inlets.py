@@ -19,6 +19,7 @@ from activebroker.matching import Chunk
 from activebroker.node.dataplane.inlet import InFlow, Inlet, supplier_of
 from activebroker.node.dataplane.outlet import WINDOW, Item
 from activebroker.node.dataplane.plane import Arrival, InputBegan, InputEnded, Plane
+from activebroker.node.dataplane.sharing import part_of, shares_of
 from activebroker.node.effects import Deliver, EndSubscription, InletOpened
 from activebroker.protocol.flows import (
     Acknowledged,
@@ -28,6 +29,7 @@ from activebroker.protocol.flows import (
     FlowEnded,
     FlowOpened,
     FlowRewound,
+    Share,
     StreamEnded,
 )
 from activebroker.protocol.messages import FlowRefused
@@ -157,16 +159,19 @@ class Inlets:
     # --- inside -------------------------------------------------------------------------------
 
     def _events_arrived(self, source: str, head: Events, buffers: Sequence[Any]) -> None:
-        chunk: Chunk | None = None
-        for flow, inlet_id in head.to:
+        chunks: dict[Share | None, Chunk] = {}
+        for (flow, inlet_id), share in shares_of(head).items():
             # What an earlier flow brought may have closed this inlet.
             if (inlet := self._plane.inlets.get(inlet_id)) is not None and flow in inlet.flows:
                 try:
-                    chunk = chunk or self._read(head, buffers)
+                    if not chunks:
+                        chunks[None] = self._read(head, buffers)
+                    if share is not None and share not in chunks:
+                        chunks[share] = part_of(chunks[None], share)
                 except ProtocolError as error:
                     self._break(inlet, flow, source, head, error)
                 else:
-                    self._pass(inlet, inlet.arrived(flow, chunk))
+                    self._pass(inlet, inlet.arrived(flow, chunks[share]))
 
     def _read(self, head: Events, buffers: Sequence[Any]) -> Chunk:
         if (type_ := self._context.registry.get(head.type)) is None:

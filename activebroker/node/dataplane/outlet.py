@@ -103,6 +103,7 @@ class OutFlow:
     spec: FlowSpec
     beside: bool = False  # it leads to a filter at this node that only looks at events
     credit: int = WINDOW
+    overdrawn: bool = False  # a batch went along with other flows, and is still to be paid for
     ending: bool = False  # its end waits, or was sent: nothing more is for it
     waiting: deque[Item] = field(default_factory=deque)
     offered_events: int = 0
@@ -156,7 +157,7 @@ class Outlet:
         awaited."""
         return (
             not self.awaited
-            and not any(flow.waiting for flow in self.flows.values())
+            and not any(flow.waiting or flow.overdrawn for flow in self.flows.values())
             and not any(
                 subscriber.retained_bytes >= RETAINED for subscriber in self.subscribers.values()
             )
@@ -165,7 +166,7 @@ class Outlet:
     @property
     def full_at(self) -> tuple[str, ...]:
         """The nodes that keep the outlet from being ready, since they take nothing now."""
-        waiting = [flow.spec.target for flow in self.flows.values() if flow.waiting]
+        waiting = [f.spec.target for f in self.flows.values() if f.waiting or f.overdrawn]
         full = [each.flow for each in self.subscribers.values() if each.retained_bytes >= RETAINED]
         return (*waiting, *(flow.spec.target for flow in full if flow is not None))
 
@@ -427,6 +428,7 @@ class Outlet:
         if (flow := self.flows.get(flow_id)) is None:
             return
         flow.credit += nbytes
+        flow.overdrawn = flow.overdrawn and flow.credit <= 0
         while flow.waiting and (flow.credit > 0 or not isinstance(flow.waiting[0], Chunk)):
             self._send(flow, flow.waiting.popleft())
 
@@ -493,10 +495,21 @@ class Outlet:
             self._queue(flow, item)
 
     def _queue(self, flow: OutFlow, item: Item) -> None:
-        if flow.waiting or (flow.credit <= 0 and isinstance(item, Chunk)):
-            flow.waiting.append(item)
-        else:
+        if not flow.waiting and (flow.credit > 0 or not isinstance(item, Chunk)):
             self._send(flow, item)
+        elif self._goes_along(flow):
+            flow.overdrawn = True
+            self._send(flow, item)
+        else:
+            flow.waiting.append(item)
+
+    def _goes_along(self, flow: OutFlow) -> bool:
+        """Whether a flow without credit takes one more batch: other flows take it over the same
+        link now, and later it would cross again."""
+        spec = flow.spec
+        if flow.waiting or flow.overdrawn or not self.by_seq or spec.target == spec.source:
+            return False
+        return any(f is not flow and f.spec.target == spec.target for f in self.flows.values())
 
     def _send(self, flow: OutFlow, item: Item) -> None:
         if isinstance(item, Chunk):

@@ -16,12 +16,12 @@ from activebroker.matching import Chunk, Interest
 from activebroker.node.dataplane.logged import LogOutlet
 from activebroker.node.dataplane.outlet import Item, OutFlow, Outlet
 from activebroker.node.dataplane.plane import Arrival, Plane
+from activebroker.node.dataplane.sharing import Shipment
 from activebroker.node.effects import EndSupplier, Reply, ResumeOutlet
 from activebroker.protocol.flows import (
     MOST_TO,
     Acknowledged,
     CreditReturned,
-    Events,
     FlowDropped,
     FlowEnded,
     FlowOpened,
@@ -35,6 +35,7 @@ from activebroker.protocol.specs import (
     Offset,
     Offsets,
     StageSpec,
+    later,
 )
 
 
@@ -52,8 +53,7 @@ class Outlets:
     def __init__(self, plane: Plane) -> None:
         self._plane = plane
         self._context = plane.context
-        # By peer: the batches in order, each with the (flow, inlet) pairs that it goes to.
-        self._leaving: dict[str, list[tuple[Chunk, list[tuple[int, int]]]]] = {}
+        self._leaving: dict[str, list[Shipment]] = {}  # by peer, in order
         self._before = Succession({}, {})
         self.awaited: Mapping[str, Mapping[str, Offsets]] = {}  # subscribers that may come back
         self.blocked: dict[int, None] = {}  # supplier outlets that were not ready
@@ -86,7 +86,7 @@ class Outlets:
         """Open a stage's outlet. Raises ProtocolError if the id is taken."""
         if stage.engine == LOG:
             return self._add(LogOutlet(stage.id, stage.channel, self._carry))
-        numbers = stage.envelope is not None
+        numbers = stage.envelope is not None and not stage.sequenced
         return self._add(Outlet(stage.id, stage.channel, None, self._carry, numbers))
 
     def _add(self, outlet: Outlet) -> Outlet:
@@ -199,12 +199,24 @@ class Outlets:
         known = outlet.subscribers.get(subscriber) if outlet is not None else None
         return dict(known.sent) if known is not None else {}
 
+    def offsets(self, id: int) -> Offsets:
+        """How far events have come to an outlet, or to its stage, whose offsets it passes on."""
+        outlet, inlet = self._plane.outlets.get(id), self._plane.inlets.get(id)
+        return later(outlet.offsets if outlet else {}, inlet.arrivals() if inlet else {})
+
     def set_predicate(self, outlet_id: int, subscriber: str, interest: Interest) -> Offsets:
         """Change a subscriber's predicate; return the offsets from which on it applies."""
         if (outlet := self._plane.outlets.get(outlet_id)) is None:
             return {}
         outlet.set_predicate(subscriber, interest)
         return dict(outlet.offsets)
+
+    def skip(self, outlet_id: int, subscriber: str, upto: Offsets) -> None:
+        """Neither send a subscriber events up to these offsets, nor retain them for it."""
+        outlet = self._plane.outlets.get(outlet_id)
+        if outlet is not None and (known := outlet.subscribers.get(subscriber)) is not None:
+            known.since = later(known.since, upto)
+            known.acknowledged = later(known.acknowledged, upto)
 
     def forget_subscriber(self, outlet_id: int, subscriber: str) -> None:
         """A subscriber will not resume: retain nothing for it."""
@@ -262,14 +274,10 @@ class Outlets:
         else is sent, so that order is preserved."""
         while self._leaving:
             leaving, self._leaving = self._leaving, {}
-            for target, chunks in leaving.items():
-                for chunk, to in chunks:
-                    batch = chunk.batch
-                    self._context.announce(target, batch.type)
-                    type_, certain = batch.type.fingerprint, chunk.certain
-                    for first in range(0, len(to), MOST_TO):
-                        some = tuple(to[first : first + MOST_TO])
-                        head = Events(some, batch.supplier, type_, certain, chunk.upto)
+            for target, shipments in leaving.items():
+                for shipment in shipments:
+                    for head, chunk in shipment.messages():
+                        self._context.announce(target, chunk.batch.type)
                         self._context.send(target, head, chunk.buffers)
 
     def _carry(self, flow: OutFlow, item: Item) -> None:
@@ -280,11 +288,12 @@ class Outlets:
         if not isinstance(item, Chunk):
             self._context.send(spec.target, item, ())
             return
-        chunks = self._leaving.setdefault(spec.target, [])
+        shipments = self._leaving.setdefault(spec.target, [])
+        batch = spec.outlet, item.upto, item.batch.supplier, item.batch.type
         # Share only the last batch: to join an earlier one could overtake what this flow has sent.
-        if not chunks or chunks[-1][0] is not item:
-            chunks.append((item, []))
-        chunks[-1][1].append((spec.id, spec.inlet))
+        if not shipments or shipments[-1].batch != batch or len(shipments[-1].parts) == MOST_TO:
+            shipments.append(Shipment(batch, self._plane.outlets[spec.outlet].by_seq, []))
+        shipments[-1].parts.append((item, (spec.id, spec.inlet)))
 
     def _rewind(self, outlet_id: int, flow_id: int, since: Offsets) -> None:
         """Begin a flow once more, with what is retained for its subscriber after `since`."""

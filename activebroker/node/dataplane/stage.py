@@ -229,7 +229,8 @@ class Stage:
                 self.lost_events += batch.num_rows
                 continue
             stream, _ = {**self.saving.inputs, **self._in_hand}.get(batch.supplier, (0, 0))
-            self.outlet.emit(Chunk(batch, upto=(stream, 0)))
+            count = batch.last_seq + 1 if self.spec.sequenced else 0  # else the outlet counts
+            self.outlet.emit(Chunk(batch, upto=(stream, count)))
         if self._stream_ended is not None:
             self._end_stream(self._stream_ended)
             self._stream_ended = None
@@ -285,7 +286,7 @@ class Stage:
         return RunStage(self.spec.id, idle=True)
 
     def change(
-        self, id: int, envelope: Envelope, after: dict[int, Offsets], passed: Offsets
+        self, id: int, envelope: Envelope | None, after: dict[int, Offsets], passed: Offsets
     ) -> None:
         """Go on with another envelope after these events; see `ChangeStage`."""
         others = (flow.id for flow in self.inlet.flows.values() if flow.outlet not in after)
@@ -301,10 +302,18 @@ class Stage:
     def _change(self, beside: Collection[str]) -> Effect | None:
         """What the driver has to do for a change of the filter, if it is time for that."""
         changing = self.changing
-        if changing is None or (self.saving.recovers and not self.saving.possible):
+        if changing is None:
             return None
+        if changing.envelope is None:
+            if changing.due(self.saving.inputs, self.inlet.flows, self._inbox):
+                changing.outcome = True
+            return None
+        if self.saving.recovers and not self.saving.possible:
+            return None
+        # New parameters would not repeat the same events. Above a sequenced filter the directory
+        # has waited for all that is repeated.
         coming = None if self.saving.recovers else beside
-        if self.outlet.repeats(coming):  # the new parameters would not repeat the same events
+        if not self.spec.sequenced and self.outlet.repeats(coming):
             return None
         if not changing.due(self.saving.inputs, self.inlet.flows, self._inbox):
             return None
@@ -462,8 +471,9 @@ class Stage:
                 return True
             if item.upto > had:
                 self._had.pop(supplier, None)
-                if isinstance(item, Chunk) and (flow.supplier is not None or self.logs):
-                    known, rest = split(item, had, by_seq=flow.supplier is not None)
+                by_seq = flow.supplier is not None or self.spec.sequenced_input
+                if isinstance(item, Chunk) and (by_seq or self.logs):
+                    known, rest = split(item, had, by_seq)
                     assert rest is not None
                     if known is not None:
                         self._give_back(flow, known)

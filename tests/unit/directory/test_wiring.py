@@ -124,7 +124,7 @@ def test_a_relay_whose_subscribers_want_the_same_is_left_alone(
     fabric: Fabric, trade: Trade
 ) -> None:
     trade.offload("b2")
-    fabric.carry_out(fabric.wiring.feed_relays(trade.x))
+    fabric.carry_out(fabric.wiring.pushdown.feed_relays(trade.x))
     assert fabric.asked == []
 
 
@@ -152,7 +152,7 @@ def test_a_filter_is_sent_more_from_the_offsets_that_its_sources_tell(
     other = trade.supplier("B", "c")
     trade.connect()
     fabric.replies |= {("a", SetPredicate): AT, ("c", SetPredicate): {"B": (2, 0)}}
-    widened = fabric.carry_out(fabric.wiring.want(trade.late, Interest(certain=False)))
+    widened = fabric.carry_out(fabric.wiring.pushdown.want(trade.late, Interest(certain=False)))
     assert fabric.asked == [
         ("a", SetPredicate(trade.own.id, "x.Late", Interest(certain=False))),
         ("c", SetPredicate(other.id, "x.Late", Interest(certain=False))),
@@ -170,11 +170,11 @@ def test_it_is_not_known_what_is_sent_by_who_does_not_tell(
     fabric.replies["a", SetPredicate] = DeadlineExceeded("a did not answer")
     if gone:
         fabric.gone("a")
-    assert fabric.carry_out(fabric.wiring.want(trade.late, None)) is None
+    assert fabric.carry_out(fabric.wiring.pushdown.want(trade.late, None)) is None
 
 
 def test_what_a_filter_is_sent_is_narrowed_to_its_envelope(fabric: Fabric, trade: Trade) -> None:
-    fabric.carry_out(fabric.wiring.narrow(trade.late))
+    fabric.carry_out(fabric.wiring.pushdown.narrow(trade.late))
     assert fabric.asked == [("a", SetPredicate(trade.own.id, "x.Late", HIGH))]
 
 
@@ -186,5 +186,5 @@ def test_it_is_not_narrowed_when_it_is_over_nor_while_it_changes(
         trade.late.closed = True
     else:
         trade.late.next = Next(1, envelope(LOW))
-    fabric.carry_out(fabric.wiring.narrow(trade.late))
+    fabric.carry_out(fabric.wiring.pushdown.narrow(trade.late))
     assert fabric.asked == []

@@ -75,7 +75,7 @@ def test_the_policy_is_told_what_filters_ask_for(fabric: ab.Fabric, channel: ab.
         def enqueue(self, event: ab.Event) -> None:
             sum(range(20_000))
 
-    channel.derive(Busy, at="atlanta", name="busy")
+    channel.derive(Busy, at="atlanta", name="busy").subscribe()
     policy = Planned()
 
     def told() -> bool:

@@ -64,7 +64,7 @@ def loop_runs_once(self, target, source, body, orelse, frame, state):
 
 
 def forwards_as_often_as_it_likes(self, args, state):
-    return FORWARD(self, args, filters.replace(state, forwarded=False))
+    return FORWARD(self, args, filters.replace(state, forwarded=None))
 
 
 def as_it_is_now(self, name):

@@ -7,7 +7,7 @@ from typing import Any
 from planting_for_tests import Original, Plants
 
 from activebroker.directory.parts import Derived
-from activebroker.directory.wiring import Wiring
+from activebroker.directory.pushdown import Pushdown
 from activebroker.filters import FilterRunner, Payload
 from activebroker.matching import Chunk, Interest, select
 from activebroker.node.dataplane.changing import Changing
@@ -211,9 +211,9 @@ def _(original: Original) -> Original:
 # --- other parameters -----------------------------------------------------------------------------
 
 
-@PLANTS.add("the sources' predicate is not widened", Wiring, "want")
+@PLANTS.add("the sources' predicate is not widened", Pushdown, "want")
 def _(original: Original) -> Original:
-    def want(self: Wiring, channel: Derived, interest: Interest) -> Any:
+    def want(self: Pushdown, channel: Derived, interest: Interest) -> Any:
         if interest.certain:
             return (yield from original(self, channel, interest))
         return True

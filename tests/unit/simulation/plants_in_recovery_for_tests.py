@@ -11,9 +11,9 @@ from planting_for_tests import Original, Plants
 from activebroker.directory.deaths import Record
 from activebroker.directory.directory import Directory
 from activebroker.directory.parts import Channel
+from activebroker.directory.pushdown import Pushdown
 from activebroker.directory.recoveries import Recoveries
 from activebroker.directory.recovery import Recovery
-from activebroker.directory.wiring import Wiring
 from activebroker.node.dataplane.inlet import Inlet
 from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.dataplane.stage import Stage
@@ -158,9 +158,9 @@ def _(original: Original) -> Original:
     return lambda self, *args: original(self, *args[:7], False, *args[8:])  # not `behind`
 
 
-@PLANTS.add("a new subscriber of a relay gets a stream with gaps", Wiring, "feed_relays")
+@PLANTS.add("a new subscriber of a relay gets a stream with gaps", Pushdown, "feed_relays")
 def _(original: Original) -> Original:
-    def feed_relays(self: Wiring, channel: Channel) -> Iterator[Any]:
+    def feed_relays(self: Pushdown, channel: Channel) -> Iterator[Any]:
         yield from original(self, channel)
         for relay in self.graph.relays_of(channel):
             relay.since = {}

@@ -1,0 +1,93 @@
+"""What the subscribers of a derived channel want, as a condition on the input of its filter."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+
+from activebroker.core.errors import ProtocolError
+from activebroker.directory.parts import Derived
+from activebroker.events import ANY, TypeDescription, schema_of
+from activebroker.filters.outputs import PackedOutput
+from activebroker.matching import EVERYTHING, Interest, union
+from predicate_extract import TRUE, PredicateFormatError, intersection, precondition
+
+# Different predicates of a channel's subscribers. Their union is worked out at each change, and
+# suppliers evaluate it for each batch.
+MOST_INTERESTS = 64
+
+
+def demand(channel: Derived) -> Interest:
+    """The events of which the channel's filter makes something that a subscriber wants."""
+    if hindrance(channel):
+        return EVERYTHING
+    wanted = union(inlet.interest for inlet in channel.inlets.values())
+    envelope = channel.envelope
+    untyped = channel.type.fingerprint == ANY.fingerprint
+    if wanted == EVERYTHING or envelope.exact or (untyped and envelope.only_looks):
+        return wanted
+    return _rewritten(wanted, envelope.outputs, channel.type)
+
+
+def hindrance(channel: Derived) -> str:
+    """Why a filter needs all that its own predicate selects, whatever its subscribers want; empty
+    if it does not."""
+    envelope = channel.envelope
+    if channel.home:
+        return "a log keeps all events"
+    if envelope.outputs is None and envelope.stateful:
+        return "its filter may keep state or have effects"
+    if envelope.outputs is None or not envelope.in_step:
+        return "its filter may forward several events for one, or forward later"
+    if envelope.on_error == "stop" and not envelope.exact:
+        return "any event may raise, which stops its filter"
+    if not channel.sequenced:
+        return "it is below a log, or a filter that may forward several events or forward later"
+    if channel.wide:
+        return "its parameters are changing"
+    if channel.awaits:
+        return "its subscribers may be about to join the fabric again"
+    if len({inlet.interest for inlet in channel.inlets.values()}) > MOST_INTERESTS:
+        return f"its subscribers have more than {MOST_INTERESTS} different predicates"
+    return ""
+
+
+def wants(channel: Derived) -> str:
+    """For users: the predicate by which a channel's filter is sent events, in JSON."""
+    feeding = (channel.parent.inlets[stage].interest for stage in channel.stages)
+    interest = next(feeding, channel.interest)
+    return interest.json if interest.further == TRUE else _shortened(interest, channel.parent.type)
+
+
+def why_no_less(channel: Derived) -> str:
+    """For users: why the channel's filter is sent what it is."""
+    if why := hindrance(channel):
+        return why
+    if not channel.inlets:
+        return "it has no subscribers"
+    for inlet in channel.inlets.values():
+        if inlet.interest.whole == TRUE:
+            who = "a subscription" if inlet.makes is None else f"channel {inlet.makes.name!r}"
+            return f"{who} wants all its events"
+    if channel.onward == EVERYTHING:
+        return "what its subscribers want rules out no input of its filter, as far as is known"
+    return "its subscribers want these"
+
+
+@lru_cache(maxsize=4096)
+def _shortened(interest: Interest, type: TypeDescription) -> str:
+    """Without the conditions that only matter where they raise, if they cannot."""
+    try:
+        return intersection([interest.whole], schema_of(type)).to_json()
+    except ProtocolError:
+        return interest.whole.to_json()
+
+
+@lru_cache(maxsize=256)
+def _rewritten(
+    wanted: Interest, outputs: tuple[PackedOutput, ...], type: TypeDescription
+) -> Interest:
+    try:
+        unpacked = [each.unpack() for each in outputs]
+        return Interest(precondition(wanted.whole, unpacked, schema_of(type)).to_json())
+    except (PredicateFormatError, ProtocolError):  # of another release
+        return EVERYTHING

@@ -1,0 +1,208 @@
+"""Pushes what subscribers want towards the suppliers, hop by hop.
+
+To want less is safe at any moment. To want more is not: the events on their way were selected for
+the subscribers of before, and have gaps for others. So a new subscriber begins after these events,
+and a filter takes new parameters after them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import reduce
+
+from activebroker.core.errors import DeadlineExceeded
+from activebroker.directory.context import PATIENCE, Context
+from activebroker.directory.demand import demand
+from activebroker.directory.parts import Channel, Derived, Made, Outlet, Relay, Root
+from activebroker.directory.requests import Attempt, Calls, Change
+from activebroker.matching import Interest
+from activebroker.protocol.orders import (
+    ChangeStage,
+    KeepStage,
+    ReportOffsets,
+    ReportSent,
+    SetPredicate,
+    SkipEvents,
+)
+from activebroker.protocol.specs import Offsets, later
+
+ANSWER = 2 * PATIENCE  # seconds; by then a node that is silent has been taken for lost
+MOST_ABSENT = 10_000  # suppliers of a channel that are remembered
+
+
+class Pushdown:
+    """All methods but `lost` are changes (see `requests.py`)."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._graph = context.graph
+        self._members = context.members
+
+    def update(self, channel: Channel) -> Change:
+        """Subscribers of a channel have gone, or want less: tell the hops above it."""
+        for hop in self._rewant(channel):
+            for node, order in self._predicates(hop):
+                self._context.ask(node, order)
+        yield from self.feed_relays(channel.root)
+
+    def widen(self, channel: Channel) -> Change:
+        """Subscribers of a channel have come, or want more. Returns the offsets after which the
+        channel has all that they want.
+
+        Raises DeadlineExceeded if a member on the way does not answer.
+        """
+        self._rewant(channel)
+        yield from self.feed_relays(channel.root)
+        whole = yield from self._whole_after(channel)
+        return later(whole, channel.root.repeated) if channel.sequenced else whole
+
+    def lost(self, node: str) -> None:
+        """The suppliers of a process hear of no further subscriber."""
+        for root in self._graph.roots:
+            suppliers = [each.supplier for each in root.outlets.values() if each.node == node]
+            below = self._graph.below(root) if suppliers else ()
+            served = frozenset(name for each in below for name in each.subscribers)
+            for supplier in filter(None, suppliers):
+                root.absent.setdefault(supplier, served)
+            while len(root.absent) > MOST_ABSENT:
+                del root.absent[next(iter(root.absent))]
+
+    def returned(self, root: Root, own: Outlet, supplier: str) -> Change:
+        """A supplier goes on with its stream, and will publish again what it had retained. Those
+        who have subscribed meanwhile begin after that. Raises as `widen` does."""
+        if (served := root.absent.get(supplier)) is None:
+            return
+        for upto in (yield from self._insist(root, _reports([own]))):
+            root.repeated = later(root.repeated, upto)
+            calls: Calls = []
+            for channel in self._graph.below(root):
+                for name, began in channel.subscribers.items():
+                    if channel.sequenced and name not in served:
+                        channel.subscribers[name] = later(began, upto)
+                        outlets = channel.outlets.values()
+                        calls += [(each.node, SkipEvents(each.id, name, upto)) for each in outlets]
+            yield from self._insist(root, calls)
+
+    def feed_relays(self, channel: Channel) -> Change:
+        """Let the relays of a channel be sent what their subscribers want together."""
+        for relay in self._graph.relays_of(channel):
+            if self._graph.rewant(relay) and relay.own.id in channel.outlets:
+                order = SetPredicate(relay.own.id, relay.name, relay.interest)
+                (since,) = yield Attempt([(relay.own.node, order)])
+                if since is not None:
+                    relay.since = since
+
+    def narrow(self, channel: Derived) -> Change:
+        """After a change of its parameters, let a filter be sent no more than it needs."""
+        if not channel.closed and channel.next is None:
+            yield from self.want(channel, channel.interest)
+            yield from self.update(channel)
+            yield from self.update(channel.parent)
+
+    def want(self, channel: Derived, interest: Interest) -> Change:
+        """Change what a channel's filter is sent by its parent.
+
+        Returns the offsets from which on each outlet that feeds it does so, None if one of them has
+        not answered.
+        """
+        for inlet in self._graph.feeding_inlets(channel):
+            inlet.interest = interest
+        feeds = [outlet for outlet, flows in self._graph.feeds(channel) if flows]
+        answers = yield Attempt(
+            [(outlet.node, SetPredicate(outlet.id, channel.name, interest)) for outlet in feeds]
+        )
+        if None in answers:
+            return None
+        return {outlet.id: at for outlet, at in zip(feeds, answers, strict=True)}
+
+    def flush(self, made: Made, until: float) -> Change:
+        """Wait until all that was published has passed a filter or relay, and those above it.
+        Returns whether it has by the time `until`."""
+        above: Iterable[Made] = (
+            [made.parent] if isinstance(made.parent, Derived) else self._relays(made)
+        )
+        for each in above:
+            if not (yield from self.flush(each, until)):
+                return False
+        flows = [flow for stage in made.stages for flow in self._graph.into(stage)]
+        sent = yield Attempt([(f.outlet.node, ReportSent(f.outlet.id, made.name)) for f in flows])
+        if None in sent:
+            return False
+        after: dict[int, dict[int, Offsets]] = {stage: {} for stage in made.stages}
+        for flow, upto in zip(flows, sent, strict=True):
+            after.get(flow.inlet.id, {})[flow.outlet.id] = upto
+        stages, change = list(made.stages.values()), self._graph.new_id()
+        answers = yield Attempt(
+            [
+                (each.node, ChangeStage(each.id, change, None, after[each.id], {}))
+                for each in stages
+            ],
+            max(0.0, until - self._context.now),
+        )
+        for stage, answer in zip(stages, answers, strict=True):
+            if answer is None:
+                self._context.ask(stage.node, KeepStage(stage.id, change))
+        return all(isinstance(answer, bool) for answer in answers)
+
+    # --- inside -------------------------------------------------------------------------------
+
+    def _rewant(self, channel: Channel) -> list[Derived]:
+        """Bring the picture up to date, from a channel upwards. Returns the hops that changed."""
+        hops = []
+        while isinstance(channel, Derived) and not channel.closed:
+            if (onward := demand(channel)) == channel.onward:
+                break
+            channel.onward, channel.whole_after = onward, None
+            for inlet in self._graph.feeding_inlets(channel):
+                inlet.interest = channel.interest
+            hops.append(channel)
+            channel = channel.parent
+        return hops
+
+    def _whole_after(self, channel: Channel) -> Change:
+        """How far events may have been selected for a channel's filter by earlier predicates.
+
+        Places are asked in the order in which events pass them, since one that has ended, or is
+        lost, cannot tell what it has sent.
+        """
+        if not isinstance(channel, Derived):
+            return {}
+        if channel.whole_after is None:
+            found = [(yield from self._whole_after(channel.parent))]
+            relays = self._relays(channel)
+            for calls in (
+                _reports([*channel.parent.left.values(), *(each.own for each in relays)]),
+                self._predicates(channel) + _reports(o for r in relays for o in r.outlets.values()),
+                _reports(channel.outlets.values()),
+            ):
+                found += yield from self._insist(channel, calls)
+            channel.whole_after = reduce(later, found)
+        return channel.whole_after
+
+    def _insist(self, channel: Channel, calls: Calls) -> Change:
+        """The answers of all nodes that are not lost."""
+        answers = yield Attempt(calls, ANSWER)
+        for (node, _), answer in zip(calls, answers, strict=True):
+            if answer is None and node in self._members:
+                raise DeadlineExceeded(
+                    f"{node!r} has to send more for channel {channel.name!r}, and did not answer "
+                    f"within {ANSWER:g} s. Try again."
+                )
+        return filter(None, answers)
+
+    def _predicates(self, channel: Derived) -> Calls:
+        return [
+            (flow.outlet.node, SetPredicate(flow.outlet.id, channel.name, flow.inlet.interest))
+            for flow in self._graph.flows.values()
+            if flow.inlet.makes is channel
+        ]
+
+    def _relays(self, made: Made) -> list[Relay]:
+        """The relays that feed a filter."""
+        return [
+            each for each in self._graph.relays_of(made.parent) if made.name in each.subscribers
+        ]
+
+
+def _reports(outlets: Iterable[Outlet]) -> Calls:
+    return [(each.node, ReportOffsets(each.id)) for each in outlets]

@@ -1,0 +1,50 @@
+"""What a filter without effects forwards, in the form in which it travels with the filter."""
+
+from __future__ import annotations
+
+import msgspec
+import pyarrow as pa
+
+from activebroker.events import EventType
+from predicate_extract import Call, Defined, Field, Output, Predicate, Term
+from predicate_extract.algebra.schema import family_of_term
+
+_UNCONVERTED = (pa.int64(), pa.bool_(), pa.string(), pa.binary())
+
+
+class PackedOutput(msgspec.Struct, frozen=True):
+    """An `Output` in JSON. A term travels as the predicate that it is defined."""
+
+    when: str
+    fields: tuple[tuple[str, str], ...]
+
+    @classmethod
+    def of(cls, output: Output, input_type: EventType, output_type: EventType) -> PackedOutput:
+        fields = []
+        for column in output_type.schema:
+            term = output.fields.get(column.name)
+            if term is not None and (term := _stored(term, input_type.schema, column)) is not None:
+                fields.append((column.name, Defined(term).to_json()))
+        return cls(output.when.to_json(), tuple(fields))
+
+    def unpack(self) -> Output:
+        """Raises PredicateFormatError."""
+        read = ((name, Predicate.from_json(text)) for name, text in self.fields)
+        terms = {name: each.of for name, each in read if isinstance(each, Defined)}
+        return Output(Predicate.from_json(self.when), terms)
+
+
+def _stored(term: Term, inputs: pa.Schema, column: pa.Field) -> Term | None:
+    """The value that a column gives back for a term; None if it may be another, as for a moment in
+    another zone."""
+    if isinstance(term, Field) and len(term.path) == 1 and term.path[0] in inputs.names:
+        source = inputs.field(term.path[0])
+        if (source.type, source.metadata) == (column.type, column.metadata):
+            return term
+        if source.metadata:  # its values stand for others
+            return None
+    if column.metadata:
+        return None
+    if column.type == pa.float64():
+        return term if family_of_term(term, inputs) == "float" else Call("float", (term,))
+    return term if column.type in _UNCONVERTED else None

@@ -1,0 +1,80 @@
+"""One copy on a link: what several flows to a node want of a batch travels as one batch, with a
+bitmap for each selection."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from activebroker.core.errors import ProtocolError
+from activebroker.events import Batch, concat
+from activebroker.matching import Chunk
+from activebroker.protocol.flows import Events, Share
+
+To = tuple[int, int]  # a flow and its inlet
+
+
+@dataclass(slots=True)
+class Shipment:
+    """Selections from one batch of an outlet, for flows to one node."""
+
+    batch: object  # tells that batch from others
+    by_seq: bool  # its rows are told apart by their sequence numbers
+    parts: list[tuple[Chunk, To]]
+
+    def messages(self) -> Iterator[tuple[Events, Chunk]]:
+        """One message for all, or one for each selection if that takes fewer bytes."""
+        selections: dict[int, tuple[Chunk, list[To]]] = {}
+        for chunk, to in self.parts:
+            selections.setdefault(id(chunk), (chunk, []))[1].append(to)
+        if len(selections) > 1 and (joined := self._joined(list(selections.values()))):
+            yield joined
+            return
+        for chunk, flows in selections.values():
+            yield _head(chunk, flows), chunk
+
+    def _joined(self, selections: list[tuple[Chunk, list[To]]]) -> tuple[Events, Chunk] | None:
+        chunks = [chunk for chunk, _ in selections]
+        offsets = [each.batch.seqs if self.by_seq else each.rows for each in chunks]
+        given = np.concatenate(offsets)
+        rows, firsts = np.unique(given, return_index=True)
+        saved = sum(each.nbytes for each in chunks) * (1 - len(rows) / len(given))
+        if saved <= len(chunks) * len(rows) / 8:
+            return None
+        whole = max(chunks, key=lambda each: each.batch.num_rows)
+        if whole.batch.num_rows < len(rows):
+            batch = concat([each.batch for each in chunks])
+            batch = Batch(batch.supplier, batch.type, batch.columns.take(firsts))
+            whole = Chunk(batch, upto=whole.upto)
+        shares = tuple(
+            Share(len(flows), chunk.certain, np.packbits(np.isin(rows, its)).tobytes())
+            for (chunk, flows), its in zip(selections, offsets, strict=True)
+        )
+        return _head(whole, [to for _, flows in selections for to in flows], shares), whole
+
+
+def _head(chunk: Chunk, to: Sequence[To], shares: tuple[Share, ...] = ()) -> Events:
+    batch = chunk.batch
+    type_ = batch.type.fingerprint
+    return Events(tuple(to), batch.supplier, type_, chunk.certain, chunk.upto, shares)
+
+
+def shares_of(head: Events) -> dict[To, Share | None]:
+    """What each flow gets of a message's batch, once however often it is named. None: all."""
+    shares: dict[To, Share | None] = dict.fromkeys(head.to)
+    first = 0
+    for share in head.shares:
+        shares.update(dict.fromkeys(head.to[first : first + share.flows], share))
+        first += share.flows
+    return shares
+
+
+def part_of(whole: Chunk, share: Share) -> Chunk:
+    """A selection again. Raises ProtocolError if the bitmap does not fit the batch."""
+    count = whole.batch.num_rows
+    keep = np.unpackbits(np.frombuffer(share.rows, np.uint8), count=count).view(np.bool_)
+    if len(share.rows) != (count + 7) // 8 or not keep.any():
+        raise ProtocolError(f"{len(share.rows)} bytes that are no selection from {count} events.")
+    return Chunk(whole.batch.filter(keep), share.certain, whole.upto)

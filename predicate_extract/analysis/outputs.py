@@ -1,0 +1,177 @@
+"""What a filter forwards, as terms of its input.
+
+The search for the predicate stops where another event is made. This second run goes on from there:
+through `event.replace`, dataclasses and `dataclasses.replace`.
+"""
+
+from __future__ import annotations
+
+import ast
+import dataclasses
+import inspect
+from dataclasses import dataclass, replace
+
+from predicate_extract.algebra.predicate import FALSE
+from predicate_extract.algebra.substitution import Output
+from predicate_extract.algebra.terms import Const, Field, Term
+from predicate_extract.analysis.content import Content, is_record
+from predicate_extract.analysis.filters import Analysis
+from predicate_extract.analysis.following import Env, Frame, Got, State
+from predicate_extract.analysis.instance import FilterInstance
+from predicate_extract.analysis.statements import Point
+from predicate_extract.analysis.tree import Leaf, Tree, bind
+from predicate_extract.analysis.values import (
+    UNHEEDED,
+    Choice,
+    Display,
+    Known,
+    Method,
+    Opaque,
+    Symbol,
+    Unknown,
+    Value,
+    mentions_maybe,
+)
+from predicate_extract.report import Weaken
+
+MAX_OUTPUTS = 8
+
+
+@dataclass(frozen=True, slots=True)
+class Made(Unknown):
+    """A content that the filter has made. It is only followed until it is forwarded."""
+
+    fields: Env = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Replaced(Unknown):
+    """The event with another content."""
+
+    fields: Env = ()
+
+
+def outputs_of(
+    instance: FilterInstance, content: Content, harmless: bool
+) -> tuple[Output, ...] | None:
+    """The ways in which a filter forwards; None unless that is all it does, once at most.
+
+    `harmless`: its text shows as much, also of code that is not followed.
+
+    Raises: Weaken.
+    """
+    return _Outputs(content, instance, harmless).outputs()
+
+
+class _Outputs(Analysis):
+    def __init__(self, content: Content, instance: FilterInstance, harmless: bool) -> None:
+        super().__init__(content, instance)
+        self._harmless = harmless
+        self._skipped = False  # a call was not followed
+        self._same: Env = tuple(content.scalars().items())
+
+    def outputs(self) -> tuple[Output, ...] | None:
+        ends: dict[Env, None] = {}
+
+        def end(at: Point) -> Tree[Env | None]:
+            if at.state.forwarded is not None:
+                ends[at.state.forwarded] = None
+            return self.checked(at.value, Leaf(at.state.forwarded))
+
+        paths, code = self.paths()
+        tree = bind(paths, end)
+        unknown = self._found(bind(tree, lambda _: Leaf(False)), code)
+        if not self._harmless and (unknown.reasons or unknown.catches):
+            return None
+        if len(ends) > MAX_OUTPUTS or (self._skipped and unknown.catches):
+            raise Weaken("too-many-paths", "not all ways to forward are known")
+
+        def output(fields: Env) -> Output:
+            when = self._found(bind(tree, lambda there: Leaf(there == fields)), code).predicate
+            terms = ((name, self._term(value)) for name, value in fields)
+            return Output(when, {name: term for name, term in terms if term is not None})
+
+        rest = () if unknown.predicate == FALSE else (Output(unknown.predicate, {}),)
+        return (*map(output, ends), *rest)
+
+    def _term(self, value: Value) -> Term | None:
+        match value:
+            case Choice(Field((str() as name,)) as field):  # an enum's member, or e.g. its name
+                return field if self.content.member(Field(()), name) == value else None
+            case Term() if not mentions_maybe(value):
+                return value
+        return None
+
+    def forward(self, args: tuple[Value, ...], state: State) -> Tree[Got]:
+        match args, state.forwarded:
+            case (Symbol.EVENT,), None:
+                return Leaf(Got(Const(None), replace(state, forwarded=self._same)))
+            case (Replaced(fields=fields),), None:
+                return Leaf(Got(Const(None), replace(state, forwarded=fields)))
+        return super().forward(args, state)
+
+    def _method(self, got: Got, name: str, node: ast.Call, frame: Frame) -> Tree[Got]:
+        if got.value is Symbol.EVENT and name == "replace":
+            return Leaf(Got(Method(got.value, name), got.state))
+        return super()._method(got, name, node, frame)
+
+    def invoke(
+        self,
+        callee: Value,
+        args: tuple[Value, ...],
+        keywords: dict[str, Value],
+        node: ast.Call,
+        frame: Frame,
+        state: State,
+    ) -> Tree[Got]:
+        given = (*args, *keywords.values())
+        value = self._construct(callee, args, keywords)
+        if value is None:
+            try:
+                return super().invoke(callee, args, keywords, node, frame, state)
+            except Weaken:
+                if not self._can_skip(callee, given):
+                    raise
+            self._skipped, value = True, Unknown(UNHEEDED, "what a call gives")
+        return self.checked(Display("tuple", given), Leaf(Got(value, state)))
+
+    def _can_skip(self, callee: Value, given: tuple[Value, ...]) -> bool:
+        """Whether a call can change nothing of what terms stand for."""
+        owner = (callee.of,) if isinstance(callee, Method) else ()
+        return (
+            self._harmless
+            and isinstance(callee, Known | Method)
+            and all(
+                type(each) in (Const, Opaque, Unknown)
+                or (isinstance(each, Term) and self.content.is_scalar(each))
+                for each in (*owner, *given)
+            )
+        )
+
+    def _construct(
+        self, callee: Value, args: tuple[Value, ...], keywords: dict[str, Value]
+    ) -> Value | None:
+        """The content, or the event, that a call makes; None if it is another call."""
+        match callee, args:
+            case Method(Symbol.EVENT), (content,) if not keywords:
+                return Replaced(None, "another event", fields=self._fields(content))
+            case Known(dataclasses.replace), (Field(()),) if is_record(self.content.cls):
+                return _made(dict(self._same) | keywords)
+            case Known(type() as cls), _ if is_record(cls):
+                try:
+                    return _made(inspect.signature(cls).bind(*args, **keywords).arguments)
+                except TypeError as error:
+                    raise Weaken("raises", f"this fails: {error}") from error
+        return None
+
+    def _fields(self, content: Value) -> Env:
+        match content:
+            case Made(fields=fields):
+                return fields
+            case Field(()):
+                return self._same
+        return ()
+
+
+def _made(fields: dict[str, Value]) -> Made:
+    return Made(None, "a new content", fields=tuple(fields.items()))
