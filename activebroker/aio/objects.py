@@ -21,6 +21,7 @@ from activebroker.fabric.membership import PUBLISHING
 from activebroker.fabric.since import Since
 from activebroker.fabric.subscription import Batches
 from activebroker.runtime import Gap, WhenSlow
+from activebroker.spark import SparkPlace
 from predicate_extract import Extraction, Predicate
 
 log = logging.getLogger(__name__)
@@ -75,6 +76,20 @@ class Subscription(ClosingWrapper[blocking.Subscription]):
 
     async def __anext__(self) -> Event:
         return await self.sync.__anext__()
+
+    async def switch(
+        self,
+        to: object,
+        *,
+        at: str | SparkPlace | None = None,
+        name: str | None = None,
+        timeout: float = 10.0,
+    ) -> dict[str, int]:
+        """Go on with another channel, as `activebroker.Subscription.switch` does."""
+        to = to.sync if isinstance(to, Channel) else to
+        return await self._calls.run(
+            lambda: self.sync.switch(to, at=at, name=name, timeout=timeout)
+        )
 
     async def join(self, timeout: float | None = None) -> None:
         """Wait until the callback has seen the last event; raise what it raised.

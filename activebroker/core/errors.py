@@ -122,6 +122,14 @@ class MoveFailed(ActiveBrokerError):
     goes on elsewhere. The message says which."""
 
 
+class SwitchFailed(ActiveBrokerError):
+    """A subscription has not switched; it goes on with its channel, and has missed nothing."""
+
+
+class SwitchInterrupted(SwitchFailed):
+    """A process was lost during the switch, which may succeed once that is made up for."""
+
+
 class ReconfigurationFailed(ActiveBrokerError):
     """A filter did not get its new parameters, has not got them yet, or at some places only. The
     message says which."""

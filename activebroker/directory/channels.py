@@ -231,6 +231,7 @@ class Channels:
             lease=body.lease,
             home=body.at if body.log is not None else "",
             log=body.log,
+            gated=body.gated,
         )
         share_versions(child, parent)
         child.onward = demand(child)

@@ -31,6 +31,7 @@ from activebroker.directory.requests import (
     RequestQueue,
 )
 from activebroker.directory.stories import Stories
+from activebroker.directory.switching import switch
 from activebroker.directory.wiring import Wiring
 from activebroker.protocol.flows import FlowDropped
 from activebroker.protocol.messages import (
@@ -57,6 +58,7 @@ from activebroker.protocol.requests import (
     Reconfigure,
     ReportStatus,
     Subscribe,
+    SwitchChannel,
     TellStory,
     Unsubscribe,
 )
@@ -140,6 +142,8 @@ class Directory:
                 return self._channels.find_log(body)
             case Unsubscribe():
                 return self._channels.unsubscribe(body)
+            case SwitchChannel():
+                return switch(self._context, self._wiring, body)
             case Derive():
                 return self._channels.derive(body)
             case Move():
@@ -197,7 +201,7 @@ class Directory:
             for planned in self._queue.overdue():
                 if planned.channel.root is root:
                     return f"Channel {planned.plan.channel!r} is still moving"
-            whole = isinstance(body, Move | Offload | Reconfigure | CloseChannel)
+            whole = isinstance(body, Move | Offload | Reconfigure | SwitchChannel | CloseChannel)
             relays = (relay.name for relay in self.graph.relays_of(root))
             if whole and any(map(self._recoveries.waits, relays)):
                 return f"A relay of channel {root.name!r} waits for a place to go on"

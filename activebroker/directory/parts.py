@@ -203,6 +203,7 @@ class Derived(_Channel):
     onward: Interest = EVERYTHING  # what its subscribers want, of the filter's input
     # Up to here, events may have been selected by an earlier `onward`. None: not asked yet.
     whole_after: Offsets | None = field(default_factory=dict)
+    gated: bool = False  # its filter is to begin at the marks of a switch
     awaits: bool = False  # a stage keeps events for subscribers that are to join the fabric again
 
     @property
@@ -267,6 +268,7 @@ class Derived(_Channel):
             log=self.log,
             sequenced_input=self.parent.sequenced,
             sequenced=self.sequenced,
+            gated=self.gated,
         )
 
 

@@ -197,7 +197,7 @@ class Channel(Bound):
                 membership.close_inlet(inlet)
                 membership.tell(Unsubscribe(self.name, inlet))  # it may still be carried out
                 raise
-            subscription = Subscription(membership, inlet, events, callback, timeout)
+            subscription = Subscription(membership, self, events, callback, timeout)
             return membership.remember(subscription)
 
         return membership.steadily(subscribe)
@@ -228,8 +228,18 @@ class Channel(Bound):
         Raises InvalidFilter, FilterNotPicklable, UnknownField, EventTypeError, UnknownPlace,
         NameTaken, Closed, and PayloadRefused if the place cannot run the filter.
         """
+        seconds = None if keep else self._membership.lease if lease is None else lease
+        return self._derive(filter, at, name, seconds)
+
+    def _derive(
+        self,
+        filter: object,
+        at: str | SparkPlace,
+        name: str | None,
+        lease: float | None,
+        gated: bool = False,
+    ) -> Channel:
         membership = self._membership
-        seconds = None if keep else membership.lease if lease is None else lease
         spec = FilterSpec.of(filter)
         input_type = spec.input_type(self.type)
         extraction = analyse(spec, input_type)
@@ -239,7 +249,7 @@ class Channel(Bound):
         known = membership.at_place(
             at,
             lambda place: membership.derive_channel(
-                Derive(self.name, name, envelope, place, membership.node, seconds)
+                Derive(self.name, name, envelope, place, membership.node, lease, gated=gated)
             ),
         )
         channel = Channel(membership, *known, extraction)

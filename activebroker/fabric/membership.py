@@ -47,6 +47,7 @@ from activebroker.protocol.requests import (
     OpenChannel,
     Reconfigure,
     ReportStatus,
+    SwitchChannel,
 )
 from activebroker.protocol.specs import ChannelInfo, LogInfo
 from activebroker.protocol.status import Status
@@ -226,8 +227,12 @@ class Membership:
         for buffer in list(self._program.suppliers.values()):
             if buffer.channel in feeding:
                 self.flush(buffer, PUBLISHING)
-        self.request(body)
-        self._program.closed(body.name)
+        self.discard_channel(body.name)
+
+    def discard_channel(self, name: str) -> None:
+        """Close a channel without waiting for what this process has published."""
+        self.request(CloseChannel(name))
+        self._program.closed(name)
 
     # --- suppliers and subscriptions ----------------------------------------------------------
 
@@ -271,6 +276,11 @@ class Membership:
     def close_inlet(self, inlet: int) -> None:
         self._program.subscriptions.pop(inlet, None)
         self._runtime.close_inlet(inlet)
+
+    def switch(self, body: SwitchChannel) -> dict[str, int]:
+        with self.steady():  # not repeated on another node: it may have been carried out
+            at: dict[str, int] = self._request(body, body.patience + PATIENCE)
+        return at
 
     def new_inlet(self) -> int:
         return next(self._inlets)

@@ -32,7 +32,7 @@ class Program:
 
     def __init__(self) -> None:
         self.suppliers: dict[int, PublishBuffer] = {}
-        self.subscriptions: dict[int, EventQueue] = {}  # by inlet
+        self.subscriptions: dict[int, EventQueue] = {}  # by their first inlets
         self._opened: dict[str, OpenChannel] = {}
         self._derived: dict[str, Derive] = {}  # parents before children
         self._parents: dict[str, str | None] = {}
@@ -44,7 +44,7 @@ class Program:
         self._opened[opening.name] = opening
 
     def derived(self, channel: str, deriving: Derive) -> None:
-        self._derived[channel] = structs.replace(deriving, name=channel)
+        self._derived[channel] = structs.replace(deriving, name=channel, gated=False)
 
     def changed(self, channel: str, **how: Any) -> None:
         """A filter that was derived here has another place, or other parameters."""
@@ -78,7 +78,8 @@ class Program:
         for deriving in self._derived.values():
             # Its broker may have lost the fabric, too, and not be back yet.
             _insist(runtime, deriving, UnknownPlace, until, _underived)
-        for inlet, queue in list(self.subscriptions.items()):
+        for queue in list(self.subscriptions.values()):
+            inlet = queue.inlet
             runtime.open_inlet(inlet, queue)
             subscribing = Subscribe(queue.channel, runtime.name, inlet, interest=queue.interest)
             if (since := queue.since) is None:

@@ -12,9 +12,11 @@ from activebroker.fabric.calling import Calling
 from activebroker.fabric.closing import CLOSING, Closing, time_left
 from activebroker.fabric.failures import FailureLog
 from activebroker.fabric.membership import Membership
+from activebroker.fabric.switching import Source, Switching
 from activebroker.filters import Failure
 from activebroker.protocol.requests import Unsubscribe
 from activebroker.runtime import EventQueue, turn
+from activebroker.spark import SparkPlace
 
 log = logging.getLogger(__name__)
 TURN = 64  # events that woken coroutines take together before others of their loop get a turn
@@ -44,16 +46,16 @@ class Subscription(Closing, Bound):
     def __init__(
         self,
         membership: Membership,
-        inlet: int,
+        source: Source,
         events: EventQueue,
         callback: Callable[[Event], object] | None,
         timeout: float | None,
     ) -> None:
-        self.channel = events.channel
         self.timeout = timeout
         self.errors = FailureLog()
         self._membership = membership
-        self._inlet = inlet
+        self._inlet = events.inlet  # the first one
+        self._switching = Switching(membership, source, events)
         self._queue = events
         self._queue.unreadable = self._lost
         self._closed = False
@@ -62,6 +64,11 @@ class Subscription(Closing, Bound):
             if callback is None
             else Calling(events, callback, lambda: self.timeout, self.close)
         )
+
+    @property
+    def channel(self) -> str:
+        """The name of the channel whose events come now."""
+        return self._queue.channel
 
     @property
     def dropped(self) -> int:
@@ -95,6 +102,32 @@ class Subscription(Closing, Bound):
                 raise StopAsyncIteration
         return event
 
+    def switch(
+        self,
+        to: object,
+        *,
+        at: str | SparkPlace | None = None,
+        name: str | None = None,
+        timeout: float = 10.0,
+    ) -> dict[str, int]:
+        """Go on with another channel, at one event of each supplier. Iteration gives what the old
+        channel has of the events before that one, and then what the new channel has of the others.
+
+        `to` is a channel with the same root. Or it is a filter, which is derived from the present
+        channel as `Channel.derive` does with `at` and `name`, and begins with that event.
+
+        Returns, by supplier, the sequence number of that event. Suppliers that have left before
+        belong to the old channel, those that come later to the new one. Other consumers notice
+        nothing. To undo the switch, switch back.
+
+        Raises SwitchFailed, also if the events of before have not come within `timeout` seconds:
+        the subscription then goes on as it was. Raises InvalidSubscription, Closed, and as `derive`
+        does. After Unreachable or DeadlineExceeded, `channel` tells whether it has switched.
+        """
+        if self._closed:
+            raise Closed(f"The subscription to channel {self.channel!r} was closed.")
+        return self._switching.switch(to, at, name, timeout)
+
     def join(self, timeout: float | None = None) -> None:
         """Wait until the callback has seen the last event; raise what it raised.
 
@@ -111,15 +144,18 @@ class Subscription(Closing, Bound):
             goes_on = since is None or since.until is None
             self._closed, over = True, goes_on and self._queue.complete
             self._membership.forget(self)
-            self._membership.close_inlet(self._inlet)
-            if not over:
-                self._unsubscribe()
+            inlets = self._switching.inlets()
+            for inlet in dict.fromkeys([self._inlet, *inlets]):
+                self._membership.close_inlet(inlet)
+            self._queue.end(None)
+            for inlet in () if over else inlets:
+                self._unsubscribe(inlets[inlet], inlet)
         if self._calling is not None and not self._calling.here:
             self.join(time_left(CLOSING))
 
-    def _unsubscribe(self) -> None:
+    def _unsubscribe(self, channel: str, inlet: int) -> None:
         try:
-            self._membership.request(Unsubscribe(self.channel, self._inlet), CLOSING)
+            self._membership.request(Unsubscribe(channel, inlet), CLOSING)
         except (Closed, Unreachable, DeadlineExceeded) as error:
             log.info("unsubscribed from %r without an answer: %s", self.channel, error)
 

@@ -234,6 +234,13 @@ class Deliver(Struct, frozen=True):
     nbytes: int
 
 
+class SwitchSubscription(Struct, frozen=True):
+    """The subscription of the inlet `old` goes on with the inlet `new`, of another channel."""
+
+    old: int
+    new: int
+
+
 class EndSubscription(Struct, frozen=True):
     """Nothing more will come; `error` says why, if that is not the end of the channel."""
 
@@ -405,6 +412,7 @@ Effect = (
     | ForgetPeer
     | Knock
     | Deliver
+    | SwitchSubscription
     | EndSubscription
     | DrainSupplier
     | EndSupplier

@@ -35,6 +35,7 @@ from activebroker.node.dataplane.plane import (
     InputBegan,
     InputEnded,
     Plane,
+    SwitchAdvanced,
 )
 from activebroker.node.dataplane.stages import Stages
 from activebroker.node.departing import Departing
@@ -81,6 +82,7 @@ from activebroker.protocol.flows import (
     FlowEnded,
     FlowOpened,
     FlowRewound,
+    Mark,
     StreamEnded,
     TypeAnnounced,
 )
@@ -271,7 +273,7 @@ class Node:
 
     def _receive(self, source: str, body: Body, buffers: Sequence[Any]) -> None:
         match body:
-            case Events() | StreamEnded() | FlowEnded() | FlowOpened():
+            case Events() | StreamEnded() | FlowEnded() | FlowOpened() | Mark():
                 self.inlets.receive(source, body, buffers)
             case CreditReturned() | Acknowledged() | FlowDropped() | FlowRewound():
                 self.outlets.receive(body)
@@ -350,6 +352,8 @@ class Node:
                 self.moves.saved(stage, error)
             case FilterChanged():
                 self.orders.changed(fact)
+            case SwitchAdvanced():
+                self.orders.switches.go_on()
             case _:
                 assert_never(fact)
 
@@ -507,6 +511,7 @@ class Node:
             self.departing.note_lost(peer)
         self.peers.drop(peer)
         self._context.effects.append(ForgetPeer(peer))
+        self.orders.switches.lost(peer)
         self.outlets.lost(peer)
         self.inlets.lost(peer)
         self.moves.lost(peer)

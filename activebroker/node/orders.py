@@ -34,6 +34,7 @@ from activebroker.node.effects import (
 from activebroker.node.executor import Answer
 from activebroker.node.links.peers import Peers
 from activebroker.node.moves import Moves
+from activebroker.node.switches import Switches
 from activebroker.protocol.messages import FailuresReported
 from activebroker.protocol.orders import (
     AbandonInlet,
@@ -58,6 +59,7 @@ from activebroker.protocol.orders import (
     SetPredicate,
     SkipEvents,
     StepDown,
+    SwitchOrder,
     Undeploy,
 )
 from activebroker.protocol.specs import StageSpec
@@ -84,11 +86,14 @@ class Orders:
         self._stages = stages
         self._moves = moves
         self._peers = peers
+        self.switches = Switches(plane, inlets)
         self.deploying: dict[int, Done] = {}
         self._changing: dict[int, Done] = {}
 
     def carry_out(self, order: Order, done: Done) -> None:
         match order:
+            case _ if isinstance(order, SwitchOrder):
+                self.switches.carry_out(order, done)
             case Deploy(spec):
                 self._deploy(spec, done)
             case ChangeStage():
@@ -137,6 +142,7 @@ class Orders:
 
     def _answer(self, order: Order) -> Any:
         """Carry out an order at once; return the answer."""
+        assert not isinstance(order, Deploy | ChangeStage | SwitchOrder)
         match order:
             case OpenOutlet(outlet, channel, supplier, stream, again):
                 self._outlets.open(outlet, channel, supplier, stream, again)
@@ -184,8 +190,6 @@ class Orders:
                 return counters(self._plane, self._stages.cpu_seconds, self._moves, self._peers)
             case ReportStory(move):
                 return {"now": self._context.now, "parts": self._moves.story(move)}
-            case Deploy() | ChangeStage():
-                raise AssertionError(f"{order!r} is answered by the driver")
             case _:
                 assert_never(order)
         return None

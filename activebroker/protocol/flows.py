@@ -71,6 +71,17 @@ class StreamEnded(Message, frozen=True):
     upto: Offset
 
 
+class Mark(Message, frozen=True):
+    """The point in a supplier's stream where a subscription switches. It has no offset, and is not
+    retained: if it is lost, the switch fails."""
+
+    flow: int
+    inlet: int
+    switch: int
+    supplier: str | None  # None: the last mark of the flow, after those of all its suppliers
+    route: tuple[str, ...]  # the subscribers that are sent it
+
+
 class FlowEnded(Message, frozen=True):
     """A flow ends here."""
 

@@ -20,13 +20,16 @@ from activebroker.protocol.flows import (
     FlowEnded,
     FlowOpened,
     FlowRewound,
+    Mark,
     StreamEnded,
     TypeAnnounced,
 )
 from activebroker.protocol.orders import (
+    AwaitMarks,
     ChangeStage,
     KeepStage,
     OpenFlow,
+    OpenGate,
     Order,
     ReleaseInlet,
     ReportLog,
@@ -34,6 +37,7 @@ from activebroker.protocol.orders import (
     ReportOffsets,
     ReportSent,
     ReportStory,
+    SendMarks,
     SetPredicate,
 )
 from activebroker.protocol.requests import (
@@ -98,6 +102,9 @@ ANSWERS: dict[type[Message], Any] = {
     ReleaseInlet: Offsets,
     ChangeStage: bool | str,
     KeepStage: bool,
+    SendMarks: int | None,
+    AwaitMarks: str,
+    OpenGate: Offsets | None,
     ReportStatus: Status,
     ReportNode: NodeStatus,
     ReportStory: dict[str, Any],
@@ -219,6 +226,7 @@ Body = (
     FlowOpened
     | Events
     | StreamEnded
+    | Mark
     | FlowEnded
     | TypeAnnounced
     | CreditReturned

@@ -176,9 +176,48 @@ class Undeploy(Message, frozen=True):
     discard: bool = False  # with all it retains, since another place makes that again
 
 
+class BeginSwitch(Message, frozen=True):
+    """Give a subscription a second inlet. The answer is False if the subscription has ended."""
+
+    switch: int
+    old: int
+    new: int
+
+
+class SendMarks(Message, frozen=True):
+    """To a supplier: send a mark now, and answer with the next sequence number. To a stage: send
+    the last mark after those of its inputs."""
+
+    outlet: int
+    switch: int
+    route: tuple[str, ...]
+
+
+class AwaitMarks(Message, frozen=True):
+    """Answer when all marks have come to both inlets, with an empty text; or why they will not."""
+
+    suppliers: tuple[str, ...]
+
+
+class OpenGate(Message, frozen=True):
+    """A filter that has begun at the marks gets all streams from now on. The answer is where it
+    began, None if it has ended."""
+
+    stage: int
+
+
+class EndSwitch(Message, frozen=True):
+    """Go on with the new inlet, or with the old one. The answer is whether it is the new one."""
+
+    commit: bool
+
+
+SwitchOrder = BeginSwitch | SendMarks | AwaitMarks | OpenGate | EndSwitch
+
 # Calls of the directory to a member.
 Order = (
-    ReportNode
+    SwitchOrder
+    | ReportNode
     | ReportLog
     | ReportStory
     | StepDown

@@ -85,6 +85,18 @@ class Unsubscribe(Message, frozen=True):
     inlet: int
 
 
+class SwitchChannel(Message, frozen=True):
+    """Let a subscription go on with the channel `to`, at another inlet. The answer is, by supplier,
+    the sequence number of the first event that goes the new way."""
+
+    channel: str
+    inlet: int
+    to: str
+    new_inlet: int
+    node: str
+    patience: float
+
+
 class Derive(Message, frozen=True):
     """Make a channel of another one and a filter."""
 
@@ -96,6 +108,7 @@ class Derive(Message, frozen=True):
     # Seconds that the channel lives without its owner and without a consumer; None: until closed.
     lease: float | None = None
     log: LogSpec | None = None  # keep the channel's events in a log at the broker `at`
+    gated: bool = False  # the filter begins where a subscription switches to its channel
 
 
 class Move(Message, frozen=True):
@@ -149,6 +162,7 @@ ChangeRequest = (
     | Subscribe
     | FindLog
     | Unsubscribe
+    | SwitchChannel
     | Derive
     | Move
     | Offload

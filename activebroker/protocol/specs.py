@@ -128,6 +128,7 @@ class StageSpec(msgspec.Struct, frozen=True):
     # Otherwise they count what a filter has forwarded.
     sequenced_input: bool = False
     sequenced: bool = False
+    gated: bool = False  # it drops the events before the marks of a switch
 
     @property
     def makes(self) -> str:

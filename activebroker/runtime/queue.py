@@ -33,6 +33,8 @@ class EventQueue:
         interest: Interest = EVERYTHING,
     ) -> None:
         self.channel = channel
+        self.inlet = 0  # from which batches come now
+        self.switched: Callable[[int], None] = lambda inlet: None  # called with the next one
         self.since = since  # where in the channel's log it begins
         self.interest = interest  # in the events of the log
         self.type = type

@@ -66,6 +66,7 @@ from activebroker.node.effects import (
     ShowFailures,
     SnapshotStage,
     SupplierDrained,
+    SwitchSubscription,
     SyncAsked,
     TimerFired,
     Transmit,
@@ -260,8 +261,8 @@ class Runtime:
 
     def open_inlet(self, inlet: int, queue: EventQueue) -> None:
         """Let the events of a subscription go to a queue; the directory connects it after this."""
-        self._queues[inlet] = queue
-        queue.attach(lambda flow, nbytes: self.post(BatchConsumed(inlet, flow, nbytes)))
+        self._queues[inlet], queue.inlet = queue, inlet
+        queue.attach(lambda flow, nbytes: self.post(BatchConsumed(queue.inlet, flow, nbytes)))
         if self._ended is not None:  # as in `request`
             queue.end(self._why_ended())
         since = queue.since
@@ -495,6 +496,10 @@ class Runtime:
             case EndSubscription(inlet, error):
                 if (queue := self._queues.pop(inlet, None)) is not None:
                     queue.end(error)
+            case SwitchSubscription(old, new):
+                if (queue := self._queues.pop(old, None)) is not None:  # else both are being closed
+                    self._queues[new] = queue
+                    queue.switched(new)
             case UnloadStage(stage_id):
                 self._workers.unload(stage_id)
             case LeaveFabric():

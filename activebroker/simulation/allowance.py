@@ -7,6 +7,7 @@ from activebroker.core.errors import (
     DeadlineExceeded,
     MoveFailed,
     ReconfigurationFailed,
+    SwitchFailed,
     UnknownChannel,
     Unreachable,
     flatten,
@@ -24,6 +25,7 @@ _AGAIN = "Connect again."  # whose process was taken for lost, and nobody else, 
 # What users are told in scenarios without faults, each for a good reason.
 _REFUSALS = (
     "was closed",
+    "it has ended",  # a subscription that was to switch
     "is shared",
     "is a log",
     "has no supplier",
@@ -76,7 +78,10 @@ class Allowance:
             return True
         if isinstance(error, DeadlineExceeded):
             return self._slow
-        return isinstance(error, MoveFailed | ReconfigurationFailed) and not self._patient
+        return (
+            isinstance(error, MoveFailed | ReconfigurationFailed | SwitchFailed)
+            and not self._patient
+        )
 
     def end(self, consumer: Consumer) -> bool:
         """Whether a subscription may end as it did."""

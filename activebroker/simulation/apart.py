@@ -30,6 +30,28 @@ Drawn = tuple[tuple[Step, ...], tuple[Fault, ...]]
 
 def vary(scenario: Scenario) -> Scenario:
     """The scenario, or one of a rare kind that is made of it."""
+    scenario = _vary(scenario)
+    rng = random.Random(f"switching {scenario.seed}")
+    return switching(rng, scenario) if rng.random() < 0.2 else scenario
+
+
+def switching(rng: random.Random, scenario: Scenario) -> Scenario:
+    """Consumers switch while events flow, about when something else is done or fails."""
+    options, pick = scenario.options, rng.choice
+    if options.rejoining:
+        return scenario
+    moments = [step.at for step in scenario.steps] + [fault.at for fault in scenario.faults]
+    first = min(step.at for step in scenario.steps if step.do == "subscribe")
+    turn, found = 10 * options.slowest, []
+    for _ in range(pick((1, 2, 3))):
+        at = max(pick(moments), first + 2 * turn) + rng.uniform(-1.0, 1.0) * turn
+        filter = pick((0, 0, 1 + rng.randrange(64)))
+        found.append(Step(at, "switch", 0, rng.randrange(64), filter, rng.randrange(64)))
+        found.append(Step(at, "publish", 0, rng.randrange(64), pick((1, 2)), 0, 6, 2 * turn))
+    return replace(scenario, steps=_sorted(*scenario.steps, *found))
+
+
+def _vary(scenario: Scenario) -> Scenario:
     seed, options = scenario.seed, scenario.options
     steps, faults = scenario.steps, scenario.faults
     rng = random.Random(f"chained {seed}")

@@ -144,18 +144,22 @@ class Subscriber:
         self._sure = sure
         self._got = [each for each in got if sure or each[2] != REASON]
         self._gaps = consumer.gaps
-        self._complete = whole and consumer.there and consumer.intake.error is None
+        stayed = consumer.there or consumer.last is not None
+        self._complete = whole and stayed and consumer.intake.error is None
+        last = sys.maxsize if consumer.last is None else consumer.last.get(supplier, 0)
+        self._span = range(consumer.first.get(supplier, -1) + 1, last + 1)
         reached, again = consumer.latest_start.get(supplier, 0), consumer.back.get(supplier, 0)
         absent = consumer.absent.get(supplier)
         if absent is not None and (absent.expelled or not absent.alive):
             reached = again = sys.maxsize  # it never came back
         self._reached, self._again = reached, again
         self._places = {seen: place for place, seen in enumerate(self._got)}
-        self.strict = sure and not self._gaps
+        self.strict = sure and not self._gaps and not consumer.first and consumer.last is None
 
     def wrong(self, stream: Stream) -> str | None:
         """How a content of the channel does not fit what it got."""
         elements = [e for e in stream if e.event is not None and (self._sure or e.readable)]
+        elements = [element for element in elements if element.raw + element.closing in self._span]
         expected = [element.seen for element in elements]
         latest = sum(element.raw <= self._reached for element in elements)
         back = sum(element.raw <= self._again for element in elements)

@@ -30,12 +30,14 @@ class Element:
     """One event of a channel; `event` None: the end of the supplier's stream.
 
     `raw` is how much of what the supplier handed over, ends included, it takes to make it. One that
-    is not `readable` is an event to nobody who has to decode it.
+    is not `readable` is an event to nobody who has to decode it. One that is `closing` was made
+    when a derived channel was closed: after all else at that raw offset.
     """
 
     raw: int
     event: Event | None
     readable: bool = True
+    closing: bool = False
 
     @property
     def seen(self) -> Seen:
@@ -82,13 +84,13 @@ class Path:
     def __init__(self, before: Path | None = None, element: Element | None = None) -> None:
         self._before = before
         self._element = element
-        self._after: dict[tuple[int, Seen | None], Path] = {}
+        self._after: dict[tuple[int, bool, Seen | None], Path] = {}
         self.latest: Element | None = before.latest if before is not None else None  # event
         if element is not None and element.event is not None:
             self.latest = element
 
     def then(self, element: Element) -> Path:
-        key = element.raw, element.seen if element.event is not None else None
+        key = element.raw, element.closing, element.seen if element.event is not None else None
         if (after := self._after.get(key)) is None:
             after = self._after[key] = Path(self, element)
         return after
@@ -193,11 +195,11 @@ class Ways:
     def _close(self, ways: Sequence[Way], before: int, raw: int) -> None:
         ends = self._end.between(before, self._end.last + 1 if self._cut else raw)
         for way, end in itertools.product(ways, ends):
-            closed = way.fork()
+            closed, last = way.fork(), Element(end, None, closing=True)
             if closed.instance is not None:
                 closed.instance.on_end()
-                self._forward(closed, end)
-            closed.path = closed.path.then(Element(end, None))  # for what is derived from it
+                self._forward(closed, last)
+            closed.path = closed.path.then(last)  # for what is derived from it
             self._over.append(closed)
 
     def _merged(self, ways: Iterator[Way]) -> list[Way]:
@@ -212,7 +214,7 @@ class Ways:
         if element.event is None:
             if instance is not None and not self._filter.shared:
                 instance.on_end()
-                self._forward(way, element.raw)
+                self._forward(way, element)
                 way.instance = None
             way.path = way.path.then(element)
             return False
@@ -229,13 +231,13 @@ class Ways:
         except RuntimeError:
             self._over.append(way)
             return True
-        self._forward(way, element.raw, element.readable)
+        self._forward(way, element)
         return False
 
-    def _forward(self, way: Way, raw: int, readable: bool = True) -> None:
+    def _forward(self, way: Way, cause: Element) -> None:
         assert way.instance is not None
         for event in way.instance._take():
-            element = Element(raw, event, readable)
+            element = Element(cause.raw, event, cause.readable, cause.closing)
             way.fits = way.fits and self._fits(way.path.latest, element)
             way.path = way.path.then(element)
 

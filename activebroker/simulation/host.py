@@ -140,6 +140,7 @@ class Host:
         self.slow_until = 0.0
         self.supplies: dict[int, Supply] = {}
         self.intakes: dict[int, Intake] = {}
+        self.switches: dict[int, Callable[[], None]] = {}  # by new inlet: called when it takes over
         self.reports: list[FailuresReported] = []
         self.garbles_until = 0.0  # until when it sends nonsense for events
         self.executors: dict[int, Executor] = {}
@@ -500,6 +501,7 @@ def _placeless(answer: Answer) -> Answer:
 _PERFORM: dict[type, Callable[[Host, Any], None]] = {
     fx.Transmit: Host._transmit,
     fx.Deliver: Host._deliver,
+    fx.SwitchSubscription: lambda host, effect: host.switches.pop(effect.new)(),
     fx.EndSubscription: Host._end_subscription,
     fx.DrainSupplier: Host._drain_supplier,
     fx.EndSupplier: Host._end_supplier,

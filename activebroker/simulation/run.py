@@ -22,6 +22,7 @@ from activebroker.simulation.scenario import (
     TOUCHY,
     Scenario,
 )
+from activebroker.simulation.switches import Switches
 from activebroker.simulation.users import Users
 from activebroker.simulation.world import Over, Stuck, World
 
@@ -90,7 +91,7 @@ def _play(world: World, scenario: Scenario) -> None:
     if options.refusing:
         world.refusing.add(BROKER_NAMES[options.brokers - 1])
     for step in scenario.steps:
-        world.soon(step.at, partial(users.do, step))
+        world.soon(step.at, partial(Switches(users).do if step.do == "switch" else users.do, step))
     faults.plan(scenario.faults)
     world.run_for(scenario.length)
     faults.heal()

@@ -32,6 +32,7 @@ Do = Literal[
     "publish",
     "subscribe",
     "unsubscribe",
+    "switch",
     "derive",
     "move",
     "offload",
@@ -84,7 +85,8 @@ class Step:
     predicate raises, from `LOGGED` on a log, from `KEYED` on one whose state is by key, from
     `CHAINED` on mostly one through which predicates are pushed; its new parameter; 1 for a slow
     consumer, with the bit `FROM_ITS_BEGIN` for one that takes all that a log has; 1 for a supplier
-    that ended before, to open again; how many processes an offload is for, 0 for all.
+    that ended before, to open again; how many processes an offload is for, 0 for all; the filter
+    that a consumer switches to, 0 for a channel that is there.
     `place`: of a derivation. `times`: batches published, in `over` seconds.
     """
 

@@ -135,6 +135,10 @@ class Consumer:
     absent: dict[str, Host] = field(default_factory=dict)  # suppliers out of reach then, if lost
     gaps: int = 0  # how often its process has joined again
     back: dict[str, int] = field(default_factory=dict)  # how far all were when it last had
+    switching: bool = False
+    # The raw offsets after which it has switched to its channel, and to another one.
+    first: dict[str, int] = field(default_factory=dict)
+    last: dict[str, int] | None = None
 
     @property
     def there(self) -> bool:
@@ -165,28 +169,29 @@ class Users:
 
     def do(self, step: Step, _: object = None) -> None:
         """Carry a step out; where what it needs is not there, nothing is done."""
-        host = _pick([host for host in self.world.alive() if host.has_users], step.host)
+        host = pick([host for host in self.world.alive() if host.has_users], step.host)
         if host is None or host.paused:
             return
         match step.do:
             case "open supplier":
                 self._open_supplier(host, step)
             case "publish":
-                if (supplier := _pick(self._ready(), step.object)) is not None:
+                if (supplier := pick(self._ready(), step.object)) is not None:
                     for number in range(step.times):
                         due = step.over * number / step.times
                         self.world.soon(due, lambda _: self._publish(supplier, step.choice))
             case "subscribe":
                 self._subscribe(host, step)
             case "unsubscribe":
-                if (consumer := _pick([c for c in self.consumers if c.there], step.object)) is None:
+                if (consumer := pick([c for c in self.consumers if c.there], step.object)) is None:
                     return
                 self.leave(consumer)
             case "derive":
-                self._derive(host, step)
+                if (channel := pick(self._open(), step.object)) is not None:
+                    self.derive(host, channel, step)
             case "move":
-                if (channel := _pick(self._derived(), step.object)) is not None:
-                    to = _pick(["supplier", "consumer", *self.brokers], step.place)
+                if (channel := pick(self._derived(), step.object)) is not None:
+                    to = pick(["supplier", "consumer", *self.brokers], step.place)
                     assert to is not None
                     move = Move(channel.name, to, host.name, self.options.patience)
                     self.ask(f"moves {channel.name} to {to}", host, move)
@@ -199,10 +204,10 @@ class Users:
             case "close supplier":
                 self._close_supplier(step)
             case "close derived":
-                if (channel := _pick(self._derived(), step.object)) is not None:
-                    self._close_derived(host, channel)
+                if (channel := pick(self._derived(), step.object)) is not None:
+                    self.close_derived(host, channel)
             case "close root":
-                if (channel := _pick(self.roots(), step.object)) is not None:
+                if (channel := pick(self.roots(), step.object)) is not None:
                     self.close_root(host, channel)
 
     def moved(self, before: Host, host: Host) -> None:
@@ -221,13 +226,13 @@ class Users:
     # --- suppliers ----------------------------------------------------------------------------
 
     def _open_supplier(self, host: Host, step: Step) -> None:
-        channel = _pick(self.roots(), step.object)
+        channel = pick(self.roots(), step.object)
         if channel is None:
             return
         mine = [each for each in self.suppliers if each.channel is channel]
         ended = [each for each in {each.name: each for each in mine}.values() if each.can_return]
         name, next_seq = f"s{len(mine) + 1}", 0
-        if step.choice and (last := _pick(ended, step.object)) is not None:
+        if step.choice and (last := pick(ended, step.object)) is not None:
             # Its name once more. It goes on counting, so that each event is told from all others.
             host, name, next_seq = last.host, last.name, last.next_seq
         elif len(mine) >= MOST_SUPPLIERS:
@@ -270,9 +275,9 @@ class Users:
         supplier.host.pump(supplier.outlet)
 
     def _offload(self, step: Step) -> None:
-        if (supplier := _pick(self._ready(), step.object)) is None or supplier.host.paused:
+        if (supplier := pick(self._ready(), step.object)) is None or supplier.host.paused:
             return
-        to = _pick(self.brokers, step.place)
+        to = pick(self.brokers, step.place)
         assert to is not None
         supplier.channel.relayed = True
         name, consumers, what = supplier.channel.name, None, "all"
@@ -286,7 +291,7 @@ class Users:
 
     def _close_supplier(self, step: Step) -> None:
         ready = [each for each in self._ready() if not each.waits]
-        if (supplier := _pick(ready, step.object)) is not None and not supplier.host.paused:
+        if (supplier := pick(ready, step.object)) is not None and not supplier.host.paused:
             supplier.closed = True
             request = CloseSupplier(supplier.channel.name, supplier.name)
             self.ask(f"closes supplier {supplier.name}", supplier.host, request)
@@ -328,11 +333,10 @@ class Users:
     def _subscribe(self, host: Host, step: Step) -> None:
         # Mostly what is derived: there is more to see.
         derived = self._derived()
-        channel = _pick(derived if derived and step.object % 4 else self._open(), step.object)
+        channel = pick(derived if derived and step.object % 4 else self._open(), step.object)
         if channel is None:
             return
-        self._last_inlet += 1
-        inlet = self._last_inlet
+        inlet = self.new_inlet()
         intake = host.open_inlet(inlet, self.options.pace if step.choice & 1 else None)
         past = channel.content.filter is All and step.choice & FROM_ITS_BEGIN
         since = Since(position=0) if past else None
@@ -351,6 +355,10 @@ class Users:
         request = Subscribe(channel.name, host.name, inlet, since)
         self.ask(f"subscribes to {channel.name} as {inlet}", host, request, subscribed, refused)
 
+    def new_inlet(self) -> int:
+        self._last_inlet += 1
+        return self._last_inlet
+
     def leave(self, consumer: Consumer) -> None:
         consumer.left = True
         consumer.host.give(InletClosed(consumer.inlet))
@@ -359,9 +367,15 @@ class Users:
 
     # --- channels -----------------------------------------------------------------------------
 
-    def _derive(self, host: Host, step: Step) -> None:
-        parent = _pick(self._open(), step.object)
-        if parent is None or len(self.channels) >= MOST_CHANNELS:
+    def derive(
+        self,
+        host: Host,
+        parent: Channel,
+        step: Step,
+        switch: Callable[[Channel], None] | None = None,
+    ) -> None:
+        """Derive a channel; with `switch`, one that begins where that lets a consumer switch."""
+        if len(self.channels) >= MOST_CHANNELS:
             return
         sorts = (
             (CHAINED, reference.CHAINED),
@@ -383,15 +397,19 @@ class Users:
             self.world.homes[at] = None
         if filter is Deadly and (at not in BROKER_NAMES or host.name == HUB):
             return
-        self._last_inlet += 1
-        name = f"{parent.name}.{filter.__name__}{self._last_inlet % 1000}"
+        name = f"{parent.name}.{filter.__name__}{self.new_inlet() % 1000}"
         child = Channel(name, Content(filter, parent.content, since=self._reached(parent)), parent)
         child.owner = host
         lease = self.options.lease or None
         log = LogSpec(name, 0) if filter is All else None
-        child.request = Derive(parent.name, name, envelope_of(filter), at, host.name, lease, log)
+        child.request = Derive(
+            parent.name, name, envelope_of(filter), at, host.name, lease, log, switch is not None
+        )
 
         def derived(_: object) -> None:
+            if switch is not None:
+                switch(child)
+                return
             child.content.until = child.content.lengths()
             child.absent = self.absent(child.root)
             child.closed = parent.closed
@@ -402,7 +420,7 @@ class Users:
     def _reconfigure(self, host: Host, step: Step) -> None:
         """One at a time: of two, nobody here would know which is the later one."""
         can = [each for each in self._derived() if each.content.filter in reference.RECONFIGURED]
-        if (channel := _pick(can, step.object)) is None:
+        if (channel := pick(can, step.object)) is None:
             return
         content, parent = channel.content, channel.parent
         assert content.filter is not None and parent is not None
@@ -434,7 +452,7 @@ class Users:
         direct = channel.parent is None and not channel.relayed
         return channel.content.lengths() if direct or self.world.quiet() else {}
 
-    def _close_derived(self, host: Host, channel: Channel) -> None:
+    def close_derived(self, host: Host, channel: Channel) -> None:
         assert channel.parent is not None
         content = channel.content
         content.closed_since = self._reached(channel.parent)
@@ -466,8 +484,8 @@ class Users:
     # --- brokers ------------------------------------------------------------------------------
 
     def _split(self, host: Host, step: Step) -> None:
-        broker = _pick(self.brokers, step.object)
-        to = _pick([name for name in self.brokers if name != broker], step.place)
+        broker = pick(self.brokers, step.object)
+        to = pick([name for name in self.brokers if name != broker], step.place)
         assert broker is not None and to is not None
 
         def reported(status: Status) -> None:
@@ -533,5 +551,5 @@ class Users:
         return [each for each in self.channels if not each.closed]
 
 
-def _pick(choices: list[T], number: int) -> T | None:
+def pick(choices: list[T], number: int) -> T | None:
     return choices[number % len(choices)] if choices else None

@@ -13,14 +13,12 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from activebroker.filters import Envelope
-from activebroker.matching import Chunk
-from activebroker.node.dataplane.inlet import InFlow, supplier_of
-from activebroker.protocol.flows import StreamEnded
+from activebroker.node.dataplane.inlet import InFlow, Item, offsets_after
 from activebroker.protocol.specs import NOWHERE, Offsets
 
 SOURCE_LOST = "a source of its events was lost meanwhile"
 
-Inbox = Collection[tuple[InFlow | None, Chunk | StreamEnded]]
+Inbox = Collection[tuple[InFlow | None, Item]]
 
 
 class Changing:
@@ -67,7 +65,7 @@ class Changing:
 
 def _end(inbox: Inbox) -> Offsets:
     """How far the filter has come when it has filtered what waits for it."""
-    return {supplier_of(item): item.upto for _, item in inbox}
+    return offsets_after(item for _, item in inbox)
 
 
 def _reached(inputs: Offsets, upto: Offsets) -> bool:

@@ -15,7 +15,8 @@ from functools import reduce
 
 from activebroker.core.errors import Unreachable, flatten
 from activebroker.matching import Chunk, split
-from activebroker.protocol.flows import FlowEnded, StreamEnded
+from activebroker.node.dataplane.switch import Switch
+from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets, later
 from derivation.protocol import Error
 
@@ -25,7 +26,7 @@ LOST = flatten(
     )
 )
 
-Item = Chunk | StreamEnded | FlowEnded
+Item = Chunk | StreamEnded | Mark | FlowEnded
 
 
 @dataclass(slots=True)
@@ -42,6 +43,8 @@ class InFlow:
     begun: bool = True  # False: only the directory's notice of it has come
     lost: bool = False  # its source is gone
     held: list[Item] = field(default_factory=list)
+    marked: int = 0  # the last switch whose last mark has passed
+    unpaid: int = 0  # bytes that a subscription has got, and that do not count as consumed yet
     consumed: int = 0  # bytes consumed but not yet given back as credit
 
     @property
@@ -71,6 +74,7 @@ class Inlet:
         self.since: Offsets = {}  # where streams began here
         self.anew = False  # its filter begins anew; an earlier filter may have had the name
         self.announced: dict[str, int] = {}  # supplier -> the first outlet that was to feed it
+        self.switch: Switch | None = None  # of its subscription, under way
         self._ended: set[int] = set()  # flows, for those that follow them and open later
         self._finished: set[int] = set()
         self._lost: set[int] = set()
@@ -105,9 +109,12 @@ class Inlet:
 
     def arrivals(self) -> Offsets:
         """How far items have arrived, with those that are held."""
-        held = [item for flow in self.flows.values() for item in flow.held]
-        items = ({supplier_of(each): each.upto} for each in held if not isinstance(each, FlowEnded))
-        return reduce(later, items, self.received)
+        held = (offsets_after(flow.held) for flow in self.flows.values())
+        return reduce(later, held, self.received)
+
+    def aligned(self, switch: int) -> bool:
+        """Whether all that was sent before the marks of a switch has passed."""
+        return not self.failure and all(flow.marked == switch for flow in self.flows.values())
 
     def close(self, flows: Iterable[int]) -> None:
         """The channel was closed: the inlet is complete when `flows` have finished."""
@@ -275,7 +282,10 @@ class Inlet:
                     continue
                 item = new
             free.append((flow, item))
-            if not isinstance(item, FlowEnded):
+            if isinstance(item, Mark):
+                if item.supplier is None:
+                    flow.marked = item.switch
+            elif not isinstance(item, FlowEnded):
                 self.received[supplier_of(item)] = item.upto
             else:
                 del self.flows[flow.id]
@@ -312,6 +322,11 @@ class Inlet:
                     held, flow.held = flow.held, []
                     free += self._pass(flow, held)
         return free
+
+
+def offsets_after(items: Iterable[Item]) -> Offsets:
+    """How far items, in their order, take the streams."""
+    return {supplier_of(each): each.upto for each in items if isinstance(each, Chunk | StreamEnded)}
 
 
 def supplier_of(item: Chunk | StreamEnded) -> str:

@@ -16,9 +16,9 @@ from activebroker.core.errors import (
 )
 from activebroker.events import load
 from activebroker.matching import Chunk
-from activebroker.node.dataplane.inlet import InFlow, Inlet, supplier_of
+from activebroker.node.dataplane.inlet import InFlow, Inlet, offsets_after
 from activebroker.node.dataplane.outlet import WINDOW, Item
-from activebroker.node.dataplane.plane import Arrival, InputBegan, InputEnded, Plane
+from activebroker.node.dataplane.plane import Arrival, InputBegan, InputEnded, Plane, SwitchAdvanced
 from activebroker.node.dataplane.sharing import part_of, shares_of
 from activebroker.node.effects import Deliver, EndSubscription, InletOpened
 from activebroker.protocol.flows import (
@@ -29,6 +29,7 @@ from activebroker.protocol.flows import (
     FlowEnded,
     FlowOpened,
     FlowRewound,
+    Mark,
     Share,
     StreamEnded,
 )
@@ -65,6 +66,10 @@ class Inlets:
             self._acknowledge(id)
         if (inlet := self._plane.inlets.pop(id, None)) is not None:
             self.drop(inlet)
+            if inlet.switch is not None:
+                why = inlet.failure[1].removesuffix(".") if inlet.failure else "it was closed"
+                self._context.effects += inlet.switch.fail(why)
+                self._plane.facts.append(SwitchAdvanced())
 
     def complete(self, id: int, flows: Sequence[int]) -> None:
         """The channel was closed: the inlet ends when `flows` have finished."""
@@ -96,6 +101,8 @@ class Inlets:
         """The user took a batch from a subscription."""
         inlet = self._plane.inlets.get(inlet_id)
         if inlet is not None and (flow := inlet.flows.get(flow_id)) is not None:
+            nbytes = min(nbytes, flow.unpaid)  # a switch gives credit in advance
+            flow.unpaid -= nbytes
             flow.consumed += nbytes
             self.give_back(flow)
 
@@ -115,14 +122,14 @@ class Inlets:
     def receive(
         self,
         source: str,
-        body: Events | StreamEnded | FlowEnded | FlowOpened,
+        body: Events | StreamEnded | Mark | FlowEnded | FlowOpened,
         buffers: Sequence[Any],
     ) -> None:
         """Take what comes in a flow."""
         match body:
             case Events():
                 self._events_arrived(source, body, buffers)
-            case StreamEnded(flow, inlet) | FlowEnded(flow, inlet):
+            case StreamEnded(flow, inlet) | Mark(flow, inlet) | FlowEnded(flow, inlet):
                 self.arrived(Arrival(inlet, flow, body))
             case FlowOpened(flow, inlet_id, outlet):
                 if (inlet_ := self._plane.inlets.get(inlet_id)) is not None:
@@ -252,14 +259,10 @@ class Inlets:
                 stage.leave_when_empty()
         else:
             for flow, item in free:
-                if isinstance(item, Chunk):
-                    batch = self._context.registry.renew(item.batch)
-                    self._context.effects.append(Deliver(inlet.id, flow.id, batch, item.nbytes))
+                self._deliver(inlet, flow, item)
             if inlet.sources:
-                news = self.acknowledging.setdefault(inlet.id, {})
-                for _, item in free:
-                    if not isinstance(item, FlowEnded):
-                        news[supplier_of(item)] = item.upto
+                news = offsets_after(item for _, item in free)
+                self.acknowledging.setdefault(inlet.id, {}).update(news)
                 if self._context.now - self._acknowledged_at >= ACKNOWLEDGE_EVERY or self._all_here(
                     inlet
                 ):
@@ -268,7 +271,25 @@ class Inlets:
         self._drop_broken(inlet)
         self._after(inlet)
 
+    def _deliver(self, inlet: Inlet, flow: InFlow, item: Item) -> None:
+        switch = inlet.switch
+        if isinstance(item, Chunk):
+            batch = Deliver(
+                inlet.id, flow.id, self._context.registry.renew(item.batch), item.nbytes
+            )
+            flow.unpaid += batch.nbytes
+            if switch is None:
+                self._context.effects.append(batch)
+            elif (now := switch.take(batch)) is not None:
+                self._context.effects += now
+            else:
+                self.consumed(inlet.id, flow.id, batch.nbytes)
+        elif isinstance(item, Mark) and switch and item.switch == switch.id and item.supplier:
+            switch.marked[inlet.id].add(item.supplier)
+
     def _after(self, inlet: Inlet) -> None:
+        if inlet.switch is not None:
+            self._plane.facts.append(SwitchAdvanced())
         if inlet.id in self._plane.stages:
             self._plane.touch(inlet.id)
         elif inlet.id not in self._plane.inlets:

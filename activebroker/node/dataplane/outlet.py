@@ -16,6 +16,8 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 
+from msgspec import structs
+
 from activebroker.events import ANY
 from activebroker.matching import (
     Chunk,
@@ -26,7 +28,7 @@ from activebroker.matching import (
     select,
     split,
 )
-from activebroker.protocol.flows import FlowEnded, StreamEnded
+from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
 from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets
 from derivation.protocol import Error
 
@@ -35,7 +37,7 @@ RETAINED = 2 * WINDOW  # bytes retained for a subscriber before the producer pau
 ENDED = 1 << 10  # bytes that a retained end of a stream counts for
 
 
-Item = Chunk | StreamEnded | FlowEnded
+Item = Chunk | StreamEnded | Mark | FlowEnded
 Carry = Callable[["OutFlow", Item], None]
 
 
@@ -356,6 +358,12 @@ class Outlet:
         for subscriber in self._open():
             self._give(subscriber, supplier, StreamEnded(0, 0, supplier, upto))
         self._finish()
+
+    def mark(self, mark: Mark) -> None:
+        """Send a mark to the subscribers on its route, after what they have been given."""
+        for flow in self.flows.values():
+            if flow.spec.subscriber in mark.route and not flow.ending:
+                self._queue(flow, structs.replace(mark, flow=flow.spec.id, inlet=flow.spec.inlet))
 
     def end_flow(
         self,

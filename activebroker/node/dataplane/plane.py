@@ -56,7 +56,12 @@ class FilterChanged:
     outcome: bool | str  # the answer to `ChangeStage`
 
 
-Fact = InputBegan | InputEnded | FilterSaved | FilterChanged
+@dataclass(frozen=True, slots=True)
+class SwitchAdvanced:
+    """Something has come to an inlet of a subscription that switches, or the inlet has ended."""
+
+
+Fact = SwitchAdvanced | InputBegan | InputEnded | FilterSaved | FilterChanged
 
 
 class Plane:

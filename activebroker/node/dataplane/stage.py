@@ -21,8 +21,9 @@ from activebroker.events import Batch
 from activebroker.filters import Envelope, RunResult
 from activebroker.matching import Chunk, split
 from activebroker.node.dataplane.changing import Changing
-from activebroker.node.dataplane.inlet import InFlow, Inlet, supplier_of
+from activebroker.node.dataplane.inlet import InFlow, Inlet, offsets_after, supplier_of
 from activebroker.node.dataplane.logged import LogOutlet
+from activebroker.node.dataplane.marking import Marking
 from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.dataplane.saving import Saving
 from activebroker.node.dataplane.states import BUSY, NEXT, StageState, Then
@@ -34,7 +35,7 @@ from activebroker.node.effects import (
     RunStage,
     SnapshotStage,
 )
-from activebroker.protocol.flows import FlowEnded, StreamEnded
+from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
 from activebroker.protocol.specs import LOG, Offset, Offsets, StageSpec, later
 from derivation.protocol import Error
 
@@ -59,7 +60,7 @@ class Stage:
         self.taken_events = 0
         self.python_events = 0
         self.cpu_seconds = 0.0
-        self._inbox: deque[tuple[InFlow | None, Item]] = deque()  # None: a hand-over's buffer
+        self._inbox: deque[tuple[InFlow | None, Item | Mark]] = deque()  # None: handed over
         self._consumed: dict[int, InFlow] = {}  # flows to which credit may be due
         self._captures = False  # a move waits for its state
         self._then = Then.GO_ON
@@ -71,6 +72,7 @@ class Stage:
         self._had: Offsets = {}  # how far the old place had come, until something comes after that
         self.changing: Changing | None = None
         self._last_change = 0
+        self.marking = Marking(spec.gated)
         self.saving = Saving(spec, inlet, outlet)
         if spec.checkpoint is not None:
             self.take_over(spec.checkpoint.inputs, spec.checkpoint.outputs)
@@ -114,14 +116,26 @@ class Stage:
         has to write."""
         return self.logs or self.spec.envelope is None or self.spec.envelope.exact
 
-    def put(self, free: list[tuple[InFlow, Item | FlowEnded]]) -> None:
+    def put(self, free: list[tuple[InFlow, Item | Mark | FlowEnded]]) -> None:
         """Take what the inlet lets through."""
         self._quiet = False
-        self._inbox.extend((flow, item) for flow, item in free if not isinstance(item, FlowEnded))
+        for flow, item in free:
+            if isinstance(item, Mark):
+                if item.supplier is not None:
+                    self.marking.arrived(item, self.saving.inputs)
+                    self._inbox.append((flow, item))
+            elif isinstance(item, FlowEnded):
+                continue
+            elif self.marking.drops(supplier_of(item)):
+                self._give_back(flow, item)
+                self.saving.covered(offsets_after([item]), _size(item))
+                self.saving.urge()
+            else:
+                self._inbox.append((flow, item))
 
     def put_first(self, items: list[Item]) -> None:
         """Take the buffer of the old place, which comes before all that the new flows brought."""
-        upto = {supplier_of(item): item.upto for item in items}
+        upto = offsets_after(items)
         self._had.update(upto)
         self.saving.first(upto)
         self.inlet.took(upto)
@@ -130,7 +144,7 @@ class Stage:
     def begin_to_recover(self, sent: Offsets) -> None:
         """Sources retain events from now on. Those that they had `sent` before may be only here,
         and so may those from sources that have ended."""
-        waiting = {supplier_of(item): item.upto for _, item in self._inbox}
+        waiting = offsets_after(item for _, item in self._inbox)
         self.saving.begin_to_recover(later(sent, waiting))
 
     @property
@@ -162,6 +176,8 @@ class Stage:
         `beside` are the suppliers at this node, the only ones that feed a filter at its suppliers.
         Only a change of the filter needs them.
         """
+        if (last := self.marking.take_last(self.inlet)) is not None:
+            self._inbox.append((None, last))
         if self.state is StageState.LOADING or self.state in BUSY:
             return None
         if self._captures:
@@ -189,8 +205,11 @@ class Stage:
             self._pass_on(flow, item)
         return change or self._finish()
 
-    def _pass_on(self, flow: InFlow | None, item: Item) -> None:
+    def _pass_on(self, flow: InFlow | None, item: Item | Mark) -> None:
         """Emit an item untouched, since the predicate has decided."""
+        if isinstance(item, Mark):
+            self.outlet.mark(item)
+            return
         if isinstance(item, Chunk):
             self.taken_events += item.batch.num_rows
             self.outlet.emit(item)
@@ -359,16 +378,16 @@ class Stage:
         """Take what has arrived and was not filtered: (supplier, item) in order."""
         if self.outlet.ended:
             self._discard()
-        taken = tuple(
-            (item.batch.supplier if isinstance(item, Chunk) else item.supplier, item)
-            for _, item in self._inbox
-        )
+        items = (item for _, item in self._inbox if not isinstance(item, Mark))
+        taken = tuple((supplier_of(item), item) for item in items)
         self._inbox.clear()
         return taken
 
-    def _passes(self, item: Item) -> bool:
+    def _passes(self, item: Item | Mark) -> bool:
         """Whether an item goes on untouched. At a relay every item does: where a predicate raises,
         the subscribers' filters report it."""
+        if isinstance(item, Mark):
+            return True
         certain = isinstance(item, StreamEnded) or item.certain
         if self.logs:
             return False
@@ -387,6 +406,8 @@ class Stage:
         most = math.inf if all_there_is else self._most_events()
         while self._next() and taken < limit and events < most:
             flow, item = self._inbox[0]
+            if isinstance(item, Mark):
+                break
             stream, _ = self._in_hand.get(supplier_of(item), item.upto)
             if self._passes(item) or stream != item.upto[0]:
                 break
@@ -415,6 +436,8 @@ class Stage:
         taken = 0
         while self._next() and taken < LOG_BYTES:
             flow, item = self._inbox.popleft()
+            if isinstance(item, Mark):
+                continue  # no switch leads through a log
             taken += _size(item)
             items.append(item)
             if isinstance(item, Chunk):
@@ -465,6 +488,8 @@ class Stage:
         """
         while self._inbox:
             flow, item = self._inbox[0]
+            if isinstance(item, Mark):
+                return True
             supplier = supplier_of(item)
             had = self._has(supplier) if self.logs else self._had.get(supplier)
             if had is None or flow is None:
@@ -479,9 +504,7 @@ class Stage:
                         self._give_back(flow, known)
                     self._inbox[0] = flow, rest
                 return True
-            self._inbox.popleft()
-            if isinstance(item, Chunk):
-                self._give_back(flow, item)
+            self._give_back(*self._inbox.popleft())
         return False
 
     def _enter(self, state: StageState) -> None:
@@ -510,13 +533,11 @@ class Stage:
     def _discard(self) -> None:
         """The filter was stopped: drop what still arrives, and give back its credit."""
         while self._inbox:
-            flow, item = self._inbox.popleft()
-            if isinstance(item, Chunk):
-                self._give_back(flow, item)
+            self._give_back(*self._inbox.popleft())
 
-    def _give_back(self, flow: InFlow | None, chunk: Chunk) -> None:
-        if flow is not None:
-            flow.consumed += chunk.nbytes
+    def _give_back(self, flow: InFlow | None, item: Item | Mark) -> None:
+        if flow is not None and isinstance(item, Chunk):
+            flow.consumed += item.nbytes
             self._consumed[flow.id] = flow
 
 
