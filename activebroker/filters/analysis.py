@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pyarrow as pa
 
 import predicate_extract
 from activebroker.core.errors import UnknownField, suggestion
 from activebroker.events import ANY, EventType, type_of
+from activebroker.filters.definitions import subtypes
 from activebroker.filters.filter import FunctionFilter
 from activebroker.filters.payload import FilterSpec
 from predicate_extract import Extraction, Predicate
@@ -15,7 +18,8 @@ from predicate_extract import Extraction, Predicate
 def analyse(spec: FilterSpec, input_type: EventType, header: bool = True) -> Extraction:
     """Find the predicate of a filter on events of a type; without `header`, on their contents.
 
-    Raises UnknownField where the filter reads a field that the type lacks.
+    Raises UnknownField where the filter reads a field that the type lacks, as do the subtypes
+    that the filter names.
     """
     schema = None if input_type is ANY else input_type.schema
     content = None if input_type is ANY or input_type.generic else input_type.cls
@@ -27,7 +31,7 @@ def analyse(spec: FilterSpec, input_type: EventType, header: bool = True) -> Ext
         target, *args, schema=schema, content=content, parameters=spec.values, header=header
     )
     if schema is not None:
-        _check_fields(extraction, input_type)
+        _check_fields(spec, extraction, input_type)
     return extraction
 
 
@@ -42,11 +46,15 @@ def predicate_of(filter: object, event_type: type | pa.Schema) -> Predicate:
     return analyse(spec, spec.input_type(type_of(event_type)), header=False).predicate
 
 
-def _check_fields(extraction: Extraction, input_type: EventType) -> None:
+def _check_fields(spec: FilterSpec, extraction: Extraction, input_type: EventType) -> None:
     for use in extraction.fields:
         name = use.path[0]
         if use.guarded or name in input_type.schema.names or hasattr(input_type.cls, name):
             continue
+        with suppress(Exception):  # if it cannot be pickled, `pack` tells that
+            special = subtypes(spec.classes, input_type)
+            if any(name in EventType.of(each).schema.names for each in special):
+                continue
         raise UnknownField(
             f"Filter {extraction.name} reads the field {name!r} (line {use.line} of "
             f"{extraction.filename}), which events of type {input_type.name} lack."

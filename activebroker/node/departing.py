@@ -130,8 +130,10 @@ class Departing:
     def note_lost(self, peer: str) -> None:
         """Note the events that may not have come to a peer from which this node parts."""
         link = self._peers.links.get(peer)
-        sent = self._events_of(link.unacknowledged_bodies()) if link is not None else ()
-        self._note((*sent, *self._waiting_for(peer)))
+        bodies = link.unacknowledged_bodies() if link is not None else ()
+        # What filters here have made is of the same streams, and must not be published.
+        own = (each for each in bodies if isinstance(each[0], Events) and each[0].original)
+        self._note((*self._events_of(own), *self._waiting_for(peer)))
 
     def acknowledged(self) -> dict[int, int]:
         """By supplier's outlet: all events before this number were taken over by all their

@@ -59,7 +59,9 @@ class Events(Message, frozen=True):
     type: str  # fingerprint
     certain: bool  # the predicate raises on none of the rows
     upto: Offset  # after the batch
-    shares: Annotated[tuple[Share, ...], msgspec.Meta(max_length=MOST_TO)] = ()  # none: all get all
+    # Empty if each flow gets all rows.
+    shares: Annotated[tuple[Share, ...], msgspec.Meta(max_length=MOST_TO)] = ()
+    original: bool = True  # it comes from the supplier itself, not from a stage
 
 
 class StreamEnded(Message, frozen=True):

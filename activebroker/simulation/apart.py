@@ -30,7 +30,10 @@ Drawn = tuple[tuple[Step, ...], tuple[Fault, ...]]
 
 def vary(scenario: Scenario) -> Scenario:
     """The scenario, or one of a rare kind that is made of it."""
-    scenario = _vary(scenario)
+    plain, scenario = scenario, _vary(scenario)
+    rng = random.Random(f"chained {scenario.seed}")
+    if (scenario.steps, scenario.faults) == (plain.steps, plain.faults) and rng.random() < 0.3:
+        scenario = chained(rng, scenario)
     rng = random.Random(f"switching {scenario.seed}")
     return switching(rng, scenario) if rng.random() < 0.2 else scenario
 
@@ -54,9 +57,6 @@ def switching(rng: random.Random, scenario: Scenario) -> Scenario:
 def _vary(scenario: Scenario) -> Scenario:
     seed, options = scenario.seed, scenario.options
     steps, faults = scenario.steps, scenario.faults
-    rng = random.Random(f"chained {seed}")
-    if rng.random() < 0.15:
-        return chained(rng, scenario)
     rng = random.Random(f"rejoin {seed}")
     if rng.random() < 0.06 and options.blob < HEAVY:
         return rejoining(rng, scenario)

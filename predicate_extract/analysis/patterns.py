@@ -133,7 +133,11 @@ class Matching:
                 pattern, got.value, got.state, lambda after: self._all_of(others, after, then)
             )
 
-        return bind(read(state), go)
+        try:
+            part = read(state)
+        except Weaken as weaken:  # the tests before it still count
+            return self._run.stop(weaken, pattern, self._frame)
+        return bind(part, go)
 
     def _sequence(
         self,

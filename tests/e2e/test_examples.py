@@ -74,7 +74,11 @@ def errors(module: ModuleType, got: Any) -> None:
     assert lost == ["ZeroDivisionError: float division by zero"]
 
 
-CHECKS = [paper_example, stateful, keyed, move, reconfigure, transform, untyped, errors]
+def video(module: ModuleType, got: Any) -> None:
+    assert got == ({"camera": 20}, [module.shoot(number) for number in range(40)])
+
+
+CHECKS = [paper_example, stateful, keyed, move, reconfigure, transform, untyped, errors, video]
 each_example = pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
 HOT = [108.0, 108.5, 109.0, 109.5]
 

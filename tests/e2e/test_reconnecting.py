@@ -143,6 +143,20 @@ def test_a_restarted_broker_costs_no_event(broker: Broker, at: str) -> None:
     assert filtered == plain[::2]
 
 
+def test_a_subscription_that_has_switched_comes_back_to_its_new_channel(broker: Broker) -> None:
+    with ab.connect(broker.address, KEY) as fabric:
+        numbers = fabric.channel("numbers", object)
+        events, supplier = numbers.subscribe(timeout=PATIENCE), numbers.supplier("S")
+        events.switch(even)
+        before = fabric._membership._runtime
+        broker.die()
+        broker.start()
+        eventually(lambda: fabric._membership._runtime is not before)
+        supplier.publish_batch([1, 2, 3, 4])
+        numbers.close()
+        assert [event.content for event in events] == [2, 4]
+
+
 def play_cuts(broker: Broker, *names: str) -> tuple[list[int], int]:
     """What a consumer sees while some of two processes are cut off twice, and how many there were;
     frames are on their way then."""

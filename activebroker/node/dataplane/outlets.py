@@ -292,7 +292,8 @@ class Outlets:
         batch = spec.outlet, item.upto, item.batch.supplier, item.batch.type
         # Share only the last batch: to join an earlier one could overtake what this flow has sent.
         if not shipments or shipments[-1].batch != batch or len(shipments[-1].parts) == MOST_TO:
-            shipments.append(Shipment(batch, self._plane.outlets[spec.outlet].by_seq, []))
+            outlet = self._plane.outlets[spec.outlet]
+            shipments.append(Shipment(batch, outlet.by_seq, outlet.supplier is not None, []))
         shipments[-1].parts.append((item, (spec.id, spec.inlet)))
 
     def _rewind(self, outlet_id: int, flow_id: int, since: Offsets) -> None:

@@ -22,6 +22,7 @@ class Shipment:
 
     batch: object  # tells that batch from others
     by_seq: bool  # its rows are told apart by their sequence numbers
+    original: bool  # the outlet is a supplier's
     parts: list[tuple[Chunk, To]]
 
     def messages(self) -> Iterator[tuple[Events, Chunk]]:
@@ -33,7 +34,7 @@ class Shipment:
             yield joined
             return
         for chunk, flows in selections.values():
-            yield _head(chunk, flows), chunk
+            yield self._head(chunk, flows), chunk
 
     def _joined(self, selections: list[tuple[Chunk, list[To]]]) -> tuple[Events, Chunk] | None:
         chunks = [chunk for chunk, _ in selections]
@@ -52,13 +53,11 @@ class Shipment:
             Share(len(flows), chunk.certain, np.packbits(np.isin(rows, its)).tobytes())
             for (chunk, flows), its in zip(selections, offsets, strict=True)
         )
-        return _head(whole, [to for _, flows in selections for to in flows], shares), whole
+        return self._head(whole, [to for _, flows in selections for to in flows], shares), whole
 
-
-def _head(chunk: Chunk, to: Sequence[To], shares: tuple[Share, ...] = ()) -> Events:
-    batch = chunk.batch
-    type_ = batch.type.fingerprint
-    return Events(tuple(to), batch.supplier, type_, chunk.certain, chunk.upto, shares)
+    def _head(self, chunk: Chunk, to: Sequence[To], shares: tuple[Share, ...] = ()) -> Events:
+        supplier, type_ = chunk.batch.supplier, chunk.batch.type.fingerprint
+        return Events(tuple(to), supplier, type_, chunk.certain, chunk.upto, shares, self.original)
 
 
 def shares_of(head: Events) -> dict[To, Share | None]:

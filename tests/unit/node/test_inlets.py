@@ -89,6 +89,7 @@ def test_what_cannot_be_read_ends_the_subscription(parts: Parts, what: str) -> N
 
 def test_credit_goes_back_in_steps(parts: Parts) -> None:
     parts.inlets.receive("east", opened(2, 9), ())
+    parts.inlets.arrived(Arrival(9, 2, chunk(5, size=2 * CREDIT_STEP)))
     parts.inlets.consumed(9, 2, CREDIT_STEP - 1)
     assert parts.take() == []
     parts.inlets.consumed(9, 2, 5)

@@ -28,11 +28,13 @@ class Sent:
     def shown(self) -> list[tuple[int, Any]]:
         return [(flow, groups(item)) for flow, item in self.items]
 
-    def open(self, flow: int, predicate: Interest = EVERYTHING, since: int = 0) -> None:
+    def open(
+        self, flow: int, predicate: Interest = EVERYTHING, since: int = 0, at: str = "there"
+    ) -> None:
         offsets = {"A": (1, since)} if since else {}
         subscriber = f"inlet {50 + flow}"
         spec = FlowSpec(
-            flow, 1, "here", 50 + flow, "there", predicate, since=offsets, subscriber=subscriber
+            flow, 1, "here", 50 + flow, at, predicate, since=offsets, subscriber=subscriber
         )
         self.outlet.open(spec)
 
@@ -84,7 +86,7 @@ def test_a_changed_predicate_holds_for_what_comes_next(sent: Sent) -> None:
 
 def test_without_credit_events_wait_and_the_outlet_is_not_ready(sent: Sent) -> None:
     sent.open(1)
-    sent.open(2)
+    sent.open(2, at="elsewhere")
     for number in range(3):
         sent.outlet.emit(chunk(number, size=BIG))
     assert [item for item in sent.shown if item[0] == 1] == [(1, [0]), (1, [1])]
@@ -93,6 +95,20 @@ def test_without_credit_events_wait_and_the_outlet_is_not_ready(sent: Sent) -> N
         sent.outlet.return_credit(flow, BIG)
     assert sent.shown[-2:] == [(1, [2]), (2, [2])]
     assert sent.outlet.ready
+
+
+def test_a_flow_without_credit_goes_along_with_others_to_its_node_once(sent: Sent) -> None:
+    sent.open(1)
+    sent.open(2)
+    for number in range(3):
+        assert sent.outlet.ready
+        sent.outlet.emit(chunk(number, size=BIG))
+        sent.outlet.return_credit(2, BIG)
+    assert sent.shown[-2:] == [(1, [2]), (2, [2])] and not sent.outlet.ready
+    sent.outlet.emit(chunk(3))
+    assert sent.shown[-2:] == [(2, [2]), (2, [3])]
+    sent.outlet.return_credit(1, 2 * BIG)
+    assert sent.shown[-1] == (1, [3]) and sent.outlet.ready
 
 
 def test_a_flow_that_is_closed_holds_up_nobody(sent: Sent) -> None:

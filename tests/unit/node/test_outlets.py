@@ -89,6 +89,7 @@ def test_no_event_overtakes_another_where_flows_share_batches(parts: Parts) -> N
     parts.outlets.receive(CreditReturned(2, 1, WINDOW + 2000))
     parts.publish(1, first=1, size=WINDOW + 1000)
     parts.publish(2, first=2)
+    parts.publish(3, first=3)
     parts.take()
     parts.outlets.receive(CreditReturned(2, 1, 2 * WINDOW))
     parts.outlets.receive(CreditReturned(3, 1, 4 * WINDOW))
@@ -98,7 +99,7 @@ def test_no_event_overtakes_another_where_flows_share_batches(parts: Parts) -> N
         assert isinstance(body, Events)
         for id, _ in body.to:
             order[id].append(body.upto[1])
-    assert order == {2: [3], 3: [2, 3]}
+    assert order == {2: [4], 3: [3, 4]}
 
 
 def test_what_is_retained_goes_when_it_is_acknowledged(parts: Parts) -> None:

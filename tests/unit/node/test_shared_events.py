@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import pytest
-from chunks_for_tests import NOTE, chunk, groups
+from chunks_for_tests import NOTE, chunk, envelope, groups
+from hypothesis import given
+from hypothesis import strategies as st
 from peer_for_tests import Peer
 
+from activebroker.core.errors import ProtocolError
 from activebroker.events import TypeRegistry, describe, dump
-from activebroker.matching import EVERYTHING, Interest
+from activebroker.matching import EVERYTHING, Interest, Selection
+from activebroker.node.dataplane import outlets
+from activebroker.node.dataplane.sharing import Shipment, part_of, shares_of
 from activebroker.node.effects import (
     BatchPublished,
     Deliver,
@@ -17,8 +22,8 @@ from activebroker.node.effects import (
     SupplierDrained,
 )
 from activebroker.node.node import Node
-from activebroker.protocol.flows import MOST_TO, Events, FlowEnded, FlowOpened, TypeAnnounced
-from activebroker.protocol.specs import FlowSpec, Member
+from activebroker.protocol.flows import Events, FlowEnded, FlowOpened, Share, TypeAnnounced
+from activebroker.protocol.specs import FlowSpec, Member, StageSpec
 from predicate_extract import Predicate
 
 
@@ -48,23 +53,64 @@ def test_a_batch_goes_once_to_each_node_and_an_end_after_it(node: Node) -> None:
     for spec in (flow(1, "user"), flow(2, "other"), flow(3, "user"), flow(4, "user", "group > 1")):
         node.outlets.open_flow(spec)
     effects = node.handle(BatchPublished(5, chunk(1, 2).batch), 0.0)
-    assert sent(user, effects) == [((1, 10), (3, 30)), ((4, 40),)]
+    assert sent(user, effects) == [((1, 10), (3, 30), (4, 40))]
     assert sent(other, effects) == [((2, 20),)]
     node.outlets.publish(5, chunk(2, 3, first=2))
     node.outlets.close(5, finished=True)
     effects = node.handle(SupplierDrained(5, True), 0.0)
-    assert sent(user, effects) == [((1, 10), (3, 30)), ((4, 40),), *["FlowEnded"] * 3]
+    assert sent(user, effects) == [((1, 10), (3, 30), (4, 40)), *["FlowEnded"] * 3]
 
 
-def test_more_flows_than_a_message_may_name_share_a_few(node: Node) -> None:
+def test_more_flows_than_a_message_may_name_share_a_few(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(outlets, "MOST_TO", 64)
     user = Peer(node, "user")
     node.outlets.open(5, "notes", "A")
-    for id in range(2 * MOST_TO + 1):
+    for id in range(129):
         node.outlets.open_flow(flow(id, "user"))
     said = user.heard(node.handle(BatchPublished(5, chunk(1, 2).batch), 0.0))
     to = [each.to for each in said if isinstance(each, Events)]
-    assert [len(each) for each in to] == [MOST_TO, MOST_TO, 1]
-    assert [id for each in to for id, _ in each] == [*range(2 * MOST_TO + 1)]
+    assert [len(each) for each in to] == [64, 64, 1]
+    assert [id for each in to for id, _ in each] == [*range(129)]
+
+
+@given(st.lists(st.sets(st.integers(0, 19), min_size=1), min_size=1, max_size=5), st.booleans())
+def test_any_selections_cross_once_and_arrive_as_they_were(
+    wanted: list[set[int]], by_seq: bool
+) -> None:
+    selection = Selection(chunk(*range(20)))
+    parts = [
+        (selection.of(flow(0, "", f"group IN {(*sorted(rows), -1)}").interest), (id, id))
+        for id, rows in enumerate(wanted)
+    ]
+    crossed, arrived = [], {}
+    for head, whole in Shipment(None, by_seq, True, parts).messages():
+        crossed += groups(whole)
+        for to, share in shares_of(head).items():
+            part = whole if share is None else part_of(whole, share)
+            arrived[to] = groups(part), part.nbytes
+    assert sorted(crossed) == sorted(set().union(*wanted))
+    assert arrived == {to: (groups(part), part.nbytes) for part, to in parts}
+
+
+@pytest.mark.parametrize("rows", [b"", b"\0", b"\x0f", b"\xff\xff"])
+def test_a_bitmap_that_does_not_fit_is_refused(rows: bytes) -> None:
+    with pytest.raises(ProtocolError, match="no selection from 3 events"):
+        part_of(chunk(1, 2, 3), Share(1, True, rows))
+
+
+def test_what_a_filter_has_made_is_not_published_again(node: Node) -> None:
+    """It has the stream and the sequence numbers of the supplier's own events."""
+    node.outlets.open(5, "notes", "A", stream=1)
+    made = node.stages.open(StageSpec(6, "made", "python", envelope(exact=False), "here")).outlet
+    node.outlets.open_flow(FlowSpec(1, 6, "here", 10, "user", subscriber="inlet 10"))
+    node.outlets.open_flow(flow(2, "user", "group = 2"))
+    node.registry.register(NOTE)
+    made.emit(chunk(-1, -2))
+    node.handle(BatchPublished(5, chunk(1, 2).batch), 0.0)
+    again = node.departed("lost").unacknowledged_of("notes", "A")
+    assert [note.group for batch in again for note in batch.contents()] == [2]
 
 
 def test_it_is_read_once_for_all_inlets_and_those_that_are_gone_are_passed_over(node: Node) -> None:
@@ -75,10 +121,10 @@ def test_it_is_read_once_for_all_inlets_and_those_that_are_gone_are_passed_over(
         TypeAnnounced(describe(NOTE)), *(FlowOpened(inlet, inlet, 91, ()) for inlet in (7, 8, 9))
     )
     node.handle(InletClosed(8), 0.0)
-    given = chunk(1, 2, 3)
-    head = Events(((7, 7), (8, 8), (9, 9), (1, 10)), "A", NOTE.fingerprint, True, given.upto)
-    effects = peer.say((head, dump(given.batch)))
+    notes = chunk(1, 2, 3)
+    head = Events(((7, 7), (8, 8), (9, 9), (1, 10)), "A", NOTE.fingerprint, True, notes.upto)
+    effects = peer.say((head, dump(notes.batch)))
     delivered = [each for each in effects if isinstance(each, Deliver)]
     assert [each.inlet for each in delivered] == [7, 9]
     assert delivered[0].batch is delivered[1].batch
-    assert len(delivered[0].batch) == len(groups(given))
+    assert len(delivered[0].batch) == len(groups(notes))
