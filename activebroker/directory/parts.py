@@ -171,6 +171,13 @@ class Root(_Channel):
     def info(self) -> ChannelInfo:
         return ChannelInfo(self.name, self.type, None)
 
+    def offsets_at(self, node: str, offsets: Offsets) -> Offsets:
+        """The offsets without those of suppliers at other nodes, which may be thousands."""
+        if not offsets:
+            return offsets
+        elsewhere = {each.supplier for each in self.outlets.values() if each.node != node}
+        return {name: offsets[name] for name in offsets if name not in elsewhere}
+
 
 @dataclass(slots=True, eq=False)
 class Derived(_Channel):

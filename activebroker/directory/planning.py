@@ -117,7 +117,10 @@ def plan_move(
                 origin=before[0].inlet.node if before else None,
             )
         )
-        sources[flow.id] = outlet, flow.spec(after, began=parent.subscribers.get(channel.name))
+        began = parent.subscribers.get(channel.name, {})
+        if not parent.recovers:
+            began = parent.root.offsets_at(outlet.node, began)
+        sources[flow.id] = outlet, flow.spec(after, began=began)
         suppliers += [(supplier, stage.node) for supplier in graph.suppliers(outlet)]
 
     new_outlets = {stage.node: Outlet(stage.id, stage.node) for stage in new}
@@ -129,7 +132,10 @@ def plan_move(
             flow = Flow(graph.new_id(), channel, outlet, inlet)
             out_flows.append(flow)
             after = tuple(each.id for each in old_flows if each.inlet.id == inlet.id)
-            outputs[node].append(flow.spec(after, began=channel.subscribers.get(inlet.subscriber)))
+            began = channel.subscribers.get(inlet.subscriber, {})
+            if stays:
+                began = parent.root.offsets_at(node, began)
+            outputs[node].append(flow.spec(after, began=began))
 
     plan = Plan(
         move=graph.new_id(),

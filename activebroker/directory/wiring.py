@@ -81,6 +81,8 @@ class Wiring:
         calls: Calls = []
         for flow, (relay, subscriber) in zip(flows, joined, strict=True):
             since = began = whole if subscriber in new else {}
+            if not channel.recovers:  # each outlet has the streams of its own node
+                since = began = channel.root.offsets_at(flow.outlet.node, since)
             if relay is not None:
                 # What the relay was sent before has holes for a new subscriber.
                 since = relay.subscribers[subscriber] = dict(relay.since)

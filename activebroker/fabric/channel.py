@@ -345,7 +345,11 @@ class Channel(Bound):
         membership.at_place(to, lambda place: membership.move(self.name, place, timeout))
 
     def close(self) -> None:
-        """End the channel and all that is derived from it, after what was published."""
+        """End the channel and all that is derived from it, after what was published.
+
+        Events that are held up for more than 5 s in the filters above a derived channel do not
+        reach it any more; the directory logs that.
+        """
         self._membership.close_channel(CloseChannel(self.name))
 
     @property

@@ -11,7 +11,7 @@ import numpy as np
 from activebroker.events import ANY, Batch, Event, Reading, dump
 from activebroker.matching.interest import EVERYTHING, Interest
 from predicate_extract import Always, Const, Predicate
-from predicate_extract.algebra.header import IS, SUPPLIER, TYPE, reader
+from predicate_extract.algebra.header import HEADER, IS, SUPPLIER, TYPE, reader
 from predicate_extract.algebra.substitution import substituted
 from predicate_extract.backends.columns import Mask, mask
 
@@ -118,7 +118,7 @@ class Selection:
 
     def _judge(self, predicate: Predicate) -> Mask:
         batch = self._chunk.batch
-        if _reads_origin(predicate):
+        if header := _reads_header(predicate):
             predicate = _for_origin(predicate, batch.supplier, batch.type.names)
         if isinstance(predicate, Always):  # no column is made, and no object
             return Mask(np.full(batch.num_rows, predicate.value), None)
@@ -127,7 +127,10 @@ class Selection:
         if self._read is None:
             self._read = batch.read()
         _, events, unreadable = self._read
-        answers = [_answer(predicate, event) for event in events]
+        answers = [
+            _answer(predicate, each) if header else predicate.evaluate(each.content)
+            for each in events
+        ]
         for each in unreadable:
             answers.insert(each.row, None)
         true, raised = ([each is wanted for each in answers] for wanted in (True, None))
@@ -142,8 +145,8 @@ def _answer(predicate: Predicate, event: Event) -> bool | None:
 
 
 @lru_cache(maxsize=1 << 16)
-def _reads_origin(predicate: Predicate) -> bool:
-    return any(each.path[:1] in (SUPPLIER.path, TYPE.path, IS.path) for each in predicate.fields())
+def _reads_header(predicate: Predicate) -> bool:
+    return any(each in HEADER.values() or each.path[:1] == IS.path for each in predicate.fields())
 
 
 @lru_cache(maxsize=4096)

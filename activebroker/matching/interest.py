@@ -13,6 +13,8 @@ from predicate_extract.algebra import sets
 
 log = logging.getLogger(__name__)
 
+EFFORT = 0.05  # to shorten, some milliseconds: the directory's node does nothing else meanwhile
+
 
 class Interest(msgspec.Struct, frozen=True, cache_hash=True, omit_defaults=True, dict=True):
     """The same value in messages, in the directory's picture and at outlets."""
@@ -38,7 +40,7 @@ class Interest(msgspec.Struct, frozen=True, cache_hash=True, omit_defaults=True,
         """One predicate that matches all that is wanted."""
         if self.predicate is None or self.further == TRUE:
             return self.predicate or TRUE
-        return sets.intersection([self.predicate, self.further])
+        return sets.intersection([self.predicate, self.further], effort=EFFORT)
 
 
 EVERYTHING = Interest()
@@ -51,7 +53,7 @@ def union(interests: Iterable[Interest], certain: bool = True) -> Interest:
 
 @lru_cache(maxsize=64)  # each relay of a channel asks at each change, mostly for the same
 def _union(interests: tuple[Interest, ...]) -> str:
-    return sets.union(each.whole for each in interests).to_json()
+    return sets.union((each.whole for each in interests), effort=EFFORT).to_json()
 
 
 @lru_cache(maxsize=4096)

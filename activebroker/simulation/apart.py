@@ -95,6 +95,10 @@ def _vary(scenario: Scenario) -> Scenario:
     rng = random.Random(f"noticed {seed}")
     if rng.random() < 0.25:
         options = replace(options, noticed=rng.choice((0.001, 0.05, 0.3)))
+    rng = random.Random(f"backlog {seed}")
+    if rng.random() < 0.25 and any(step.do == "open supplier" and step.choice for step in steps):
+        # The end of a stream waits for its filter, and is handed over.
+        options = replace(options, work=min(0.2, 20 * options.slowest))
     rng = random.Random(f"keyed {seed}")
     if rng.random() < 0.12:
         steps = _sorted(*keyed(rng, steps))

@@ -6,14 +6,16 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 
-from activebroker.simulation.scenario import CHAINED, HEAVY, Do, Fault, Scenario, Step
+from activebroker.simulation.scenario import CHAINED, HEAVY, Do, Fault, FaultKind, Scenario, Step
 
 LAST = -1  # as an object: the channel that was derived last
 # Of `reference.CHAINED`: so many of the first have no parameters, and no state.
 PLAIN, STATELESS, ALL = 3, 6, 8
+WITH_PARAMETERS = 3, 6
+HOLDS: tuple[FaultKind, ...] = "cut", "cut", "slow"
 CHANGES: dict[Do, int] = {  # how often in relation
     "subscribe": 6,
-    "reconfigure": 5,
+    "reconfigure": 2,
     "unsubscribe": 2,
     "derive": 3,
     "move": 3,
@@ -47,10 +49,14 @@ def chained(rng: random.Random, scenario: Scenario) -> Scenario:
     steps = [Step(0.0, "open supplier", source + each) for each in range(pick((1, 1, 2)))]
     links = [STATELESS] * pick((1, 1, 2)) + [ALL]
     steps += [derive((1 + n) * turn, LAST, among) for n, among in enumerate(links)]
+    changes = rng.choices(list(CHANGES), list(CHANGES.values()), k=pick((1, 2, 3, 4)))
+    if not rejoining and rng.random() < 0.4:
+        steps[-1] = replace(steps[-1], choice=CHAINED + pick(WITH_PARAMETERS))
+        changes[0] = "reconfigure"
     at = begin = (1 + len(links)) * turn
     steps.append(Step(at, "subscribe", number(), LAST, pick((0, 0, 1))))
     faults = []
-    for do in rng.choices(list(CHANGES), list(CHANGES.values()), k=pick((1, 2, 3, 4))):
+    for do in changes:
         at += rng.uniform(0.5, 2.0) * turn
         step = Step(at, "subscribe" if rejoining else do, number(), number(), 0, number())
         if do == "derive":
@@ -59,8 +65,9 @@ def chained(rng: random.Random, scenario: Scenario) -> Scenario:
             steps.append(replace(step, choice=number()) if step.do == "reconfigure" else step)
         steps.append(publish(at - rng.random() * turn / 2))
         if rng.random() < 0.5:  # so that events are on their way for long
-            held = pick((0.5, 2.0))
-            faults.append(Fault(at - turn / 2, pick(("cut", "slow")), number(), number(), held))
+            held = pick((2, 5)) * min(turn, 0.4)
+            host, kind = pick((source, source, number())), pick(HOLDS)
+            faults.append(Fault(at - turn / 2, kind, host, number(), held))
     if rejoining:
         gone, seconds = rng.uniform(begin, at), rng.uniform(12.0, 20.0)
         others = options.brokers + options.sources + options.sinks

@@ -2,8 +2,8 @@
 
 `|` and `&` keep all three results, so that a predicate can stand for its filter. Routing only asks
 whether an event matches (true or raised), and can shorten predicates much more. With a `schema`,
-answers hold for the contents of that schema. The effort is bounded: beyond it, results are still
-right, but not as short or as sharp.
+answers hold for the contents of that schema. The search is bounded, in proportion to `effort`:
+beyond that, results are still right, but not as short or as sharp.
 """
 
 from __future__ import annotations
@@ -28,17 +28,21 @@ def overlaps(one: Predicate, two: Predicate, schema: pa.Schema | None = None) ->
     return Solver([one, two], schema).possible((one, MATCHES), (two, MATCHES))
 
 
-def union(predicates: Iterable[Predicate], schema: pa.Schema | None = None) -> Predicate:
+def union(
+    predicates: Iterable[Predicate], schema: pa.Schema | None = None, effort: float = 1.0
+) -> Predicate:
     """A predicate that matches exactly what any of these matches. Parts that the others cover are
     left out; ranges and sets are merged.
 
     >>> str(union(map(Predicate.parse, ["x > 5", "x > 3", "s = 'a'", "s = 'b'"])))
     "x > 3 OR s IN ('a', 'b')"
     """
-    parts = _with_sets_merged(part for each in predicates for part in pieces(each, Or))
+    parts = _with_sets_merged(
+        part for each in predicates for part in pieces(each, Or) if part != FALSE
+    )
     if TRUE in parts:
         return TRUE
-    solver = Solver(parts, schema)
+    solver = Solver(parts, schema, effort)
     if solver.covers(joined(Or, parts), TRUE):
         return TRUE
     for at in reversed(range(len(parts))):
@@ -54,7 +58,9 @@ def union(predicates: Iterable[Predicate], schema: pa.Schema | None = None) -> P
     return joined(Or, kept)
 
 
-def intersection(predicates: Iterable[Predicate], schema: pa.Schema | None = None) -> Predicate:
+def intersection(
+    predicates: Iterable[Predicate], schema: pa.Schema | None = None, effort: float = 1.0
+) -> Predicate:
     """A predicate that matches exactly what `a & b & …` matches: what a chain of filters needs,
     which includes the events on which an earlier filter raises. `FALSE` if there surely is nothing.
 
@@ -62,7 +68,7 @@ def intersection(predicates: Iterable[Predicate], schema: pa.Schema | None = Non
     'x > 5'
     """
     parts = [part for each in predicates for part in pieces(each, And)]
-    solver = Solver(parts, schema)
+    solver = Solver(parts, schema, effort)
     return FALSE if solver.covers(FALSE, joined(And, parts)) else _shortened(parts, solver)
 
 

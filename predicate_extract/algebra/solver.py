@@ -67,9 +67,11 @@ class _Test:
 class Solver:
     """Answers questions about predicates that are made of the conditions of the given ones."""
 
-    def __init__(self, predicates: Iterable[Predicate], schema: pa.Schema | None) -> None:
+    def __init__(
+        self, predicates: Iterable[Predicate], schema: pa.Schema | None, effort: float = 1.0
+    ) -> None:
         self._schema = schema
-        self._steps = STEPS
+        self._steps = STEPS * effort
         self._variables: dict[object, int] = {}
         # By condition and by each result that it can have, what that says about the variables.
         self._boxes: dict[Predicate, dict[int, Box]] = {}
@@ -77,7 +79,7 @@ class Solver:
         for condition in dict.fromkeys(c for each in predicates for c in _conditions(each)):
             if (test := _test(condition)) is not None:
                 about[test.of][condition] = test
-        trials = TRIALS
+        trials = TRIALS * effort
         for term, tests in about.items():
             domain = Domain.of(term, schema)
             constants = [const for test in tests.values() for const in test.constants]

@@ -8,6 +8,7 @@ import secrets
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from itertools import islice
@@ -191,6 +192,20 @@ def test_a_chain_stays_narrow_when_a_broker_and_a_subscriber_die(
     meter.channel.close()
     assert numbers(events) == [0, 2, 4, 6, 8]
     brokers.pid("dallas")  # it is back, for other tests
+
+
+def slowly(reading: Reading) -> bool:
+    time.sleep(0.01)
+    return True
+
+
+def test_a_channel_ends_after_what_is_in_the_filters_above_it(fabric: ab.Fabric) -> None:
+    meter = Meter(fabric)
+    last = meter.channel.derive(slowly, at="atlanta").derive(Below, at="dallas")
+    events = last.subscribe()
+    meter.supplier.publish_batch(READINGS[:10])
+    last.close()
+    assert numbers(events) == [*range(10)]
 
 
 def test_each_hop_says_what_it_is_sent_and_why(fabric: ab.Fabric) -> None:

@@ -333,16 +333,15 @@ class Outlet:
         self.offsets[supplier] = chunk.upto
         selection = Selection(chunk)
         for subscriber in self._open():
+            if (flow := subscriber.flow) is not None:
+                flow.offered_events += rows
+                flow.offered_bytes += nbytes
             if supplier in subscriber.since:
                 self._emit_since(subscriber, chunk)
                 continue
-            flow = subscriber.flow
             # On objects, a predicate costs as much as a filter that only looks at them.
             beside = flow is not None and flow.beside and chunk.batch.type is ANY
             part = doubted(chunk) if beside else selection.of(subscriber.interest)
-            if flow is not None:
-                flow.offered_events += rows
-                flow.offered_bytes += nbytes
             if part is not None:
                 self._put(subscriber, supplier, part)
         self._finish()
