@@ -163,6 +163,9 @@ class Moves:
         planned.commit(self._graph)
         self._checkpoints.accept(channel.name)
         self._wiring.expect(planned.new_flows)
+        if isinstance(channel.parent, Derived) and not planned.old_stages:
+            # It was at its suppliers, and there were none: only now its parent has this subscriber.
+            yield from self._wiring.connect(channel.parent)
         if outcome is Outcome.OVERDUE:
             blame = yield from self._blame(planned)
             raise MoveFailed(f"Channel {name!r} is still moving: {reason}{blame}.")

@@ -68,6 +68,9 @@ class Wiring:
         """Give every inlet of a channel a flow from every outlet."""
         missing = list(self.graph.missing(channel))
         self.check((outlet.node, inlet.node) for outlet, inlet in missing)
+        if isinstance(channel, Derived) and not channel.outlets:  # all that will come is for these
+            for inlet in channel.inlets.values():
+                channel.subscribers.setdefault(inlet.subscriber, {})
         new = {inlet.subscriber for _, inlet in missing} - channel.subscribers.keys()
         whole: Offsets = {}
         if isinstance(channel, Derived) and new:

@@ -79,5 +79,8 @@ def chained(rng: random.Random, scenario: Scenario) -> Scenario:
             due = rng.uniform(begin, at + 2 * turn)
             faults.append(Fault(due, "crash", host, seconds=pick((0.0, 0.05, 0.5))))
         steps.append(publish(at + 2 * turn))
+        if rng.random() < 0.15:  # suppliers come when all that has happened
+            steps = [replace(s, at=at + turn) if s.do == "open supplier" else s for s in steps]
+            steps.append(publish(at + 3 * turn))
     steps.sort(key=lambda step: step.at)
     return Scenario(scenario.seed, options, tuple(steps), tuple(faults))

@@ -194,6 +194,18 @@ def test_a_chain_stays_narrow_when_a_broker_and_a_subscriber_die(
     brokers.pid("dallas")  # it is back, for other tests
 
 
+def test_a_chain_may_move_before_it_has_a_supplier(fabric: ab.Fabric) -> None:
+    readings = fabric.channel("readings", Reading)
+    even = readings.derive(lambda r: r.n % 2 == 0)
+    first = even.derive(Below)
+    events = first.subscribe()
+    first.move(to="dallas")
+    even.move(to="atlanta")
+    readings.supplier().publish_batch(READINGS)
+    readings.close()
+    assert numbers(events) == [0, 2, 4, 6, 8]
+
+
 def slowly(reading: Reading) -> bool:
     time.sleep(0.01)
     return True
