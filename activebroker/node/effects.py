@@ -235,10 +235,10 @@ class Deliver(Struct, frozen=True):
 
 
 class SwitchSubscription(Struct, frozen=True):
-    """The subscription of the inlet `old` goes on with the inlet `new`, of another channel."""
+    """The subscription of the inlet `old` goes on with `inlet`, of another channel."""
 
     old: int
-    new: int
+    inlet: int
 
 
 class EndSubscription(Struct, frozen=True):

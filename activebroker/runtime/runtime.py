@@ -527,7 +527,9 @@ class Runtime:
         told = instead(effect, self._node.plane.stages, error)
         if told is None:
             raise error
-        if isinstance(effect, Deliver) and (queue := self._queues.pop(effect.inlet, None)):
+        if isinstance(effect, Deliver | SwitchSubscription) and (
+            queue := self._queues.pop(effect.inlet, None)
+        ):
             queue.end(ActiveBrokerError(f"Node {self.name!r} could not deliver: {error!r}"))
         log.error("node %r could not %s", self.name, type(effect).__name__, exc_info=error)
         # Not at once: effects that follow this one come first.

@@ -501,7 +501,7 @@ def _placeless(answer: Answer) -> Answer:
 _PERFORM: dict[type, Callable[[Host, Any], None]] = {
     fx.Transmit: Host._transmit,
     fx.Deliver: Host._deliver,
-    fx.SwitchSubscription: lambda host, effect: host.switches.pop(effect.new)(),
+    fx.SwitchSubscription: lambda host, effect: host.switches.pop(effect.inlet)(),
     fx.EndSubscription: Host._end_subscription,
     fx.DrainSupplier: Host._drain_supplier,
     fx.EndSupplier: Host._end_supplier,

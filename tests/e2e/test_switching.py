@@ -18,6 +18,7 @@ import pytest
 import activebroker as ab
 from activebroker import aio
 from activebroker.core.errors import Closed, InvalidFilter, InvalidSubscription, SwitchFailed
+from activebroker.protocol.orders import BeginSwitch, EndSwitch
 
 
 @dataclass(frozen=True)
@@ -164,6 +165,18 @@ def test_mistakes(fabric: ab.Fabric, tmp_path: Path) -> None:
     assert not any(each["consumers"] for each in fabric.status()["channels"])
     with pytest.raises(Closed):
         events.switch(ticks)
+
+
+def test_one_that_nobody_asked_for_costs_the_subscription_alone(fabric: ab.Fabric) -> None:
+    ticks = fabric.channel("ticks", Tick)
+    events, other = ticks.subscribe(), ticks.subscribe()
+    for order in (BeginSwitch(1, events._queue.inlet, 4711), EndSwitch(commit=True)):
+        fabric._membership.request(order)  # as a peer that lies might
+    ticks.supplier().publish(Tick(0))
+    ticks.close()
+    assert len(list(other)) == 1
+    with pytest.raises(ab.ActiveBrokerError, match="could not deliver"):
+        list(events)
 
 
 def test_in_asyncio() -> None:

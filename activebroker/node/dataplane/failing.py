@@ -25,6 +25,7 @@ from activebroker.node.effects import (
     StageLoaded,
     StateFailed,
     StateSnapshotted,
+    SwitchSubscription,
     WorkDone,
 )
 
@@ -39,7 +40,7 @@ def instead(
     """
     text = f"{type(error).__name__}: {error}"
     match effect:
-        case Deliver(inlet):
+        case Deliver(inlet) | SwitchSubscription(_, inlet):
             return [InletClosed(inlet)]
         case LoadStage(spec):
             return [StageLoaded(spec.id, text)]

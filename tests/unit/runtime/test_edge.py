@@ -34,6 +34,7 @@ from activebroker.node.effects import (
     EndSupplier,
     ForgetPeer,
     FrameArrived,
+    InletClosed,
     Knock,
     LeaveFabric,
     LoadStage,
@@ -45,6 +46,7 @@ from activebroker.node.effects import (
     SetTimer,
     ShowFailures,
     SnapshotStage,
+    SwitchSubscription,
     Transmit,
     UnloadStage,
 )
@@ -266,7 +268,8 @@ def test_for_each_effect_it_is_settled_what_its_failure_costs() -> None:
         Transmit, ForgetPeer, Knock, EndSubscription, DrainSupplier, EndSupplier, ResumeOutlet,
         UnloadStage, LeaveFabric, ShowFailures, Reply, SetTimer, CancelTimer, Depart,
     }  # fmt: skip
-    assert {*stage, LoadStage, Deliver, *node} == set(Effect.__args__)
+    assert instead(SwitchSubscription(1, 2), {}, Planted()) == [InletClosed(2)]
+    assert {*stage, LoadStage, Deliver, SwitchSubscription, *node} == set(Effect.__args__)
     assert instead(CancelTimer("x"), {}, Planted()) is None
 
 
