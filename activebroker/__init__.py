@@ -22,6 +22,7 @@ from activebroker.core.errors import ActiveBrokerError
 from activebroker.events import Batch, Event, Precision, Shape, Zone
 from activebroker.fabric import Channel, Fabric, Subscription, Supplier, connect
 from activebroker.filters import Failure, FIFOFilter, KeyedFilter, predicate_of
+from activebroker.filters.intercepts import Flow, Load, Subscribers
 from activebroker.runtime import Gap
 from activebroker.transport import generate_key
 from derivation.balance import Balance
@@ -37,10 +38,13 @@ __all__ = [
     "FIFOFilter",
     "Fabric",
     "Failure",
+    "Flow",
     "Gap",
     "KeyedFilter",
+    "Load",
     "Precision",
     "Shape",
+    "Subscribers",
     "Subscription",
     "Supplier",
     "Zone",

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import argparse
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -55,30 +56,42 @@ def run(
         plot(found, options.plot)
 
 
-def draw(path: Path, lines: Sequence[Line], x: str, y: str, logarithmic: bool = False) -> None:
-    """Plot lines to an SVG file; say so where matplotlib is not installed."""
+@contextmanager
+def plotting(path: Path, rows: int = 1) -> Iterator[Any]:
+    """Axes, one above the other, that are saved to a file after the block. None, with a word, where
+    matplotlib is not installed."""
     try:
         import matplotlib
     except ImportError:
         print("no plot without matplotlib: uv run --group bench python ...")
+        yield None
         return
     matplotlib.use("svg")
     matplotlib.rcParams["svg.hashsalt"] = "activebroker"  # the same figures give the same file
     from matplotlib import pyplot
 
-    figure, axes = pyplot.subplots(figsize=(7, 4.2), layout="constrained")
-    for line in lines:
-        axes.plot(line.xs, line.measured, label=line.label, color=line.colour, marker="o")
-        axes.plot(line.xs, line.allowed, color=line.colour, linestyle=":", marker="_")
-    axes.set(xlabel=x, ylabel=y, yscale="log" if logarithmic else "linear")
-    if not logarithmic:
-        axes.set_ylim(bottom=0)
-    axes.grid(alpha=0.3)
-    axes.set_title("dotted: what the links allow", fontsize="medium")
-    figure.legend(loc="outside upper center", ncols=len(lines))
+    figure, axes = pyplot.subplots(rows, sharex=True, figsize=(7, 4.2), layout="constrained")
+    for each in figure.axes:
+        each.grid(alpha=0.3)
+    yield axes
     path.parent.mkdir(parents=True, exist_ok=True)
     figure.savefig(path, metadata={"Date": None} if path.suffix == ".svg" else None)
     pyplot.close(figure)
+
+
+def draw(path: Path, lines: Sequence[Line], x: str, y: str, logarithmic: bool = False) -> None:
+    """Plot lines to a file."""
+    with plotting(path) as axes:
+        if axes is None:
+            return
+        for line in lines:
+            axes.plot(line.xs, line.measured, label=line.label, color=line.colour, marker="o")
+            axes.plot(line.xs, line.allowed, color=line.colour, linestyle=":", marker="_")
+        axes.set(xlabel=x, ylabel=y, yscale="log" if logarithmic else "linear")
+        if not logarithmic:
+            axes.set_ylim(bottom=0)
+        axes.set_title("dotted: what the links allow", fontsize="medium")
+        axes.figure.legend(loc="outside upper center", ncols=len(lines))
 
 
 def verdict(what: str, found: float, target: float, at_most: bool = False) -> bool:

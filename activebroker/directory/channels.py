@@ -20,6 +20,7 @@ from activebroker.core.errors import (
 from activebroker.directory.context import Context
 from activebroker.directory.demand import demand
 from activebroker.directory.endings import Endings
+from activebroker.directory.horizons import extend_horizons
 from activebroker.directory.leases import Leases
 from activebroker.directory.names import (
     brokers,
@@ -124,6 +125,7 @@ class Channels:
         try:
             if body.again:
                 yield from self._wiring.pushdown.returned(channel, outlet, body.supplier)
+                yield from extend_horizons(self._context, channel, outlet)
             yield from self._placing.connect(channel)
         except ActiveBrokerError:
             yield from self._endings.remove_supplier(channel, body.supplier)

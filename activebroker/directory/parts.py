@@ -14,6 +14,7 @@ from activebroker.protocol.specs import (
     ChannelInfo,
     Checkpoint,
     FlowSpec,
+    Horizon,
     LogSpec,
     Offsets,
     Since,
@@ -212,6 +213,7 @@ class Derived(_Channel):
     whole_after: Offsets | None = field(default_factory=dict)
     gated: bool = False  # its filter is to begin at the marks of a switch
     awaits: bool = False  # a stage keeps events for subscribers that are to join the fabric again
+    horizon: Horizon = field(default_factory=Horizon)  # of a filter with intercept hooks
 
     @property
     def root(self) -> Root:
@@ -276,6 +278,7 @@ class Derived(_Channel):
             sequenced_input=self.parent.sequenced,
             sequenced=self.sequenced,
             gated=self.gated,
+            horizon=self.horizon,
         )
 
 

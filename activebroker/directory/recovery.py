@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, Unreachable
 from activebroker.directory.context import Context
+from activebroker.directory.horizons import set_horizon
 from activebroker.directory.parts import (
     SUPPLIER,
     Derived,
@@ -157,6 +158,8 @@ class Recovery:
             if inlet.id in received:
                 began = made.subscribers.get(inlet.subscriber, {})
                 received[inlet.id] = later(received[inlet.id], began)
+        if isinstance(made, Derived):
+            yield from set_horizon(self._context, made)
         feeds = self._feeds(made)
         if isinstance(made, Relay) and not feeds:
             return None

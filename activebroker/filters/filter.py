@@ -8,12 +8,21 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Mapping, MutableMapping
+from collections.abc import (
+    AsyncGenerator,
+    Callable,
+    Coroutine,
+    Generator,
+    Mapping,
+    MutableMapping,
+    Sequence,
+)
 from typing import Any, ClassVar, Literal
 from weakref import WeakKeyDictionary
 
 from activebroker.core.errors import FilterNotPicklable, InvalidFilter
 from activebroker.events import Event
+from activebroker.filters.intercepts import INTERCEPTS, Flow, Load, Subscribers
 from activebroker.filters.shipping import dumps, loads
 
 log = logging.getLogger(__name__)
@@ -39,7 +48,7 @@ class FIFOFilter:
         True promises that what the filter makes of an event does not depend on earlier events,
         though it has a cache, say, or loads a model in `on_start`. Spark may then give its events
         to any number of instances, in any order. It counts for nothing beside `shared`, `on_end`,
-        `on_idle` and keys.
+        `on_idle`, the intercept hooks and keys.
     `effects`
         `"keep"`: an event that would only change the filter's state, be logged, or do anything
         else that can be seen, has to arrive. `"ignore"`: it need not, which makes the predicate
@@ -50,6 +59,11 @@ class FIFOFilter:
     `idle_after`
         `on_idle` is called when this many seconds (at most twice as many) have passed without
         an event; None: never.
+
+    The intercept hooks `on_emitted`, `on_flows`, `on_load` and `on_subscribers` tell a filter of
+    its surroundings. Each is called between two events, from the instance's first event at a place
+    on, when its argument has changed, and ten times a second at most. They may change the filter's
+    state, and may not forward.
     """
 
     output: ClassVar[type | None] = None
@@ -61,7 +75,8 @@ class FIFOFilter:
     idle_after: ClassVar[float | None] = None
 
     _forwarded: list[Event]
-    _not_state: ClassVar[frozenset[str]] = frozenset({"_forwarded"})  # attributes of the runner's
+    _intercepted: Mapping[str, object] = {}  # by intercept hook: its last argument
+    _not_state: ClassVar[frozenset[str]] = frozenset({"_forwarded", "_intercepted"})  # the runner's
     _begun_with: Mapping[str, str] = {}  # attribute → class, after `on_start`
 
     def __new__(cls, *_args: Any, **_kwargs: Any) -> FIFOFilter:
@@ -93,6 +108,18 @@ class FIFOFilter:
 
     def on_idle(self) -> None:
         """Run when no event came for `idle_after` seconds; may forward."""
+
+    def on_emitted(self, counts: Mapping[str, int]) -> None:
+        """Run when events have left: how many each subscriber has been sent from this place."""
+
+    def on_flows(self, flows: Sequence[Flow]) -> None:
+        """Run when the rate, the queue or the credit of a flow to a subscriber has changed."""
+
+    def on_load(self, load: Load) -> None:
+        """Run when the load of the filter's process has changed."""
+
+    def on_subscribers(self, subscribers: Subscribers) -> None:
+        """Run when subscribers have come or gone, or want other events."""
 
     def snapshot(self) -> bytes:
         """Return the state, to be given to `restore` of a new instance at another place.
@@ -177,6 +204,11 @@ class FunctionFilter(FIFOFilter):
     def enqueue(self, event: Event) -> None:
         if truth(self.function(event.content)):
             super().enqueue(event)
+
+
+def intercepts(cls: type[FIFOFilter]) -> tuple[str, ...]:
+    """The intercept hooks that a filter has."""
+    return tuple(hook for hook in INTERCEPTS if getattr(cls, hook) is not getattr(FIFOFilter, hook))
 
 
 def _class_of(value: object) -> str:

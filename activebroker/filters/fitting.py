@@ -12,6 +12,7 @@ from typing import Any
 
 from activebroker.core.errors import FilterWarning, InvalidFilter
 from activebroker.filters.filter import FIFOFilter
+from activebroker.filters.intercepts import INTERCEPTS
 from activebroker.filters.keyed import KeyedFilter
 from predicate_extract import FALSE, Extraction
 
@@ -20,6 +21,7 @@ _METHODS: dict[str, tuple[str, ...]] = {
     "on_start": (),
     "on_end": (),
     "on_idle": (),
+    **{hook: (argument,) for hook, argument in INTERCEPTS.items()},
     "snapshot": (),
     "restore": ("state",),
 }
@@ -40,6 +42,10 @@ def check_class(
             "class call super().__new__(cls)."
         )
     own = vars(instance) if instance is not None else {}
+    if hook := next((each for each in INTERCEPTS if each in own), None):
+        raise InvalidFilter(
+            f"This {cls.__qualname__} has an attribute {hook} of its own: define it in the class."
+        )
     methods = _METHODS | _KEYED if issubclass(cls, KeyedFilter) else _METHODS
     if methods is not _METHODS and callable(cls.key):  # type: ignore[attr-defined]
         methods = methods | {"key": ("content",)}

@@ -20,7 +20,7 @@ from activebroker.core.errors import (
 from activebroker.events import ANY, Event, EventType
 from activebroker.events.columns.kinds import Kind
 from activebroker.events.columns.records import Record
-from activebroker.filters.filter import FIFOFilter
+from activebroker.filters.filter import FIFOFilter, intercepts
 from activebroker.filters.keyed import KeyedFilter
 
 _FIXED = ("key", "time", "lateness", "ttl", "max_keys")  # the class alone says these
@@ -189,6 +189,11 @@ def check_keyed(cls: type[FIFOFilter], type: EventType) -> None:
         raise InvalidFilter(
             f"{name} has on_idle or idle_after: a keyed filter goes by the time of events, not by "
             "the clock on the wall. Use set_timer and on_timer, or ttl and on_expire."
+        )
+    if hooks := intercepts(cls):
+        raise InvalidFilter(
+            f"{name} has {hooks[0]}: a keyed filter goes by its events alone. Put a plain filter "
+            "with that hook before it, or after it."
         )
     if fixed := [each for each in cls.parameters if each in _FIXED]:
         raise InvalidFilter(

@@ -35,7 +35,7 @@ from activebroker.events import (
     describe,
 )
 from activebroker.filters.definitions import classes_of, is_live, meant, subtypes
-from activebroker.filters.filter import FIFOFilter, FunctionFilter
+from activebroker.filters.filter import FIFOFilter, FunctionFilter, intercepts
 from activebroker.filters.fitting import check_class, check_function
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.keys import check_keyed
@@ -66,6 +66,7 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
     shared: bool
     on_error: Literal["skip", "stop"]
     idle_after: float | None
+    intercepts: tuple[str, ...] = ()  # its intercept hooks
     output: TypeDescription
     body: bytes
     signature: bytes = b""
@@ -283,6 +284,7 @@ def pack(
         shared=spec.cls.shared,
         on_error=spec.cls.on_error,
         idle_after=spec.cls.idle_after,
+        intercepts=intercepts(spec.cls),
         output=describe(output),
         body=body,
     )

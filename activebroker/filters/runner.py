@@ -18,6 +18,7 @@ from activebroker.events.columns.generated import filler
 from activebroker.events.columns.records import Record
 from activebroker.events.small_batch import SmallBatch
 from activebroker.filters.filter import FIFOFilter, FunctionFilter, refuse_unrun, truth
+from activebroker.filters.intercepts import Interception
 from activebroker.filters.payload import Envelope, Payload
 
 _HERE = __file__.removesuffix("runner.py")
@@ -28,8 +29,8 @@ class Failure(msgspec.Struct, frozen=True):
     """One event that was lost, by a filter that raised or because it cannot be decoded where it
     came; what `channel.errors` and `subscription.errors` hold.
 
-    `filter` is empty where none was at work. `seq` is -1 where a hook (`on_start`, `on_end`,
-    `on_idle`) raised. `content` is what shows of the event, shortened.
+    `filter` is empty where none was at work. `seq` is -1 where a hook (`on_start`, `on_end`
+    and so on) raised. `content` is what shows of the event, shortened.
     """
 
     channel: str
@@ -70,6 +71,7 @@ class RunResult:
     late: int = 0  # events that a keyed filter lost since they came late
     late_samples: list[Failure] = field(default_factory=list)  # some of these
     keys: int = 0  # instances of a keyed filter now
+    changed: bool = False  # intercept hooks have changed the state, if that was asked
 
 
 class Runner(Protocol):
@@ -77,6 +79,7 @@ class Runner(Protocol):
 
     def run(self, items: Sequence[Batch | str]) -> RunResult: ...
     def idle(self) -> RunResult: ...
+    def intercept(self, call: Interception) -> RunResult: ...
     def end_all(self) -> RunResult: ...
     def snapshot(self) -> dict[str, bytes]: ...
     def restore(self, states: dict[str, bytes]) -> None: ...
@@ -264,6 +267,22 @@ class FilterRunner:
             self._hook(instance, instance.on_idle, supplier, result)
         return result
 
+    def intercept(self, call: Interception) -> RunResult:
+        """Run the intercept hooks of the instances to which their arguments are news."""
+        result = RunResult()
+        for key, instance in self._instances.items():
+            known = instance._intercepted
+            news = {hook: fact for hook, fact in call.facts.items() if known.get(hook) != fact}
+            if not news or not (self._shared or key in call.suppliers):
+                continue
+            instance._intercepted = call.facts
+            compares = call.compares and not result.changed
+            before = _state_of(instance) if compares else None
+            for hook, fact in news.items():
+                self._hook(instance, partial(_tell, instance, hook, fact), key, result)
+            result.changed |= compares and before != _state_of(instance)
+        return result
+
     def snapshot(self) -> dict[str, bytes]:
         """The state of every instance, by supplier."""
         if self._payload.stateless:
@@ -366,6 +385,27 @@ class FilterRunner:
         failure = Failure.of(error, self._channel, self._name, supplier, seq, content)
         result.failures.append(failure)
         result.stopped = result.stopped or self._stop_on_error
+
+
+def _tell(instance: FIFOFilter, hook: str, fact: object) -> None:
+    """Call an intercept hook. Recovery could not make again what that forwards."""
+    try:
+        getattr(instance, hook)(fact)
+    finally:
+        forwarded = instance._take()
+    if forwarded:
+        raise InvalidFilter(
+            f"{hook} has forwarded an event, which is dropped: note in the filter's state what is "
+            "to be done, and forward in enqueue."
+        )
+
+
+def _state_of(instance: FIFOFilter) -> object:
+    """The snapshot; if there is none, what equals nothing else."""
+    try:
+        return instance.snapshot()
+    except BaseException:  # noqa: BLE001 - user code; the checkpoint that follows reports it
+        return object()
 
 
 def _shown(batch: Batch) -> str:

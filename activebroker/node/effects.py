@@ -13,6 +13,7 @@ from msgspec import Struct, field
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.events import Batch, in_order
 from activebroker.filters import Envelope, Failure, RunResult
+from activebroker.filters.intercepts import Interception
 from activebroker.matching import Chunk
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.frame import Buffers
@@ -329,6 +330,7 @@ class RunStage(Struct, frozen=True):
     items: tuple[Batch | str, ...] = ()  # in order; a name: that supplier's stream has ended
     idle: bool = False  # call the idle hook instead
     end: bool = False  # all streams have ended
+    interception: Interception | None = None  # call the intercept hooks instead
 
 
 class AppendLog(Struct, frozen=True):

@@ -78,8 +78,10 @@ class Executor:
         if isinstance(runner, LogWriter):
             return self._log(runner, work)
         match work:
-            case RunStage(_, items, idle, end):
-                if idle:
+            case RunStage(_, items, idle, end, interception):
+                if interception is not None:
+                    result, failed = self._attempt(lambda: runner.intercept(interception))
+                elif idle:
                     result, failed = self._attempt(runner.idle)
                 elif end:
                     result, failed = self._attempt(runner.end_all)

@@ -447,7 +447,7 @@ class Node:
         if self.directory is not None:
             self._knock()
         self.peers.tick(self._context.now)
-        self.stages.tick()
+        self.stages.tick(self.peers.links)
         self.inlets.tick()
         if self.directory is not None:
             self.directory.tick()

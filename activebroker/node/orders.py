@@ -56,6 +56,7 @@ from activebroker.protocol.orders import (
     ReportOffsets,
     ReportSent,
     ReportStory,
+    SetHorizon,
     SetPredicate,
     SkipEvents,
     StepDown,
@@ -165,6 +166,9 @@ class Orders:
             case SkipEvents(outlet, subscriber, upto):
                 self._outlets.skip(outlet, subscriber, upto)
                 return True
+            case SetHorizon(stage_id, horizon):
+                if (stage := self._plane.stages.get(stage_id)) and stage.intercepting:
+                    stage.intercepting.horizon = horizon
             case CloseInlet(inlet, flows):
                 self._inlets.complete(inlet, flows)
             case AbandonInlet(inlet, reason):

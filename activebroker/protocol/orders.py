@@ -6,6 +6,7 @@ from activebroker.filters import Envelope
 from activebroker.matching import Interest
 from activebroker.protocol.specs import (
     FlowSpec,
+    Horizon,
     Offsets,
     StageSpec,
 )
@@ -102,6 +103,13 @@ class SkipEvents(Message, frozen=True):
     outlet: int
     subscriber: str
     upto: Offsets
+
+
+class SetHorizon(Message, frozen=True):
+    """From here on, a stage's intercept hooks may be called."""
+
+    stage: int
+    horizon: Horizon
 
 
 class ChangeStage(Message, frozen=True):
@@ -232,6 +240,7 @@ Order = (
     | ReportOffsets
     | SetPredicate
     | SkipEvents
+    | SetHorizon
     | ChangeStage
     | KeepStage
     | CloseInlet

@@ -111,6 +111,18 @@ def merged(parts: Iterable[Checkpoint]) -> Checkpoint:
     return whole
 
 
+class Horizon(msgspec.Struct, frozen=True):
+    """How far suppliers had published when a filter was recovered: what comes after that, it has
+    not seen at an earlier place."""
+
+    offsets: Offsets = {}  # by supplier: its stream, and its next sequence number
+    stream: int = 0  # for the other suppliers: streams from this number on have begun since
+
+    def passed(self, supplier: str, event: Offset) -> bool:
+        """Whether the event of this stream and sequence number was published since."""
+        return event >= self.offsets.get(supplier, (self.stream, 0))
+
+
 class StageSpec(msgspec.Struct, frozen=True):
     """A filter, or a relay, at a place. Its inlet and its outlet have the stage's id."""
 
@@ -129,6 +141,7 @@ class StageSpec(msgspec.Struct, frozen=True):
     sequenced_input: bool = False
     sequenced: bool = False
     gated: bool = False  # it drops the events before the marks of a switch
+    horizon: Horizon = Horizon()  # its intercept hooks are not called before that
 
     @property
     def makes(self) -> str:

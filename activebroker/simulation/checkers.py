@@ -327,7 +327,7 @@ def _can_go_on(stage: Stage) -> bool:
     if stage.outlet.ended:
         waits = stage.state in BUSY or stage.state is StageState.LOADING
         return not waits and (stage.state is not StageState.ENDED or stage.backlog > 0)
-    if stage.state is not StageState.IDLE or not stage.outlet.ready:
+    if stage.state is not StageState.IDLE or not stage.outlet.ready or stage.saving.holds:
         return False
     return stage.backlog > 0 or stage.inlet.complete or stage.inlet.error is not None
 

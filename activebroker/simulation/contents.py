@@ -12,6 +12,7 @@ import copy
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from typing import cast
 
 from activebroker.events import Event
 from activebroker.filters import FIFOFilter, KeyedFilter
@@ -20,6 +21,7 @@ from activebroker.simulation.reference import (
     RAISING,
     REASON,
     RECONFIGURED,
+    Adapting,
     Seen,
     envelope_of,
 )
@@ -136,6 +138,14 @@ class Way:
             forked.instance.groups = forked.groups  # type: ignore[attr-defined]
         return forked
 
+    def adapted(self) -> Iterator[Way]:
+        """This way, and the one on which an intercept hook has been called now."""
+        yield self
+        if isinstance(self.instance, Adapting):
+            forked = self.fork()
+            cast(Adapting, forked.instance).adapt()
+            yield forked
+
     @property
     def key(self) -> object:
         """Equal where all that follows is."""
@@ -166,6 +176,8 @@ class Ways:
             if element.raw > before:
                 ways = self._merged(self._choices(ways, before, element.raw))
                 before = element.raw
+            if issubclass(self._filter, Adapting):
+                ways = self._merged(each for way in ways for each in way.adapted())
             ways = [way for way in ways if not self._take(way, element)]
             ways = [way for way in ways if way.fits] or ways[:1]
         self._close(ways, before, self._end.last + 1)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any
@@ -18,6 +18,7 @@ from activebroker.filters import (
     pack,
     unpack,
 )
+from activebroker.filters.intercepts import Flow, Subscribers
 
 KEY = b"k" * 32
 UNREADABLE = "no such event"  # what a class raises that refuses to be built
@@ -200,6 +201,35 @@ class Turn(FIFOFilter):
             super().enqueue(event.replace(turned))
 
 
+class Adapting(FIFOFilter):
+    """Stateful; at a moment that its hooks choose, it begins to forward less."""
+
+    def __init__(self) -> None:
+        self.seen = self.since = 0
+
+    def enqueue(self, event: Event) -> None:
+        self.seen += 1
+        if not self.since or event.content.group % 2:
+            super().enqueue(event.replace(event.content.marked(f"{self.seen}-{self.since}")))
+
+    def adapt(self) -> None:
+        if not self.since and self.seen % 3 == 2:
+            self.since = self.seen
+
+    def on_emitted(self, counts: Mapping[str, int]) -> None:
+        self.adapt()
+
+
+class Restless(Adapting):
+    """The same, with hooks that change its state all the time."""
+
+    def on_flows(self, flows: Sequence[Flow]) -> None:
+        self.flows = flows
+
+    def on_subscribers(self, subscribers: Subscribers) -> None:
+        self.wanted = subscribers.wanted
+
+
 class Grouped(KeyedFilter):
     """Keyed: numbers what it has seen of a group. By the numbers of events, a timer runs two after
     the first of a group, and a group expires that none has come of for five."""
@@ -286,6 +316,7 @@ RECONFIGURED: tuple[type[FIFOFilter], ...] = (Above, CountAbove)
 RAISING: tuple[type[FIFOFilter], ...] = (Rated,)
 DEADLY: tuple[type[FIFOFilter], ...] = (Deadly,)
 CHAINED: tuple[type[FIFOFilter], ...] = (Few, Even, Turn, Above, Some, Rated, CountAbove, Twice)
+ADAPTING: tuple[type[FIFOFilter], ...] = (Adapting, Restless)
 KEYED: tuple[type[FIFOFilter], ...] = (Grouped,)
 FILTERS: tuple[type[FIFOFilter], ...] = (Count, Few, HoldBack, Twice, Count, Some, CountAll, Faulty)
 

@@ -83,10 +83,11 @@ class Step:
     `choice`: events a batch, from `TOUCHY` on so many more of which some cannot be decoded; the
     filter, from `RECONFIGURED` on one that can be reconfigured, from `RAISING` on one whose
     predicate raises, from `LOGGED` on a log, from `KEYED` on one whose state is by key, from
-    `CHAINED` on mostly one through which predicates are pushed; its new parameter; 1 for a slow
-    consumer, with the bit `FROM_ITS_BEGIN` for one that takes all that a log has; 1 for a supplier
-    that ended before, to open again; how many processes an offload is for, 0 for all; the filter
-    that a consumer switches to, 0 for a channel that is there.
+    `CHAINED` on mostly one through which predicates are pushed, from `ADAPTING` on one with
+    intercept hooks; its new parameter; 1 for a slow consumer, with the bit `FROM_ITS_BEGIN` for one
+    that takes all that a log has; 1 for a supplier that ended before, to open again; how many
+    processes an offload is for, 0 for all; the filter that a consumer switches to, 0 for a channel
+    that is there.
     `place`: of a derivation. `times`: batches published, in `over` seconds.
     """
 
@@ -138,6 +139,7 @@ LOGGED = 4000
 FROM_ITS_BEGIN = 2  # as a bit
 KEYED = 5000
 CHAINED = 6000
+ADAPTING = 7000
 TOUCHY = 100
 HEAVY = 100_000  # bytes of events with which flows use up their credit
 SHORT = 6.0  # seconds of silence after which nobody is taken for lost

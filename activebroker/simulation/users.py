@@ -50,6 +50,7 @@ from activebroker.simulation.reference import (
     envelope_of,
 )
 from activebroker.simulation.scenario import (
+    ADAPTING,
     BROKER_NAMES,
     CHAINED,
     DEADLY,
@@ -378,6 +379,7 @@ class Users:
         if len(self.channels) >= MOST_CHANNELS:
             return
         sorts = (
+            (ADAPTING, reference.ADAPTING),
             (CHAINED, reference.CHAINED),
             (KEYED, reference.KEYED),
             (LOGGED, (All,)),

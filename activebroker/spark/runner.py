@@ -28,6 +28,7 @@ from activebroker.filters import (
     RunResult,
     make_runner,
 )
+from activebroker.filters.intercepts import INTERCEPTS, Interception
 from activebroker.matching import Interest
 from activebroker.spark.executors import check
 from activebroker.spark.gateway import ended, is_alive, is_remote
@@ -55,7 +56,7 @@ ALONE = 60.0  # seconds that a job waits for others that are run again
 TRIGGER = "spark.activebroker.trigger"  # a session's setting: the time between the starts of jobs
 LONGEST = 5.0  # seconds of it; closing a fabric waits only twice as long for events
 _again = threading.Lock()
-_HOOKS = ("on_start", "on_end", "on_idle")
+_HOOKS = ("on_start", "on_end", "on_idle", *INTERCEPTS)
 
 
 class SparkRunner:
@@ -107,6 +108,13 @@ class SparkRunner:
             return RunResult()
         runner = self._here(self._states)
         result = runner.idle()
+        self._states = runner.snapshot()
+        return result
+
+    def intercept(self, call: Interception) -> RunResult:
+        """Run the intercept hooks of every instance."""
+        runner = self._here(self._states)
+        result = runner.intercept(call)
         self._states = runner.snapshot()
         return result
 

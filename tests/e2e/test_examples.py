@@ -5,6 +5,7 @@ import importlib.util
 import json
 import sys
 from collections.abc import Callable
+from itertools import pairwise
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -78,7 +79,24 @@ def video(module: ModuleType, got: Any) -> None:
     assert got == ({"camera": 20}, [module.shoot(number) for number in range(40)])
 
 
-CHECKS = [paper_example, stateful, keyed, move, reconfigure, transform, untyped, errors, video]
+def adaptive(module: ModuleType, got: Any) -> None:
+    steps = [later - number for number, later in pairwise(got)]
+    assert got[0] == 0 and min(steps) == 1 < max(steps)
+    assert steps[-49:] == [1] * 49
+
+
+CHECKS = [
+    paper_example,
+    stateful,
+    keyed,
+    move,
+    reconfigure,
+    transform,
+    untyped,
+    errors,
+    video,
+    adaptive,
+]
 each_example = pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
 HOT = [108.0, 108.5, 109.0, 109.5]
 

@@ -44,6 +44,7 @@ class Saving:
         self._recovered = spec.checkpoint is not None  # and has not got over any input since
         self._checkpoint: Checkpoint | None = None
         self.change = 0  # the change after which the checkpoint under way is the first
+        self._owed = 0  # checkpoints that have to be stored before the filter goes on
 
     def begin_to_recover(self, sent: Offsets) -> None:
         """The sources retain events from now on; the first checkpoint has to cover what they had
@@ -54,7 +55,7 @@ class Saving:
 
     def recover_no_more(self) -> None:
         self.recovers = self.wanted = False
-        self.change = 0
+        self.change = self._owed = 0
         self._first.clear()
         if self.state is not SavingState.TAKING:  # else `taken` ends it
             self.state, self._checkpoint = SavingState.IDLE, None
@@ -78,6 +79,25 @@ class Saving:
         self._uncovered = max(self._uncovered, 1)
         self._ticks = CHECKPOINT_TICKS
 
+    def commit(self) -> None:
+        """The state has changed in a way that recovery cannot repeat: the filter `holds` until the
+        directory has it. This is the output commit of Elnozahy et al., "A survey of
+        rollback-recovery protocols in message-passing systems" (2002), section 2.3."""
+        if self.recovers:
+            self._owed = 1 if self.state is SavingState.IDLE else 2  # one under way is too old
+            self.urge()
+
+    @property
+    def holds(self) -> bool:
+        """Whether the filter has to wait for a checkpoint. In a channel that is being closed, no
+        filter is recovered, and no checkpoint stored."""
+        return self._owed > 0 and not self._inlet.closing
+
+    @property
+    def covers(self) -> bool:
+        """Whether a checkpoint needs no further input."""
+        return all(self.inputs.get(name, NOWHERE) >= upto for name, upto in self._first.items())
+
     def tick(self) -> None:
         if self._uncovered:
             self._ticks += 1
@@ -89,7 +109,7 @@ class Saving:
 
     @property
     def _has_use(self) -> bool:
-        return self.wanted or bool(self._inlet.sources)
+        return self.wanted or self.holds or bool(self._inlet.sources)
 
     @property
     def due(self) -> bool:
@@ -101,9 +121,7 @@ class Saving:
     @property
     def possible(self) -> bool:
         """Whether a checkpoint can be taken now."""
-        if self.state is not SavingState.IDLE:
-            return False
-        if any(self.inputs.get(name, NOWHERE) < upto for name, upto in self._first.items()):
+        if self.state is not SavingState.IDLE or not self.covers:
             return False
         self._first.clear()
         return True
@@ -138,7 +156,7 @@ class Saving:
         if self.state is not SavingState.SENT or checkpoint is None:
             return []
         self.state, self._checkpoint = SavingState.IDLE, None
-        self.wanted, self.change = False, 0
+        self.wanted, self.change, self._owed = False, 0, max(0, self._owed - 1)
         told = [
             (node, outlet, subscriber, checkpoint.inputs, outlet in self._inlet.leaving)
             for outlet, (node, subscriber) in self._inlet.sources.items()

@@ -22,6 +22,7 @@ from activebroker.filters import Envelope, RunResult
 from activebroker.matching import Chunk, split
 from activebroker.node.dataplane.changing import Changing
 from activebroker.node.dataplane.inlet import InFlow, Inlet, offsets_after, supplier_of
+from activebroker.node.dataplane.intercepting import Intercepting
 from activebroker.node.dataplane.logged import LogOutlet
 from activebroker.node.dataplane.marking import Marking
 from activebroker.node.dataplane.outlet import Outlet
@@ -74,6 +75,8 @@ class Stage:
         self._last_change = 0
         self.marking = Marking(spec.gated)
         self.saving = Saving(spec, inlet, outlet)
+        hooks = () if spec.envelope is None else spec.envelope.intercepts
+        self.intercepting = Intercepting(hooks, spec.horizon, outlet) if hooks else None
         if spec.checkpoint is not None:
             self.take_over(spec.checkpoint.inputs, spec.checkpoint.outputs)
 
@@ -180,7 +183,7 @@ class Stage:
             self._inbox.append((None, last))
         if self.state is StageState.LOADING or self.state in BUSY:
             return None
-        if self._captures:
+        if self._captures and (self.outlet.ended or not self.saving.holds):
             self._enter(StageState.CAPTURING)
             return SnapshotStage(self.spec.id)
         if self.outlet.ended:
@@ -191,12 +194,16 @@ class Stage:
             return None
         if self.state is StageState.HOLDING:
             return None
+        if self.intercepting is not None and (call := self._intercept(self.intercepting)):
+            return call
         if self.saving.due:
             self.saving.begin()
             if not self.exact and not self.saving.fails:
                 self._enter(StageState.SNAPSHOTTING)
                 return SnapshotStage(self.spec.id)
             self.saving.taken({})
+        if self.saving.holds:
+            return None
         while (change := self._change(beside)) is None and self._next() and self.outlet.ready:
             flow, item = self._inbox[0]
             if not self._passes(item):
@@ -204,6 +211,17 @@ class Stage:
             self._inbox.popleft()
             self._pass_on(flow, item)
         return change or self._finish()
+
+    def _intercept(self, intercepting: Intercepting) -> RunStage | None:
+        """Call the intercept hooks, if they have news and a checkpoint could follow at once. That
+        the outlet is not ready does not matter: the filter may want to know."""
+        saving = self.saving
+        if self.moving or self.changing is not None or saving.holds or not saving.covers:
+            return None
+        if (call := intercepting.take(compares=saving.recovers and not saving.fails)) is None:
+            return None
+        self._enter(StageState.INTERCEPTING)
+        return RunStage(self.spec.id, interception=call)
 
     def _pass_on(self, flow: InFlow | None, item: Item | Mark) -> None:
         """Emit an item untouched, since the predicate has decided."""
@@ -258,6 +276,8 @@ class Stage:
         if self.state is StageState.IDLING:
             # What an idle hook does is no function of the input: only a checkpoint preserves it.
             self.saving.urge()
+        if result.changed:
+            self.saving.commit()
         if result.stopped:
             self._end(finished=True, error=flatten(FilterStopped(result.failures[-1].error)))
         elif self.state is StageState.ENDING:
@@ -298,7 +318,7 @@ class Stage:
     def idle(self) -> Effect | None:
         """It is time for the idle hook, unless something has arrived since the timer was set."""
         quiet, self._quiet = self._quiet, True
-        waits = self.state is not StageState.IDLE or self.outlet.ended
+        waits = self.state is not StageState.IDLE or self.outlet.ended or self.saving.holds
         if not quiet or waits or self._inbox or not self.outlet.ready:
             return None
         self._enter(StageState.IDLING)
@@ -419,6 +439,8 @@ class Stage:
                 self.taken_events += item.batch.num_rows
                 self.python_events += item.batch.num_rows
                 items.append(item.batch)
+                if self.intercepting is not None:
+                    self.intercepting.saw(item)
                 self._give_back(flow, item)
             else:
                 # The end of a stream is emitted after what the work forwards, so it ends the work.

@@ -13,11 +13,13 @@ from activebroker.core.errors import ProtocolError
 from activebroker.matching import Chunk
 from activebroker.node.dataplane.inlet import Inlet
 from activebroker.node.dataplane.inlets import Inlets
+from activebroker.node.dataplane.intercepting import Sample
 from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import FilterChanged, FilterSaved, InputEnded, Plane
 from activebroker.node.dataplane.stage import Stage
 from activebroker.node.effects import CancelTimer, Effect, RunStage, SetTimer, UnloadStage
+from activebroker.node.links.link import Link
 from activebroker.protocol.flows import Acknowledged, FlowEnded, StreamEnded
 from activebroker.protocol.messages import CheckpointTaken, OutletDrained
 from activebroker.protocol.specs import Offsets, StageSpec
@@ -141,13 +143,19 @@ class Stages:
 
     @property
     def active(self) -> bool:
-        """Whether time brings a checkpoint of any stage nearer."""
-        return any(stage.saving.active for stage in self._plane.stages.values())
+        """Whether time brings a checkpoint of any stage nearer, or news for its hooks."""
+        stages = self._plane.stages.values()
+        return any(stage.saving.active or stage.intercepting is not None for stage in stages)
 
-    def tick(self) -> None:
+    def tick(self, links: Mapping[str, Link]) -> None:
         """Called several times a second."""
         for stage in self._plane.stages.values():
             stage.saving.tick()
+            if stage.intercepting is not None:
+                peers = (flow.spec.target for flow in stage.outlet.flows.values())
+                carried = {peer: links[peer].carried for peer in peers if peer in links}
+                sample = Sample(self._context.now, self.cpu_seconds, stage.cpu_seconds, carried)
+                stage.intercepting.measure(sample, links, stage.queue_length)
             self._plane.touch(stage.spec.id)
 
     def go_on(self) -> None:

@@ -10,6 +10,7 @@ class StageState(Enum):
     IDLE = auto()  # the driver has nothing to do for it
     WORKING = auto()  # the filter is run on events
     IDLING = auto()  # its idle hook is run
+    INTERCEPTING = auto()  # its intercept hooks are run
     SNAPSHOTTING = auto()  # its state is taken, for a checkpoint
     CHANGING = auto()  # it is given other parameters
     HOLDING = auto()  # it makes nothing before the directory has its state after a change
@@ -24,6 +25,7 @@ NEXT: dict[StageState, tuple[StageState, ...]] = {
     StageState.IDLE: (
         StageState.WORKING,
         StageState.IDLING,
+        StageState.INTERCEPTING,
         StageState.SNAPSHOTTING,
         StageState.CHANGING,
         StageState.CAPTURING,
@@ -32,6 +34,7 @@ NEXT: dict[StageState, tuple[StageState, ...]] = {
     ),
     StageState.WORKING: (StageState.IDLE, StageState.ENDED),
     StageState.IDLING: (StageState.IDLE, StageState.ENDED),
+    StageState.INTERCEPTING: (StageState.IDLE, StageState.ENDED),
     StageState.SNAPSHOTTING: (StageState.IDLE, StageState.ENDED),
     StageState.CHANGING: (StageState.IDLE, StageState.HOLDING, StageState.ENDED),
     StageState.HOLDING: (StageState.IDLE, StageState.CAPTURING, StageState.ENDED),
@@ -45,6 +48,7 @@ BUSY = frozenset(
     {
         StageState.WORKING,
         StageState.IDLING,
+        StageState.INTERCEPTING,
         StageState.SNAPSHOTTING,
         StageState.CHANGING,
         StageState.CAPTURING,

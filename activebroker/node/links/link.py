@@ -40,7 +40,9 @@ class Link:
     peer_incarnation: int = 0  # of the process that was heard
     outgoing: list[tuple[bytes, Buffers]] = field(default_factory=list)  # frames for the wire
     announced: set[str] = field(default_factory=set)  # types the peer knows, by fingerprint
-    _unacked: deque[tuple[int, bytes, Buffers]] = field(default_factory=deque)
+    sent_bytes: int = 0  # of events
+    # Each frame with its number, and with `sent_bytes` before it.
+    _unacked: deque[tuple[int, bytes, Buffers, int]] = field(default_factory=deque)
     _sent: int = 0
     _received: int = 0
     _acked: int = 0  # the last of `_received` that we acknowledged
@@ -59,8 +61,10 @@ class Link:
         """Put a message in sequence."""
         self._sent += 1
         head = self._frame(body, self._sent)
-        self._unacked.append((self._sent, head, buffers))
+        self._unacked.append((self._sent, head, buffers, self.sent_bytes))
         self.outgoing.append((head, buffers))
+        for each in buffers:
+            self.sent_bytes += len(each)
 
     def receive(self, frame: Frame, buffers: Buffers, now: float) -> list[tuple[Body, Buffers]]:
         """Take a frame of the peer's current incarnation; return the messages next in order."""
@@ -71,7 +75,7 @@ class Link:
         for first, last in frame.missing:  # each frame once, even if the gaps overlap
             begin, end = max(first, begin), last + 1
             again = islice(self._unacked, begin - oldest, max(end, begin) - oldest)
-            self.outgoing += [(head, parts) for _, head, parts in again]
+            self.outgoing += [(head, parts) for _, head, parts, _ in again]
             begin = max(end, begin)
         self._announced = max(self._announced, frame.seq)
         ready: list[tuple[Body, Buffers]] = []
@@ -129,8 +133,13 @@ class Link:
         """How many frames the peer has taken over."""
         return self._sent - len(self._unacked)
 
+    @property
+    def carried(self) -> int:
+        """How many bytes of events the peer has taken over."""
+        return self._unacked[0][3] if self._unacked else self.sent_bytes
+
     def unacknowledged_bodies(self) -> list[tuple[Body, Buffers]]:
-        return [(decode(head).body, buffers) for _, head, buffers in self._unacked]
+        return [(decode(head).body, buffers) for _, head, buffers, _ in self._unacked]
 
     def _ask_again(self, now: float) -> None:
         gaps, last = [], self._received

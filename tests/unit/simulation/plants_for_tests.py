@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import plants_between_nodes_for_tests as between_nodes
 import plants_in_chains_for_tests as in_chains
+import plants_in_intercepts_for_tests as in_intercepts
 import plants_in_logs_for_tests as in_logs
 import plants_in_moves_for_tests as in_moves
 import plants_in_recovery_for_tests as in_recovery
@@ -18,7 +19,12 @@ from activebroker.simulation.drawing import draw
 from activebroker.simulation.run import hush
 
 PLANTS: dict[str, Plant] = (
-    in_moves.PLANTS | in_recovery.PLANTS | between_nodes.PLANTS | in_logs.PLANTS | in_chains.PLANTS
+    in_moves.PLANTS
+    | in_recovery.PLANTS
+    | between_nodes.PLANTS
+    | in_logs.PLANTS
+    | in_chains.PLANTS
+    | in_intercepts.PLANTS
 )
 SEEDS = 2000  # in which each is to be found
 
