@@ -7,7 +7,7 @@ import random
 from collections.abc import Iterator
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from activebroker.events import Event
@@ -45,8 +45,11 @@ def root_of(groups: list[int], unreadable: int | None = None) -> Content:
     return root
 
 
-def shape(stream: Stream) -> tuple[tuple[int, Seen | None], ...]:
-    return tuple((each.raw, each.seen if each.event else None) for each in stream)
+Shape = tuple[tuple[int, bool, Seen | None], ...]
+
+
+def shape(stream: Stream) -> Shape:
+    return tuple((each.raw, each.closing, each.seen if each.event else None) for each in stream)
 
 
 def traces(content: Content) -> list[str | None]:
@@ -97,10 +100,10 @@ def exactly(content: Content) -> Iterator[Content]:
         )
 
 
-def each_alone(content: Content) -> dict[tuple[tuple[int, Seen | None], ...], Stream]:
+def each_alone(content: Content) -> dict[Shape, Stream]:
     above = content.parent
     assert above is not None
-    found: dict[tuple[tuple[int, Seen | None], ...], Stream] = {}
+    found: dict[Shape, Stream] = {}
     for stream in above.possible("s"):
         for one in exactly(content):
             one.parent = Content(Twice, above, settled={"s": [stream]})
@@ -143,6 +146,9 @@ def contents(draw: st.DrawFn) -> Content:
     return content
 
 
+@example(
+    content=Content(Above, root_of([END]), since={"s": 0}, until={"s": 1}, closed_since={"s": 0})
+)
 @given(content=contents())
 def test_all_ways_at_once_come_to_what_each_comes_to(content: Content) -> None:
     found = [shape(each) for each in content.possible("s")]
