@@ -104,7 +104,7 @@ def over_the_link() -> dict[str, Arrivals]:
     return found
 
 
-def rate(filter: type[ab.FIFOFilter], at: str, batches: int = 200) -> float:
+def rate(filter: type[ab.FIFOFilter], at: str, batches: int = 40) -> float:
     """Events a second through a filter."""
     table = quote_table(10_000)
     with ab.Fabric(brokers=["atlanta", "dallas"]) as fabric:

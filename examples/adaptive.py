@@ -1,6 +1,6 @@
-"""A filter that samples: it forwards less while the way to a consumer is full, and more again after.
+"""A filter that forwards less while the way to a consumer is full, and more again after that.
 
-Here it is a consumer that stalls. `benchmarks/adaptive_link.py` runs the same filter on a thin link.
+Here a consumer stalls. `benchmarks/adaptive_link.py` runs the same filter on a thin link.
 """
 
 import itertools

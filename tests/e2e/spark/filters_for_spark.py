@@ -170,6 +170,9 @@ class Hooked(FIFOFilter):
 
     on_end = on_idle
 
+    def on_load(self, load: Any) -> None:
+        del self.held[: load.waiting]
+
     def _release(self) -> None:
         total = float(sum(event.content.number for event in self.held))
         for event in self.held[-1:]:

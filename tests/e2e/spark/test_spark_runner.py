@@ -25,6 +25,7 @@ from activebroker.filters import (
     pack,
     unpack,
 )
+from activebroker.filters.intercepts import Interception, Load
 from activebroker.spark import SparkRunner
 
 pytestmark = [
@@ -122,6 +123,9 @@ def test_same_as_plain_python(filter: object) -> None:
         items = make_items(seed)
         expected = told(plain.run(items))
         assert told(spark.run(items)) == expected
+    suppliers = frozenset(each.supplier for each in items if not isinstance(each, str))
+    call = Interception({"on_load": Load(0.0, 0.0, 1)}, suppliers, compares=False)
+    assert told(spark.intercept(call)) == told(plain.intercept(call))
     assert told(spark.idle()) == told(plain.idle())
     assert told(spark.end_all()) == told(plain.end_all())
 

@@ -165,7 +165,7 @@ def test_none_is_given_up_that_fits_what_consumers_got(
         return
     sure = content.sure
     taken = data.draw(st.sampled_from(sorted(ways, key=str)))
-    events = [seen for _, seen in taken if seen is not None]
+    events = [seen for *_, seen in taken if seen is not None]
     first = data.draw(st.integers(0, len(events)))
     last = data.draw(st.integers(first, len(events)))
     reached = {"s": data.draw(st.integers(0, 8))}
