@@ -45,26 +45,28 @@ def vary(scenario: Scenario) -> Scenario:
 def adapting(rng: random.Random, scenario: Scenario) -> Scenario:
     """The first filter has intercept hooks, and events come for long enough that these are called.
     Its broker may die, and that of a filter after it."""
-    options, pick = scenario.options, rng.choice
-    turn = 10 * options.slowest + 0.05
+    options, pick = replace(scenario.options, roots=1), rng.choice
+    if rng.random() < 0.4:  # so that hooks come between the pieces of what is repeated
+        options = replace(options, work=0.2)
+    turn = 10 * options.slowest + options.work + 0.05
     first = next(step for step in scenario.steps if step.do == "derive")
     brokers = [1 + rng.randrange(options.brokers) for _ in range(2)]
     place = pick((brokers[0], brokers[0], first.place))
-    found = [Step(0.0, "derive", first.host, 0, ADAPTING + pick((0, 0, 1)), place)]
+    found = [Step(0.0, "derive", first.host, 0, ADAPTING + pick((0, 0, 1, 1, 2)), place)]
     if rng.random() < 0.5:
-        found.append(Step(turn, "derive", first.host, options.roots, 0, brokers[1]))
-    over = pick((0.6, 1.5, 3.0))
+        found.append(Step(turn, "derive", first.host, 1, 0, brokers[1]))
+    over = pick((0.4, 0.9, 2.0))
     found.append(Step(2 * turn, "subscribe", rng.randrange(64), -1))
     found.append(Step(3 * turn, "publish", 0, 0, 1, 0, pick((8, 14)), over))
-    at = 3 * turn + rng.uniform(0.2, 1.0) * over
+    at = 3 * turn + rng.uniform(0.4, 1.1) * over
     deaths = [
         Fault(at + pick((0.0, 0.02)), "crash", broker, seconds=pick((0.0, 0.05)))
         for broker in brokers[: pick((0, 1, 1, 2))]
     ]
     found.append(Step(at + 1.0, "publish", 0, 0, 1, 0, 4, 1.0))
-    steps = _sorted(*found, *(step for step in scenario.steps if step is not first))
+    steps = _sorted(*found, *(step for step in scenario.steps if step.do != "derive"))
     others = [each for each in scenario.faults if not deaths or each.do != "crash"]
-    return replace(scenario, steps=steps, faults=(*others, *deaths))
+    return Scenario(scenario.seed, options, steps, (*others, *deaths))
 
 
 def switching(rng: random.Random, scenario: Scenario) -> Scenario:

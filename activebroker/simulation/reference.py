@@ -18,7 +18,7 @@ from activebroker.filters import (
     pack,
     unpack,
 )
-from activebroker.filters.intercepts import Flow, Subscribers
+from activebroker.filters.intercepts import Flow, Load, Subscribers
 
 KEY = b"k" * 32
 UNREADABLE = "no such event"  # what a class raises that refuses to be built
@@ -216,11 +216,19 @@ class Adapting(FIFOFilter):
         if not self.since and self.seen % 3 == 2:
             self.since = self.seen
 
+    def on_load(self, load: Load) -> None:
+        if load.waiting:  # as after a recovery
+            self.adapt()
+
+
+class Eager(Adapting):
+    """The same, soon after its begin."""
+
     def on_emitted(self, counts: Mapping[str, int]) -> None:
         self.adapt()
 
 
-class Restless(Adapting):
+class Restless(Eager):
     """The same, with hooks that change its state all the time."""
 
     def on_flows(self, flows: Sequence[Flow]) -> None:
@@ -316,7 +324,7 @@ RECONFIGURED: tuple[type[FIFOFilter], ...] = (Above, CountAbove)
 RAISING: tuple[type[FIFOFilter], ...] = (Rated,)
 DEADLY: tuple[type[FIFOFilter], ...] = (Deadly,)
 CHAINED: tuple[type[FIFOFilter], ...] = (Few, Even, Turn, Above, Some, Rated, CountAbove, Twice)
-ADAPTING: tuple[type[FIFOFilter], ...] = (Adapting, Restless)
+ADAPTING: tuple[type[FIFOFilter], ...] = (Adapting, Eager, Restless)
 KEYED: tuple[type[FIFOFilter], ...] = (Grouped,)
 FILTERS: tuple[type[FIFOFilter], ...] = (Count, Few, HoldBack, Twice, Count, Some, CountAll, Faulty)
 

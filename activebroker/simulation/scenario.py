@@ -74,6 +74,12 @@ class Options:
     supervised: float = 0.0  # seconds until a broker that a filter has killed starts again
     noticed: float = 0.0  # seconds until the directory hears of a death; 0: of none
 
+    @property
+    def brief(self) -> float:
+        """The patience of reconfigurations and switches. Others wait meanwhile, so it is short,
+        where the network lets their round trips be."""
+        return min(self.patience, max(5.0, 75 * self.slowest))
+
 
 @dataclass(frozen=True, slots=True)
 class Step:
@@ -139,7 +145,7 @@ LOGGED = 4000
 FROM_ITS_BEGIN = 2  # as a bit
 KEYED = 5000
 CHAINED = 6000
-ADAPTING = 7000
+ADAPTING = 9000
 TOUCHY = 100
 HEAVY = 100_000  # bytes of events with which flows use up their credit
 SHORT = 6.0  # seconds of silence after which nobody is taken for lost

@@ -57,7 +57,7 @@ class Switches:
                 users.close_derived(host, to)
 
         host.switches[new.inlet] = switched
-        patience = min(users.options.patience, 5.0)
+        patience = users.options.brief
         request = SwitchChannel(
             old.channel.name, old.inlet, to.name, new.inlet, host.name, patience
         )

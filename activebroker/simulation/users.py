@@ -441,7 +441,7 @@ class Users:
             if known and not any(part in str(answer.error) for part in begun):
                 content.changes.remove(change)
 
-        patience = min(self.options.patience, 5.0)
+        patience = self.options.brief
         request = Reconfigure(
             channel.name, envelope_of(content.filter, groups), host.name, patience
         )

@@ -16,6 +16,7 @@ import numpy as np
 
 from activebroker.events import Event, Precision, Shape, Zone
 from activebroker.filters import FIFOFilter, KeyedFilter
+from activebroker.filters.intercepts import Load
 
 
 class Side(Enum):
@@ -170,7 +171,7 @@ class Hooked(FIFOFilter):
 
     on_end = on_idle
 
-    def on_load(self, load: Any) -> None:
+    def on_load(self, load: Load) -> None:
         del self.held[: load.waiting]
 
     def _release(self) -> None:
