@@ -135,6 +135,7 @@ class Supplier(ClosingWrapper[blocking.Supplier]):
     """Puts events into a channel."""
 
     offload = awaited(blocking.Supplier.offload)
+    distribute = awaited(blocking.Supplier.distribute)
     flush = awaited(blocking.Supplier.flush)
 
     def __init__(self, sync: blocking.Supplier, calls: Calls) -> None:

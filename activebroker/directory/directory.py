@@ -32,6 +32,7 @@ from activebroker.directory.requests import (
 )
 from activebroker.directory.stories import Stories
 from activebroker.directory.switching import switch
+from activebroker.directory.trees import Trees
 from activebroker.directory.wiring import Wiring
 from activebroker.protocol.flows import FlowDropped
 from activebroker.protocol.messages import (
@@ -47,6 +48,7 @@ from activebroker.protocol.requests import (
     CloseSupplier,
     Derive,
     Dismiss,
+    Distribute,
     FindLog,
     Join,
     Leave,
@@ -85,6 +87,7 @@ class Directory:
             context, wiring, queue, self._checkpoints, self._recoveries
         )
         self._moves = Moves(context, wiring, queue, self._checkpoints, endings)
+        self._trees = Trees(context, queue, self._moves)
         placing = Placing(context, wiring, queue, self._moves, endings, self._recoveries)
         self._channels = Channels(context, wiring, endings, placing, self._leases)
         self._membership = Membership(context, queue, endings, self._leases)
@@ -150,12 +153,16 @@ class Directory:
                 return self._moves.move(body)
             case Offload():
                 return self._moves.offload(body)
+            case Distribute():
+                return self._trees.distribute(body)
             case Reconfigure():
                 return reconfigure(self._context, self._wiring, body)
 
     def tick(self) -> None:
         """Called several times a second."""
         self._queue.expire()
+        if self._trees.rested():
+            self._grow_trees()
 
     def timer_fired(self, kind: str, name: str) -> None:
         """A timer that was set with this kind and name has run out."""
@@ -180,12 +187,17 @@ class Directory:
             match facts.popleft():
                 case ChangeEnded():
                     self._leases.review()
+                    self._grow_trees()
                 case MoveEnded(planned, finish, late):
                     self._stories.ended(planned, finish)
                     if late:
                         self._moves.ended_late(planned, finish)
         self._queue.go_on()
         return True
+
+    def _grow_trees(self) -> None:
+        for tree, change in list(self._trees.review()):
+            self._queue.submit(change, lambda result, error: None, self._obstacle(tree), math.inf)
 
     def _obstacle(self, body: ChangeRequest) -> Obstacle:
         """What a request has to wait for: a channel changes only while none of its filters
@@ -201,7 +213,9 @@ class Directory:
             for planned in self._queue.overdue():
                 if planned.channel.root is root:
                     return f"Channel {planned.plan.channel!r} is still moving"
-            whole = isinstance(body, Move | Offload | Reconfigure | SwitchChannel | CloseChannel)
+            whole = isinstance(
+                body, Move | Offload | Distribute | Reconfigure | SwitchChannel | CloseChannel
+            )
             relays = (relay.name for relay in self.graph.relays_of(root))
             if whole and any(map(self._recoveries.waits, relays)):
                 return f"A relay of channel {root.name!r} waits for a place to go on"

@@ -146,7 +146,8 @@ class Endings:
                 outlet.drained = True
                 if stopped:
                     relay.stopped = True
-                    self._context.ask(relay.own.node, ForgetSubscriber(relay.own.id, relay.name))
+                    feeder = relay.feeder
+                    self._context.ask(feeder.node, ForgetSubscriber(feeder.id, relay.name))
         self._retire()
 
     def _stopped(self, channel: Derived, stage: Stage) -> None:
@@ -276,16 +277,42 @@ class Endings:
         if relay.name not in self._graph.relays:
             return  # its channel was closed meanwhile
         self._checkpoints.forget(relay.name)
+        self._fold(relay)
         if relay.stopped:
             yield from self._end_served(relay)
+            yield from self._drop_fallen(relay)
             self._remove_relay(relay)
             self._queue.go_on()
         elif why := (yield from self._recoveries.recover(relay)):
             log.warning("supplier %r ends with its relay %r: %s", relay.supplier, relay.name, why)
+            if relay.fallen and relay.fed and relay.own.node in self._members:
+                yield from self._end_served(relay)  # those below it have seen no flow break
+            yield from self._drop_fallen(relay)
             yield from self.remove_supplier(relay.parent, relay.supplier)
             self._remove_relay(relay)
             yield from self._wiring.tidy(self._wiring.close_flows(relay.parent, [], relay.name))
             self._queue.go_on()
+
+    def _fold(self, relay: Relay) -> None:
+        """Let a lost relay take over the subscriptions of all relays below it.
+
+        It may not have sent a subscription all that came before the subscription was handed over.
+        Its checkpoint is before anything that those below still lack, so it can serve them all.
+        """
+        for each in self._graph.relays_of(relay.parent, relay.supplier):
+            if relay in each.lineage[:-1]:
+                self._graph.fold(relay, each)
+                self._remove_relay(each)
+                if (moving := self._queue.move_of(each.name)) is not None:
+                    self._queue.give_up(moving, "the relay above it was lost")
+
+    def _drop_fallen(self, relay: Relay) -> Change:
+        """A lost relay does not go on: take down those that were below it."""
+        if relay.fallen:
+            stages = tuple(stage for _, stage in relay.fallen)
+            calls: Calls = [(node, Undeploy(stage, True)) for node, stage in relay.fallen]
+            calls += [(each.node, ReleaseInlet(each.id, stages)) for each in relay.wanting]
+            yield from self._wiring.tidy(calls)
 
     def _end_served(self, relay: Relay) -> Change:
         """The place of a relay that was stopped is gone: end those of its subscribers that did not

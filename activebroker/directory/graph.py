@@ -20,6 +20,7 @@ from activebroker.directory.parts import (
     Root,
     Stage,
 )
+from activebroker.directory.shapes import Branch, attach
 from activebroker.matching import union
 from activebroker.protocol.specs import UNPLACED
 
@@ -142,13 +143,25 @@ class Graph:
         for relay in relays:
             if inlet.subscriber in relay.subscribers:
                 return relay.outlet or own
+        if own.tree is not None and inlet.makes is None:
+            return attach(self.branches(channel, own), inlet.node, own.tree.fan_out).outlet
         newcomers = (relay.outlet for relay in relays if relay.newcomers)
         return next(newcomers, None) or own
+
+    def branches(self, channel: Channel, own: Outlet) -> list[Branch]:
+        """A supplier's outlet and those of its relays that are at work, from the top down."""
+        relays = sorted(self.relays_of(channel, own.supplier), key=lambda each: len(each.lineage))
+        outlets = [own, *(o for each in relays if not each.stopped for o in each.outlets.values())]
+        flows: dict[int, list[Flow]] = {each.id: [] for each in outlets}
+        for flow in self.flows.values():
+            if flow.outlet.id in flows:
+                flows[flow.outlet.id].append(flow)
+        return [Branch.of(each, flows[each.id]) for each in outlets if each.node != UNPLACED]
 
     def retaining(self, channel: Channel, subscriber: str) -> list[Outlet]:
         """The outlets that may retain events for a subscriber that others serve by now, or that is
         gone. They are those that have ended, then those of suppliers with relays, then those of
-        the relays."""
+        the relays, from the top down."""
         relays = self.relays_of(channel)
         handed_over = {relay.own.id: None for relay in relays}
         return [
@@ -158,7 +171,8 @@ class Graph:
                 outlet
                 for relay in relays
                 if subscriber in relay.subscribers
-                for outlet in relay.outlets.values()
+                for each in relay.lineage
+                for outlet in each.outlets.values()
             ),
         ]
 
@@ -184,6 +198,15 @@ class Graph:
         for inlet in self.feeding_inlets(relay):
             inlet.interest = wanted
         return True
+
+    def fold(self, relay: Relay, below: Relay) -> None:
+        """Let a relay that is lost serve the subscriptions of one below it, which it replaces."""
+        relay.fallen += tuple(below.places)
+        for inlet in below.wanting:
+            if not inlet.relays:
+                relay.subscribers[inlet.subscriber] = below.subscribers[inlet.subscriber]
+                for outlet in relay.outlets.values():
+                    self.connect(relay, outlet, inlet)
 
     def remove_relay(self, relay: Relay) -> None:
         """Take a relay out, with all flows into and out of it."""

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from activebroker.core.errors import InvalidFilter, MoveFailed, UnknownPlace, suggestion
+from activebroker.core.errors import InvalidFilter, MoveFailed, UnknownPlace
 from activebroker.directory.checkpoints import Checkpoints
 from activebroker.directory.context import Context
 from activebroker.directory.endings import Endings
-from activebroker.directory.names import channel_named, place_named
-from activebroker.directory.parts import SUPPLIER, Channel, Derived, Flow, Made, Outlet, Relay
+from activebroker.directory.names import channel_named, place_named, supplier_named
+from activebroker.directory.parts import SUPPLIER, Channel, Derived, Flow, Made, Outlet, Relay, Root
 from activebroker.directory.planning import PlannedMove, plan_move, plan_offload
 from activebroker.directory.requests import Attempt, Change, RequestQueue
 from activebroker.directory.wiring import Wiring
@@ -106,50 +106,53 @@ class Moves:
     def offload(self, body: Offload) -> Change:
         """Hand a supplier's fan-out, or a part of it, to a relay. Raises as `move` does."""
         channel = channel_named(self._graph, body.channel)
-        if (own := channel.outlet(body.supplier)) is None:
-            raise UnknownPlace(
-                f"Channel {channel.name!r} has no supplier {body.supplier!r}."
-                + suggestion(
-                    body.supplier, (o.supplier for o in channel.outlets.values() if o.supplier)
-                )
-            )
-        nodes, _ = place_named(self._members, channel, body.to, own.node)
-        moved = self._handed_over(channel, own, body.consumers)
-        if nodes == [own.node]:
-            return None
-        planned = plan_offload(self._graph, self._me, channel.root, own, moved, nodes[0], body)
+        own = supplier_named(channel, body.supplier)
+        (node, *_), _ = place_named(self._members, channel, body.to, own.node)
+        source = self._source(channel, own, body.consumers)
+        if node != source.node:
+            yield from self.hand_over(channel.root, own, source, node, body)
+
+    def hand_over(
+        self, root: Root, own: Outlet, source: Outlet, node: str, body: Offload
+    ) -> Change:
+        """Let a new relay at a node serve those whom the outlet `source` serves, or those of them
+        that the request names. Raises as `move_to` does."""
+        flows = self._served(source)
+        moved = [f for f in flows if body.consumers is None or f.inlet.node in body.consumers]
+        planned = plan_offload(self._graph, self._me, root, own, moved, node, body)
         self._wiring.check(planned.pairs())
         self._wiring.greet(planned.pairs())
         yield from self._carry_out(planned)
-        return None
 
-    def _handed_over(
-        self, channel: Channel, own: Outlet, consumers: tuple[str, ...] | None
-    ) -> list[Flow]:
-        """The flows of a supplier that an offload hands over. Flows inside its own node stay: they
-        use no link."""
-        flows = [
-            flow
-            for flow in self._graph.out_of(own.id)
-            if not flow.inlet.relays and flow.inlet.node != own.node
-        ]
+    def _served(self, outlet: Outlet) -> list[Flow]:
+        """The flows that can be handed over. Flows inside a node stay: they use no link."""
+        return [f for f in self._graph.out_of(outlet.id) if f.crosses and not f.inlet.relays]
+
+    def _source(self, channel: Channel, own: Outlet, consumers: tuple[str, ...] | None) -> Outlet:
+        """The outlet from which an offload takes consumers: the supplier's, or that of the relay
+        which serves their subscriptions."""
+        served = list(dict.fromkeys(flow.inlet.node for flow in self._served(own)))
+        if consumers:
+            if set(consumers) <= set(served):
+                return own
+            for branch in self._graph.branches(channel, own):
+                if set(consumers) <= set(branch.movable):
+                    return branch.outlet
         by = [each for each in self._graph.relays_of(channel, own.supplier) if each.newcomers]
-        if by and not flows:
+        if by and not served:
             raise MoveFailed(
                 f"Supplier {own.supplier!r} has handed its fan-out to {by[0].at!r} already."
             )
         if consumers is None:
-            return flows
-        served = list(dict.fromkeys(flow.inlet.node for flow in flows))
+            return own
         unknown = [name for name in consumers if name not in served]
-        if unknown or not consumers:
-            what = f"{unknown[0]!r} is none of them" if unknown else "none was named"
-            known = ", ".join(map(repr, served)) or "none now"
-            raise UnknownPlace(
-                f"An offload of some consumers needs the names of processes that supplier "
-                f"{own.supplier!r} serves itself, and {what}. It serves: {known}."
-            )
-        return [flow for flow in flows if flow.inlet.node in consumers]
+        what = f"{unknown[0]!r} is none of them" if unknown else "none was named"
+        known = ", ".join(map(repr, served)) or "none now"
+        raise UnknownPlace(
+            f"An offload of some consumers needs the names of processes that supplier "
+            f"{own.supplier!r} serves itself, and {what}. It serves: {known}. Or it needs those of "
+            "processes with only subscriptions, all served by one of its relays."
+        )
 
     def _carry_out(self, planned: PlannedMove) -> Change:
         name = planned.plan.channel

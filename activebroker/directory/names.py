@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from activebroker.core.errors import Closed, UnknownChannel, UnknownPlace, suggestion
 from activebroker.directory.graph import Graph
-from activebroker.directory.parts import CONSUMER, FIXED_PLACES, SPARK, SUPPLIER, Channel
+from activebroker.directory.parts import CONSUMER, FIXED_PLACES, SPARK, SUPPLIER, Channel, Outlet
 from activebroker.protocol.specs import Member
 
 
@@ -29,11 +29,26 @@ def place_named(
         return [node], "python"
     if at == SPARK:
         return [node], "spark"
-    member = members.get(at)
+    return [broker_named(members, at, *FIXED_PLACES)], "python"
+
+
+def broker_named(members: dict[str, Member], name: str, *others: str) -> str:
+    """The name, if it is a broker's. Raises UnknownPlace, which may suggest one of `others`."""
+    member = members.get(name)
     if member is None or not member.is_broker:
-        known = [*brokers(members), *FIXED_PLACES]
-        raise UnknownPlace(f"There is no broker {at!r} in the fabric." + suggestion(at, known))
-    return [at], "python"
+        known = [*brokers(members), *others]
+        raise UnknownPlace(f"There is no broker {name!r} in the fabric." + suggestion(name, known))
+    return name
+
+
+def supplier_named(channel: Channel, name: str) -> Outlet:
+    """The outlet of a channel's supplier. Raises UnknownPlace."""
+    if (own := channel.outlet(name)) is None:
+        known = (each.supplier for each in channel.outlets.values() if each.supplier)
+        raise UnknownPlace(
+            f"Channel {channel.name!r} has no supplier {name!r}." + suggestion(name, known)
+        )
+    return own
 
 
 def brokers(members: dict[str, Member]) -> list[str]:

@@ -10,6 +10,7 @@ from typing import ClassVar
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
 from activebroker.matching import EVERYTHING, Interest
+from activebroker.protocol.requests import Distribute
 from activebroker.protocol.specs import (
     ChannelInfo,
     Checkpoint,
@@ -33,13 +34,14 @@ class Outlet:
     node: str
     supplier: str | None = None  # None at a filter
     drained: bool = False  # it has ended, and retains nothing
+    tree: Distribute | None = None  # of a supplier
 
 
 @dataclass(slots=True)
 class Inlet:
     """Where a channel's events arrive at a node.
 
-    The inlet of a relay is fed by its own supplier's outlet only.
+    The inlet of a relay is fed by one outlet only.
     """
 
     id: int
@@ -292,7 +294,7 @@ class Relay:
     name: str
     parent: Root  # the supplier's channel
     supplier: str
-    own: Outlet  # the supplier's, which feeds the relay
+    own: Outlet  # the supplier's
     at: str
     interest: Interest  # of its feed: what its subscribers want together
     newcomers: bool = False  # subscribers that come later are served by it, too
@@ -303,6 +305,19 @@ class Relay:
     stages: dict[int, Stage] = field(default_factory=dict)
     checkpoint: Checkpoint | None = None
     stopped: bool = False
+    above: Relay | None = None  # that feeds it; then it serves only subscriptions and relays
+    # (node, stage) of the relays that were below it when it was lost, until it has been recovered.
+    fallen: tuple[tuple[str, int], ...] = ()
+
+    @property
+    def lineage(self) -> list[Relay]:
+        """The relays that its events pass, with this one last."""
+        return [self] if self.above is None else [*self.above.lineage, self]
+
+    @property
+    def feeder(self) -> Outlet:
+        """The outlet that feeds it, as long as it is `fed`."""
+        return (self.above and self.above.outlet) or self.own
 
     @property
     def owner(self) -> str:
@@ -314,8 +329,8 @@ class Relay:
 
     @property
     def places(self) -> list[tuple[str, int]]:
-        """(node, stage) of the relay."""
-        return [(each.node, each.id) for each in self.stages.values()]
+        """(node, stage) of the relay, and of those whose subscribers it takes over."""
+        return [*((each.node, each.id) for each in self.stages.values()), *self.fallen]
 
     @property
     def outlet(self) -> Outlet | None:
@@ -332,6 +347,8 @@ class Relay:
     @property
     def fed(self) -> bool:
         """Whether its supplier is still there, or retained events of it."""
+        if self.above is not None and self.above.outlet is None:
+            return False
         return self.own.id in self.parent.outlets or self.own.id in self.parent.left
 
     def stage_spec(

@@ -190,13 +190,19 @@ def plan_offload(
     node: str,
     request: Offload,
 ) -> PlannedMove:
-    """Plan to hand the flows `moved` of a supplier's outlet `own` over to a relay at `node`."""
+    """Plan to hand the flows `moved` over to a relay at `node`. They are from a supplier's outlet
+    `own`, or all from one of its relays."""
+    source = moved[0].outlet if moved else own
+    above = graph.relay_at(source)
     stage = Stage(graph.new_id(), node)
     wanted = union(flow.inlet.interest for flow in moved)
-    relay = Relay(f"relay {stage.id}", channel, request.supplier, own, node, wanted)
+    relay = Relay(f"relay {stage.id}", channel, request.supplier, own, node, wanted, above=above)
+    # A relay may be behind its subscribers, or have events with gaps on their way.
+    begun = {} if above is None else above.subscribers
+    relay.subscribers = {f.inlet.subscriber: begun.get(f.inlet.subscriber, {}) for f in moved}
     outlet = Outlet(stage.id, node, own.supplier)
     inlet = Inlet(stage.id, node, wanted, relay, recovers=True)
-    feed = Flow(graph.new_id(), channel, own, inlet)
+    feed = Flow(graph.new_id(), channel, source, inlet)
     out_flows = [Flow(graph.new_id(), channel, outlet, flow.inlet) for flow in moved]
     plan = Plan(
         move=graph.new_id(),
@@ -206,7 +212,7 @@ def plan_offload(
         destinations=(node,),
         swaps=(
             Swap(
-                source=own.node,
+                source=source.node,
                 old=tuple(flow.id for flow in moved),
                 new=feed.id,
                 destination=node,
@@ -222,7 +228,9 @@ def plan_offload(
         graph.relays[relay.name] = relay
         relay.stages[stage.id] = stage
         relay.outlets[stage.id] = outlet
-        relay.subscribers = {flow.inlet.subscriber: {} for flow in moved}
+        if above is not None:
+            staying = {name: at for name, at in begun.items() if name not in relay.subscribers}
+            above.subscribers = staying | {relay.name: {}}
         channel.inlets[stage.id] = inlet
         if request.consumers is None:
             for each in graph.relays_of(channel, own.supplier):
@@ -233,10 +241,12 @@ def plan_offload(
         plan=plan,
         stages={node: relay.stage_spec(stage, True)},
         old_stages={},
-        sources={feed.id: (own, feed.spec())},
+        sources={feed.id: (source, feed.spec())},
         outputs={
             node: [
-                flow.spec(after=(before.id,)) for flow, before in zip(out_flows, moved, strict=True)
+                flow.spec(after=(before.id,), since=since, began=since)
+                for flow, before in zip(out_flows, moved, strict=True)
+                for since in [relay.subscribers[flow.inlet.subscriber]]
             ]
         },
         new_flows=[feed, *out_flows],

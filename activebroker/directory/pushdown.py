@@ -85,10 +85,10 @@ class Pushdown:
 
     def feed_relays(self, channel: Channel) -> Change:
         """Let the relays of a channel be sent what their subscribers want together."""
-        for relay in self._graph.relays_of(channel):
+        for relay in reversed(self._graph.relays_of(channel)):  # from the bottom up
             if self._graph.rewant(relay) and relay.own.id in channel.outlets:
-                order = SetPredicate(relay.own.id, relay.name, relay.interest)
-                (since,) = yield Attempt([(relay.own.node, order)])
+                order = SetPredicate(relay.feeder.id, relay.name, relay.interest)
+                (since,) = yield Attempt([(relay.feeder.node, order)])
                 if since is not None:
                     relay.since = since
 

@@ -192,7 +192,7 @@ class Recoveries:
         """How far a filter or relay has come, by supplier with events under way to it."""
         graph = self._graph
         if isinstance(made, Relay):
-            feeds = [made.own]
+            feeds = [made.feeder]
         else:
             feeds = [outlet for outlet, flows in graph.feeds(made) if flows]
         inputs = inputs_of(made)

@@ -176,7 +176,10 @@ class Recovery:
             case Derived():
                 self._relocate(made, stage.node)
             case Relay():
-                made.at = stage.node
+                made.at, made.fallen = stage.node, ()
+                for inlet in inlets:  # if it is handed over, it is not sent again what it has
+                    if inlet.makes is None and inlet.id in received:
+                        made.subscribers[inlet.subscriber] = dict(received[inlet.id])
         if stage.node in self._members:
             yield from self._connect(made, stage, feeds, received)
         else:
@@ -239,7 +242,7 @@ class Recovery:
         if isinstance(made, Relay):
             own = made.own
             lives = own.node in self._members and made.fed
-            return [(own, own.id in parent.outlets)] if lives else []
+            return [(made.feeder, own.id in parent.outlets)] if lives else []
         earlier_places = [each for each in parent.left.values() if each.supplier is None]
         if any(each.node not in self._members for each in earlier_places):
             return []  # the parent's filter is recovered as well, and will feed this one then

@@ -60,7 +60,13 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
         supplier_nodes=suppliers,
         consumers=sum(inlet.makes is None for inlet in channel.inlets.values()),
         relays=[
-            RelayStatus(relay.supplier, relay.at, list(relay.subscribers), relay.newcomers)
+            RelayStatus(
+                relay.supplier,
+                relay.at,
+                list(relay.subscribers),
+                relay.newcomers,
+                relay.feeder.node,
+            )
             for relay in graph.relays_of(channel)
         ],
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import reduce
 
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, Unreachable
 from activebroker.directory.context import PATIENCE, Context
@@ -88,7 +89,8 @@ class Wiring:
                 since = began = channel.root.offsets_at(flow.outlet.node, since)
             if relay is not None:
                 # What the relay was sent before has holes for a new subscriber.
-                since = relay.subscribers[subscriber] = dict(relay.since)
+                since = reduce(later, (each.since for each in relay.lineage), {})
+                relay.subscribers[subscriber] = since
             calls.append((flow.outlet.node, OpenFlow(flow.spec(since=since, began=began))))
         self.expect(flows)
         # A source may be lost meanwhile: the consumer's request does not fail for that.

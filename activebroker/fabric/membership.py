@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, NamedTuple, TypeVar
 
+from msgspec import structs
+
 from activebroker.core.errors import (
     ActiveBrokerError,
     Closed,
@@ -41,6 +43,7 @@ from activebroker.protocol.requests import (
     CloseChannel,
     Derive,
     Dismiss,
+    Distribute,
     FindLog,
     Move,
     Offload,
@@ -188,10 +191,19 @@ class Membership:
         self._program.knows(info.name, info.parent)
         return Described(info.name, self._runtime.registry.resolve(info.type), info.parent)
 
-    def derive_elsewhere(self, body: Move | Offload) -> None:
+    def derive_elsewhere(self, body: Move | Offload | Distribute) -> None:
         """Ask for a move or an offload; each of its two phases may take the request's patience."""
         with self.steady():  # not repeated on another node: it may have been carried out
             self._request(body, 2 * body.patience + BLAME)
+
+    def distribute(self, buffer: PublishBuffer, body: Distribute) -> None:
+        again = {id(buffer): structs.replace(body, again=True)}
+        try:
+            self.derive_elsewhere(body)
+        except MoveFailed:  # the tree is there all the same
+            self._program.trees |= again
+            raise
+        self._program.trees |= again
 
     def move(self, channel: str, to: str, timeout: float) -> None:
         self.derive_elsewhere(Move(channel, to, self.node, timeout))
@@ -268,6 +280,7 @@ class Membership:
 
     def publish_no_more(self, buffer: PublishBuffer) -> None:
         self._program.suppliers.pop(id(buffer), None)
+        self._program.trees.pop(id(buffer), None)
 
     def open_inlet(self, inlet: int, queue: EventQueue) -> None:
         self._runtime.open_inlet(inlet, queue)

@@ -18,7 +18,7 @@ from activebroker.core.errors import (
     Unreachable,
 )
 from activebroker.protocol.messages import CallBody
-from activebroker.protocol.requests import Derive, OpenChannel, OpenSupplier, Subscribe
+from activebroker.protocol.requests import Derive, Distribute, OpenChannel, OpenSupplier, Subscribe
 from activebroker.runtime import EventQueue, PublishBuffer, Runtime
 
 log = logging.getLogger(__name__)
@@ -32,6 +32,7 @@ class Program:
 
     def __init__(self) -> None:
         self.suppliers: dict[int, PublishBuffer] = {}
+        self.trees: dict[int, Distribute] = {}  # by the keys of `suppliers`
         self.subscriptions: dict[int, EventQueue] = {}  # by their first inlets
         self._opened: dict[str, OpenChannel] = {}
         self._derived: dict[str, Derive] = {}  # parents before children
@@ -94,6 +95,8 @@ class Program:
             outlet = _ask(runtime, opening_one, buffer.fail)
             if outlet is not None:
                 runtime.publish_to(outlet, buffer)
+                if (tree := self.trees.get(id(buffer))) is not None:
+                    _ask(runtime, tree, lambda error: log.error("%s", error))
 
     def give_up(self, error: ActiveBrokerError) -> None:
         """End everything: it will not be made again."""

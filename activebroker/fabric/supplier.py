@@ -6,11 +6,17 @@ import logging
 from collections.abc import Iterable
 from typing import Any
 
-from activebroker.core.errors import ActiveBrokerError, Closed, Unreachable
+from activebroker.core.errors import (
+    ActiveBrokerError,
+    Closed,
+    InvalidOption,
+    Unreachable,
+    check_text,
+)
 from activebroker.fabric.bound import Bound
 from activebroker.fabric.closing import CLOSING, Publishing
 from activebroker.fabric.membership import PUBLISHING, Membership
-from activebroker.protocol.requests import CloseSupplier, Offload
+from activebroker.protocol.requests import CloseSupplier, Distribute, Offload
 from activebroker.runtime import PublishBuffer
 from activebroker.spark import SparkPlace
 
@@ -65,10 +71,10 @@ class Supplier(Publishing, Bound):
 
         `consumers` are names of processes (nodes): only the subscriptions and filters there are
         handed over, and this supplier goes on serving the others and later ones. Without it, the
-        broker serves all consumers, and also those that come later.
+        broker serves all consumers, and also those that come later. If a relay of an earlier
+        offload serves the subscriptions in these processes, that relay feeds the broker.
 
-        Raises UnknownPlace (also for a process that this supplier does not serve itself),
-        MoveFailed.
+        Raises UnknownPlace (also for processes that are not served from one place), MoveFailed.
         """
         if isinstance(consumers, str):
             consumers = (consumers,)
@@ -80,6 +86,38 @@ class Supplier(Publishing, Bound):
                 Offload(self.channel, self.name, place, timeout, named)
             ),
         )
+
+    def distribute(
+        self,
+        brokers: Iterable[str] | None = None,
+        *,
+        fan_out: int = 4,
+        max_brokers: int | None = None,
+        timeout: float = 30.0,
+    ) -> None:
+        """Serve this supplier's subscriptions, now and later, by a tree of relays in which no
+        process sends to more than `fan_out` others. Consumers do not notice.
+
+        The tree takes brokers as it needs them: those named, or any, also brokers that join later;
+        `max_brokers` at most. If they are too few, the load is spread over those that there are.
+        Filters stay with the outlet that feeds them. Returns when the tree has grown; a later call
+        sets other bounds for its further growth.
+
+        Raises InvalidOption, UnknownPlace, and MoveFailed if a broker could not take its part
+        within `timeout` seconds: then the tree grows later.
+        """
+        for name, value, least in (("fan_out", fan_out, 2), ("max_brokers", max_brokers or 0, 0)):
+            if type(value) is not int or not least <= value < 1 << 31:
+                raise InvalidOption(f"{name} is a whole number from {least} on, got {value!r}.")
+        if isinstance(brokers, str):
+            brokers = (brokers,)
+        if not isinstance(brokers, Iterable | None):
+            raise InvalidOption(f"brokers are names, got {brokers!r}. Did you mean max_brokers?")
+        named = None if brokers is None else tuple(brokers)
+        for each in named or ():
+            check_text(each, "broker")
+        body = Distribute(self.channel, self.name, fan_out, timeout, named, max_brokers)
+        self._membership.distribute(self._buffer, body)
 
     def flush(self, timeout: float = PUBLISHING, *, acknowledged: bool = False) -> None:
         """Wait until what was published is on its way; if it is to be `acknowledged`, until it

@@ -138,6 +138,18 @@ class Offload(Message, frozen=True):
     consumers: tuple[str, ...] | None = None
 
 
+class Distribute(Message, frozen=True):
+    """Let a tree of relays serve a supplier's subscriptions, now and later."""
+
+    channel: str
+    supplier: str
+    fan_out: int  # the most processes that one process sends to, as far as there are brokers
+    patience: float  # of each offload
+    brokers: tuple[str, ...] | None = None  # that may have a relay; None: all
+    most: int | None = None  # relays; None: any number
+    again: bool = False  # its process has joined again: brokers may not be back yet
+
+
 class ReportStatus(Message, frozen=True):
     """Answer with the whole fabric: members, channels, and every node's counters."""
 
@@ -166,5 +178,6 @@ ChangeRequest = (
     | Derive
     | Move
     | Offload
+    | Distribute
     | Reconfigure
 )

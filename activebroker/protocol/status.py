@@ -79,6 +79,7 @@ class RelayStatus(msgspec.Struct, frozen=True):
     node: str
     subscribers: list[str]
     newcomers: bool
+    feeder: str = ""  # the node that sends it events: the supplier's, or that of another relay
 
 
 class ChannelStatus(msgspec.Struct, frozen=True):

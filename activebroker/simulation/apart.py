@@ -24,6 +24,7 @@ from activebroker.simulation.scenario import (
     Scenario,
     Step,
 )
+from activebroker.simulation.trees import with_a_tree
 
 STATELESS = (1, 5)  # of the filters that are derived: one that is exact, and one that is not
 Drawn = tuple[tuple[Step, ...], tuple[Fault, ...]]
@@ -38,6 +39,9 @@ def vary(scenario: Scenario) -> Scenario:
     rng = random.Random(f"adapting {scenario.seed}")
     if rng.random() < 0.08 and not (scenario.options.rejoining or scenario.options.supervised):
         scenario = adapting(rng, replace(scenario, steps=plain.steps, faults=plain.faults))
+    rng = random.Random(f"tree {scenario.seed}")
+    if rng.random() < 0.06:
+        scenario = with_a_tree(rng, scenario)
     rng = random.Random(f"switching {scenario.seed}")
     return switching(rng, scenario) if rng.random() < 0.2 else scenario
 

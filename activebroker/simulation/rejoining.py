@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from msgspec.structs import replace
+
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, Unreachable
 from activebroker.node.effects import InletOpened, Legacy
 from activebroker.protocol.messages import CallBody
@@ -101,6 +103,8 @@ class Rejoining:
         for supplier in users.suppliers:
             if supplier.host is host and supplier.supply is not None and not supplier.over:
                 yield self._supplier(host, supplier)
+                if supplier.tree is not None:
+                    yield replace(supplier.tree, again=True), lambda _: None, lambda _: None
 
     def _subscription(self, host: Host, consumer: Any, left: Legacy) -> Asked:
         inlet, intake = consumer.inlet, consumer.intake

@@ -36,6 +36,7 @@ Do = Literal[
     "derive",
     "move",
     "offload",
+    "distribute",
     "split",
     "reconfigure",
     "close supplier",
@@ -92,8 +93,8 @@ class Step:
     `CHAINED` on mostly one through which predicates are pushed, from `ADAPTING` on one with
     intercept hooks; its new parameter; 1 for a slow consumer, with the bit `FROM_ITS_BEGIN` for one
     that takes all that a log has; 1 for a supplier that ended before, to open again; how many
-    processes an offload is for, 0 for all; the filter that a consumer switches to, 0 for a channel
-    that is there.
+    processes an offload is for, 0 for all; the fan-out of a tree; the filter that a consumer
+    switches to, 0 for a channel that is there.
     `place`: of a derivation. `times`: batches published, in `over` seconds.
     """
 

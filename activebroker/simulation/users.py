@@ -23,6 +23,7 @@ from activebroker.protocol.requests import (
     CloseChannel,
     CloseSupplier,
     Derive,
+    Distribute,
     Move,
     Offload,
     OpenChannel,
@@ -107,6 +108,7 @@ class Supplier:
     supply: Supply | None = None  # when it is open
     closed: bool = False  # by its user
     next_seq: int = 0
+    tree: Distribute | None = None
 
     @property
     def over(self) -> bool:
@@ -198,6 +200,8 @@ class Users:
                     self.ask(f"moves {channel.name} to {to}", host, move)
             case "offload":
                 self._offload(step)
+            case "distribute":
+                self._distribute(step)
             case "split":
                 self._split(host, step)
             case "reconfigure":
@@ -289,6 +293,14 @@ class Users:
             what = f"what is at {', '.join(consumers)}"
         request = Offload(name, supplier.name, to, self.options.patience, consumers)
         self.ask(f"{supplier.name} offloads {what} to {to}", supplier.host, request)
+
+    def _distribute(self, step: Step) -> None:
+        if (supplier := pick(self._ready(), step.object)) is None or supplier.host.paused:
+            return
+        supplier.channel.relayed = True
+        name, patience = supplier.channel.name, self.options.patience
+        supplier.tree = Distribute(name, supplier.name, max(2, step.choice), patience)
+        self.ask(f"{supplier.name} distributes", supplier.host, supplier.tree)
 
     def _close_supplier(self, step: Step) -> None:
         ready = [each for each in self._ready() if not each.waits]

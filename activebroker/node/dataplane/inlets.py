@@ -254,7 +254,8 @@ class Inlets:
                 if isinstance(item, FlowEnded):
                     stage.saving.urge()  # its outlet waits for the acknowledgement
                     self._plane.facts.append(InputEnded(inlet.id, flow.id, flow.lost))
-            if stage.spec.envelope is None and free and isinstance(free[-1][1], FlowEnded):
+            ended = free and isinstance(free[-1][1], FlowEnded) and not inlet.holes
+            if stage.spec.envelope is None and ended:
                 # The supplier that this relay serves has left.
                 stage.leave_when_empty()
         else:

@@ -1,0 +1,116 @@
+"""Trees of relays that keep themselves in shape: whenever a branch has too many links, and there is
+a broker to spare, some of them are offloaded (see `shapes.py`)."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from activebroker.core.errors import ActiveBrokerError, InvalidOption
+from activebroker.directory.context import Context
+from activebroker.directory.moves import Moves
+from activebroker.directory.names import broker_named, brokers, channel_named, supplier_named
+from activebroker.directory.parts import Outlet, Root
+from activebroker.directory.requests import Change, RequestQueue
+from activebroker.directory.shapes import excess
+from activebroker.protocol.requests import Distribute, Offload
+
+log = logging.getLogger(__name__)
+REST = 2.0  # seconds in which a broker is not asked again after an offload to it has failed
+
+
+class Growth(NamedTuple):
+    """A relay that a tree lacks."""
+
+    below: Outlet
+    broker: str
+    takes: tuple[str, ...]  # the nodes whose subscriptions it serves
+
+
+class Trees:
+    """The bounds of a tree are at its supplier's outlet, and end with that."""
+
+    def __init__(self, context: Context, queue: RequestQueue, moves: Moves) -> None:
+        self._context = context
+        self._graph = context.graph
+        self._queue = queue
+        self._moves = moves
+        self._trees: dict[int, tuple[Root, Outlet]] = {}  # by supplier's outlet
+        self._growing: set[int] = set()  # those with a change in the queue
+        self._rests: dict[str, float] = {}  # by broker: until when
+
+    def distribute(self, body: Distribute) -> Change:
+        """Give a supplier a tree, or other bounds for the one that it has.
+
+        Raises MoveFailed, or an error about the request.
+        """
+        channel = channel_named(self._graph, body.channel)
+        own = supplier_named(channel, body.supplier)
+        if body.fan_out < 2:
+            raise InvalidOption(f"fan_out is 2 at least, got {body.fan_out}.")
+        if not body.again:
+            for name in body.brokers or ():
+                broker_named(self._context.members, name)
+        own.tree = body
+        self._trees[own.id] = channel.root, own
+        if not body.again:
+            yield from self._grow(channel.root, own)
+
+    def review(self) -> Iterator[tuple[Distribute, Change]]:
+        """After a change: the changes that let trees grow, each with the bounds of its tree."""
+        for id, (root, own) in list(self._trees.items()):
+            if id not in root.outlets:
+                del self._trees[id]
+            elif own.tree and id not in self._growing and self._lacks(root, own):
+                self._growing.add(id)
+                yield own.tree, self._grow_unasked(root, own)
+
+    def rested(self) -> bool:
+        """Whether a broker may be asked again, since the last call."""
+        before, now = len(self._rests), self._context.now
+        self._rests = {broker: until for broker, until in self._rests.items() if now < until}
+        return len(self._rests) < before
+
+    def _grow_unasked(self, root: Root, own: Outlet) -> Change:
+        self._growing.remove(own.id)
+        with suppress(ActiveBrokerError):  # it is logged, and tried again
+            yield from self._grow(root, own)
+
+    def _grow(self, root: Root, own: Outlet) -> Change:
+        while own.tree and (growth := self._lacks(root, own)):
+            tree, (below, broker, takes) = own.tree, growth
+            request = Offload(root.name, tree.supplier, broker, tree.patience, takes)
+            try:
+                yield from self._moves.hand_over(root, own, below, broker, request)
+            except ActiveBrokerError as error:
+                log.warning("the tree of supplier %r cannot grow now: %s", tree.supplier, error)
+                self._rests[broker] = self._context.now + REST
+                raise
+            yield from self._queue.catch_up()
+
+    def _lacks(self, root: Root, own: Outlet) -> Growth | None:
+        if own.tree is None or own.id not in root.outlets:
+            return None
+        for branch in self._graph.branches(root, own):
+            if takes := excess(branch, own.tree.fan_out):
+                broker = self._spare(root, own, own.tree)
+                return None if broker is None else Growth(branch.outlet, broker, takes)
+        return None
+
+    def _spare(self, root: Root, own: Outlet, tree: Distribute) -> str | None:
+        """The broker for another relay: one that has none of this tree, and the fewest of others.
+        The directory's comes last."""
+        used = [each.at for each in self._graph.relays_of(root, own.supplier)]
+        if tree.most is not None and len(used) >= tree.most:
+            return None
+        taken = {own.node, *used, *self._rests}
+        free = [each for each in brokers(self._context.members) if each not in taken]
+        load = Counter(each.at for each in self._graph.relays.values())
+        return min(
+            (each for each in free if tree.brokers is None or each in tree.brokers),
+            key=lambda each: (each == self._context.me, load[each]),
+            default=None,
+        )
