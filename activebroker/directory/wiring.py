@@ -89,8 +89,8 @@ class Wiring:
                 since = began = channel.root.offsets_at(flow.outlet.node, since)
             if relay is not None:
                 # What the relay was sent before has holes for a new subscriber.
-                since = reduce(later, (each.since for each in relay.lineage), {})
-                relay.subscribers[subscriber] = since
+                since = reduce(later, (each.since for each in relay.lineage), channel.root.repeated)
+                relay.subscribers[subscriber] = dict(since)
             calls.append((flow.outlet.node, OpenFlow(flow.spec(since=since, began=began))))
         self.expect(flows)
         # A source may be lost meanwhile: the consumer's request does not fail for that.

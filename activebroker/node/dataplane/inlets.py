@@ -217,6 +217,10 @@ class Inlets:
                     opened.supplier,
                     self._context.here,
                 )
+        stage, begins = self._plane.stages.get(inlet.id), opened.begins
+        if stage is not None and stage.spec.envelope is None:
+            # What a supplier publishes again passes a relay: only subscribers know what they have.
+            stage.outlet.begins, begins = begins, None
         inlet.opened(
             opened.flow,
             source,
@@ -226,10 +230,10 @@ class Inlets:
             opened.subscriber,
             opened.recovers,
             opened.follows,
-            opened.begins,
+            begins,
             opened.began,
         )
-        if (stage := self._plane.stages.get(inlet.id)) is not None:
+        if stage is not None:
             if opened.subscriber:
                 stage.saving.urge()  # the source may retain events that were filtered before
             self._plane.facts.append(InputBegan(inlet.id, opened.flow))
@@ -244,7 +248,8 @@ class Inlets:
                 self._plane.facts.append(InputEnded(inlet.id, flow.id, lost=True))
 
     def _pass(self, inlet: Inlet, free: list[tuple[InFlow, Item]]) -> None:
-        for flow, nbytes in inlet.take_repeated():
+        repeated = inlet.take_repeated()
+        for flow, nbytes in repeated:
             flow.consumed += nbytes
             self.give_back(flow)
         stage = self._plane.stages.get(inlet.id)
@@ -262,7 +267,7 @@ class Inlets:
             for flow, item in free:
                 self._deliver(inlet, flow, item)
             if inlet.sources:
-                news = offsets_after(item for _, item in free)
+                news = inlet.received if repeated else offsets_after(item for _, item in free)
                 self.acknowledging.setdefault(inlet.id, {}).update(news)
                 if self._context.now - self._acknowledged_at >= ACKNOWLEDGE_EVERY or self._all_here(
                     inlet
