@@ -5,8 +5,8 @@ Events have 100 float64 and are published as fast as they are accepted. *Flat*: 
 all consumers. *Two brokers*: with more than six consumers it hands most of them over to two brokers
 while events flow, in the spread that loads the fullest uplink least. *Best*: to as many brokers as
 make the fullest uplink carry the fewest streams. *Levels*, with 16 consumers only: through brokers
-that feed brokers. An offload does not make those; there a channel that forwards everything is
-derived at each broker, and consumers subscribe to it.
+that feed brokers. There a channel that forwards everything is derived at each broker, and
+consumers subscribe to it; `trees.py` has such levels made of relays.
 
 A rate is the events that a consumer gets in a span of seconds, once the hand-over and what waited
 in the links before it are through: that of the slowest consumer, and the mean of all. What the

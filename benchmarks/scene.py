@@ -74,11 +74,13 @@ class Derive:
 
 @dataclass(frozen=True)
 class Flow:
-    """Publish `events` of them, or until Stop, as fast as they are accepted, in tables of so many
-    rows. Answered with the time (seconds, monotonic) just before the first."""
+    """Publish `events` of them, or until Stop, as fast as they are accepted or at a `rate`, in tables
+    of so many rows. Answered with the time (seconds, monotonic) just before the
+    first."""
 
     events: int | None = None
     rows: int = 128  # small, so that relays pass them on soon
+    rate: float = math.inf  # events a second
 
 
 @dataclass(frozen=True)
@@ -87,6 +89,19 @@ class Offload:
 
     to: str
     consumers: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class Distribute:
+    """Serve the consumers by a tree; answered when it has grown."""
+
+    fan_out: int
+    max_brokers: int | None = None
+
+
+@dataclass(frozen=True)
+class Look:
+    """Answered with the process that sends it the channel's events, for each that gets some."""
 
 
 @dataclass(frozen=True)
@@ -113,13 +128,13 @@ def supply(pipe: Connection, address: str, key: str) -> None:
             channel = fabric.channel(order.channel, Sample)
             supplier = channel.supplier(SUPPLIER)
             pipe.send("ready")
-            obey(pipe, channel, supplier)
+            obey(pipe, fabric, channel, supplier)
             supplier.flush()
             channel.close()
             pipe.send(supplier.published)
 
 
-def obey(pipe: Connection, channel: ab.Channel, supplier: ab.Supplier) -> None:
+def obey(pipe: Connection, fabric: ab.Fabric, channel: ab.Channel, supplier: ab.Supplier) -> None:
     """Do what a supplier is told, until Stop."""
     stopped = threading.Event()
     publishers: list[threading.Thread] = []
@@ -132,6 +147,15 @@ def obey(pipe: Connection, channel: ab.Channel, supplier: ab.Supplier) -> None:
         elif isinstance(order, Derive):
             derive(channel, order.feeders)
             pipe.send("ready")
+        elif isinstance(order, Distribute):
+            brokers = [each["name"] for each in fabric.status()["members"] if each["broker"]]
+            brokers.remove(DIRECTORY)
+            supplier.distribute(brokers, fan_out=order.fan_out, max_brokers=order.max_brokers)
+            pipe.send("ready")
+        elif isinstance(order, Look):
+            nodes = fabric.status()["nodes"].items()
+            flows = ((name, flow) for name, node in nodes for flow in node["flows"])
+            pipe.send({f["target"]: name for name, f in flows if f["channel"] == channel.name})
         else:
             supplier.offload(to=order.to, consumers=order.consumers)
             pipe.send(time.monotonic() - start)
@@ -154,10 +178,12 @@ def derived_name(channel: str, broker: str | None) -> str:
 def publish(supplier: ab.Supplier, flow: Flow, stopped: threading.Event) -> None:
     table = sample_table(flow.rows)
     left = math.inf if flow.events is None else flow.events
+    start = time.monotonic()
     while left > 0 and not (flow.events is None and stopped.is_set()):
         left -= supplier.publish_batch(table.slice(0, int(min(flow.rows, left))))
         # What waits in this process is no load on the links, and has to be drained in the end.
         supplier.flush()
+        time.sleep(max(0.0, start + supplier.published / flow.rate - time.monotonic()))
 
 
 def sample_table(rows: int) -> pa.RecordBatch:
@@ -172,16 +198,20 @@ def consume(pipe: Connection, host: Host, address: str, key: str) -> None:
     """Take one channel after the other, and answer with a Trace at the end of each."""
     with ab.connect(address, key, name=host.name) as fabric:
         pipe.send("ready")
-        while (channel := pipe.recv()) is not None:
+        while (order := pipe.recv()) is not None:
+            channel, late = order
             with fabric.channel(channel).subscribe(timeout=PATIENCE) as events:
                 pipe.send("ready")
-                pipe.send(trace(events))
+                pipe.send(trace(events, late))
 
 
-def trace(events: ab.Subscription) -> Trace:
+def trace(events: ab.Subscription, late: bool) -> Trace:
+    """If the subscription is `late`, the events before its first one count as seen."""
     times, counts = [time.monotonic()], [0]
     for batch in events.batches():
         times.append(time.monotonic())
+        if late and len(counts) == 1:
+            counts[0] = batch.first_seq
         expected = np.arange(counts[-1], counts[-1] + len(batch))
         if not np.array_equal(batch.seqs, expected):
             raise SystemExit(f"{batch.seqs} came where {expected} was due")
@@ -198,6 +228,7 @@ class Scene:
 
     supplier: Worker
     consumers: list[Worker]
+    brokers: dict[str, Worker]
     _channels: int = field(default=0, init=False)
     _taking: list[Worker] = field(default_factory=list, init=False)
 
@@ -214,7 +245,16 @@ class Scene:
             [derived_name(channel, at) for at, count in served.items() for _ in range(count)]
         )
 
-    def tell_supplier(self, order: Open | Derive | Flow | Offload | Stop) -> Any:
+    def join(self, consumers: int) -> None:
+        """Let further consumers take the open channel, one after the other, up to so many."""
+        for consumer in self.consumers[len(self._taking) : consumers]:
+            consumer.tell((f"channel-{self._channels}", True))
+            consumer.hear(PATIENCE)
+            self._taking.append(consumer)
+
+    def tell_supplier(
+        self, order: Open | Derive | Flow | Offload | Distribute | Look | Stop
+    ) -> Any:
         """Return the answer."""
         self.supplier.tell(order)
         return self.supplier.hear(PATIENCE)
@@ -246,7 +286,7 @@ class Scene:
     def _subscribe(self, channels: list[str]) -> None:
         self._taking = self.consumers[: len(channels)]
         for consumer, channel in zip(self._taking, channels, strict=True):
-            consumer.tell(channel)
+            consumer.tell((channel, False))
         for consumer in self._taking:
             consumer.hear(PATIENCE)
 
@@ -275,7 +315,7 @@ def scene(links: dict[str, float], brokers: Sequence[str], consumers: int) -> It
             for name in some:
                 started[name].hear()
         subscribers = [started[name] for name in names]
-        yield Scene(started[SUPPLIER], subscribers)
+        yield Scene(started[SUPPLIER], subscribers, {name: started[name] for name in brokers})
 
 
 def batched(names: Iterable[str], size: int) -> Iterator[list[str]]:

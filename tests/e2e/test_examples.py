@@ -124,6 +124,18 @@ def test_a_device_joins_brokers_on_ray(ray_fabric: Any) -> None:
     assert load("device").run(ray_fabric.address, ray_fabric.key) == HOT
 
 
+def test_a_stadium_is_served_by_a_tree() -> None:
+    module = load("stadium")
+    assert module.main(readers=20) == ([[module.Score(n, 0) for n in (1, 2, 3)]] * 80, 2)
+
+
+@pytest.mark.ray
+def test_a_stadium_on_ray(ray_fabric: Any) -> None:
+    module = load("stadium")
+    got = module.run(ray_fabric.address, ray_fabric.key, readers=5)
+    assert got == ([[module.Score(n, 0) for n in (1, 2, 3)]] * 20, 2)
+
+
 @pytest.mark.spark
 @pytest.mark.timeout(300)  # the first one starts Spark, slow on a busy machine
 @pytest.mark.usefixtures("spark")
@@ -177,5 +189,10 @@ def test_a_gateway_s_clients_may_be_slow_or_go() -> None:
 
 
 def test_none_is_forgotten() -> None:
-    tested = {check.__name__ for check in CHECKS} | {"device", "websocket_gateway", "spark_flights"}
+    tested = {check.__name__ for check in CHECKS} | {
+        "device",
+        "stadium",
+        "websocket_gateway",
+        "spark_flights",
+    }
     assert {path.stem for path in EXAMPLES.glob("*.py")} == tested

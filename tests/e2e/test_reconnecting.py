@@ -9,6 +9,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -155,6 +156,22 @@ def test_a_subscription_that_has_switched_comes_back_to_its_new_channel(broker: 
         supplier.publish_batch([1, 2, 3, 4])
         numbers.close()
         assert [event.content for event in events] == [2, 4]
+
+
+def test_a_supplier_that_is_back_has_its_tree_again(broker: Broker) -> None:
+    with ExitStack() as stack:
+        fabric, *others = (stack.enter_context(ab.connect(broker.address, KEY)) for _ in range(4))
+        numbers = fabric.channel("numbers", object)
+        supplier = numbers.supplier("S")
+        events = [each.channel("numbers", object).subscribe(timeout=PATIENCE) for each in others]
+        supplier.distribute(fan_out=2)
+        before = fabric._membership._runtime
+        broker.die()
+        broker.start()
+        eventually(lambda: fabric._membership._runtime is not before)
+        eventually(lambda: fabric.status()["channels"][0]["relays"])
+        supplier.publish(1)
+        assert [next(iter(each)).content for each in events] == [1, 1, 1]
 
 
 def play_cuts(broker: Broker, *names: str) -> tuple[list[int], int]:

@@ -11,6 +11,7 @@ import plants_in_intercepts_for_tests as in_intercepts
 import plants_in_logs_for_tests as in_logs
 import plants_in_moves_for_tests as in_moves
 import plants_in_recovery_for_tests as in_recovery
+import plants_in_trees_for_tests as in_trees
 from planting_for_tests import Plant, found
 from rich.console import Console
 from rich.table import Table
@@ -25,6 +26,7 @@ PLANTS: dict[str, Plant] = (
     | in_logs.PLANTS
     | in_chains.PLANTS
     | in_intercepts.PLANTS
+    | in_trees.PLANTS
 )
 SEEDS = 2000  # in which each is to be found
 

@@ -1,0 +1,138 @@
+"""Consumers join one by one while events flow, 1 to 24, and the supplier's tree grows by itself.
+
+Every process is on a host of its own (a network namespace) with a link of 40 Mbit/s; events are
+published as fast as they are accepted. *Two brokers*: the supplier serves six consumers, and has
+two brokers for more. *Tree*: no process sends to more than three. What the links allow follows from
+the fullest uplink of the tree that has grown.
+
+Then a broker in the middle of the tree is killed, at half of that rate. Each consumer checks that
+it gets every event from its first one on, once and in order.
+
+    uv run --group bench python benchmarks/trees.py [--json PATH] [--plot PATH]
+"""
+
+from __future__ import annotations
+
+import time
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from namespaces import goodput
+from report import Line, draw, run, verdict
+from rich.console import Console
+from rich.table import Table
+from scene import EVENT_BYTES, SUPPLIER, Distribute, Flow, Look, Scene, scene, settling
+
+CONSUMERS = (1, 3, 6, 12, 24)
+MBIT = 40.0
+BROKERS = 12  # eleven for the tree, and one to spare
+KINDS = {"two brokers": Distribute(6, 2), "tree": Distribute(3)}
+SPAN = 4.0  # seconds
+
+Feeders = dict[str, str]  # by process: the one that sends it events
+
+
+@dataclass(frozen=True)
+class Point:
+    consumers: int
+    brokers: int
+    levels: int  # links from the supplier to the farthest consumer
+    streams: int  # on the fullest uplink
+    slowest: float  # events a second
+
+    @property
+    def allowed(self) -> float:
+        return goodput(MBIT) / EVENT_BYTES / self.streams
+
+
+def streams_of(feeders: Feeders) -> int:
+    sending = list(feeders.values())
+    return max(map(sending.count, sending), default=0)
+
+
+def level(feeders: Feeders, name: str) -> int:
+    return 0 if name == SUPPLIER else 1 + level(feeders, feeders[name])
+
+
+def grow(stage: Scene, tree: Distribute) -> list[Point]:
+    stage.open(1)
+    stage.tell_supplier(tree)
+    stage.tell_supplier(Flow())
+    spans: list[tuple[Feeders, float]] = []
+    for consumers in CONSUMERS:
+        stage.join(consumers)
+        time.sleep(1.5 + settling(2 * streams_of(stage.tell_supplier(Look())), goodput(MBIT)))
+        spans.append((stage.tell_supplier(Look()), time.monotonic()))
+        time.sleep(SPAN)
+    traces = stage.close()
+    return [
+        Point(
+            consumers,
+            len(feeders) - consumers,
+            max(level(feeders, each) for each in feeders),
+            streams_of(feeders),
+            min(each.at(start + SPAN) - each.at(start) for each in traces[:consumers]) / SPAN,
+        )
+        for consumers, (feeders, start) in zip(CONSUMERS, spans, strict=True)
+    ]
+
+
+def kill(stage: Scene) -> dict[str, float]:
+    """Seconds from the death until the tree is in shape, and the longest pause of a consumer."""
+    tree = KINDS["tree"]
+    stage.open(1)
+    stage.tell_supplier(tree)
+    stage.join(max(CONSUMERS))
+    stage.tell_supplier(Flow(rows=16, rate=goodput(MBIT) / EVENT_BYTES / tree.fan_out / 2))
+    time.sleep(3.0)
+    feeders = stage.tell_supplier(Look())
+    middle = next(feeders[each] for each in stage.brokers if feeders.get(each) in stage.brokers)
+    died = time.monotonic()
+    stage.brokers[middle].kill()
+    while True:
+        time.sleep(0.2)
+        feeders = stage.tell_supplier(Look())
+        served = all(each.name in feeders for each in stage.consumers)
+        if served and middle not in feeders and streams_of(feeders) <= tree.fan_out:
+            break
+    mended = time.monotonic() - died
+    time.sleep(8.0)
+    pauses = (np.diff(each.times[each.times > died - 1]).max() for each in stage.close())
+    return {"in shape": mended, "longest pause": float(max(pauses))}
+
+
+def measure() -> tuple[dict[str, list[Point]], dict[str, float]]:
+    names = [f"b{number + 1}" for number in range(BROKERS)]
+    with scene({"supplier": MBIT, "other": MBIT}, names, max(CONSUMERS)) as stage:
+        return {kind: grow(stage, tree) for kind, tree in KINDS.items()}, kill(stage)
+
+
+def show(found: tuple[dict[str, list[Point]], dict[str, float]]) -> dict[str, Any]:
+    kinds, death = found
+    table = Table("", "consumers", "brokers", "levels", "streams", "slowest, events/s", "reached")
+    for kind, points in kinds.items():
+        for each in points:
+            counts = each.consumers, each.brokers, each.levels, each.streams
+            share = each.slowest / each.allowed
+            table.add_row(kind, *map(str, counts), f"{each.slowest:,.0f}", f"{share:.0%}")
+    Console().print(table)
+    last = kinds["tree"][-1]
+    met = {"rate": verdict("the tree, of what the links allow", last.slowest / last.allowed, 0.95)}
+    for what, seconds in death.items():
+        met[what] = verdict(f"after a death, {what}, s", seconds, 3.0, at_most=True)
+    points = {kind: [asdict(each) for each in points] for kind, points in kinds.items()}
+    return {"points": points, "death": death, "met": met}
+
+
+def plot(found: tuple[dict[str, list[Point]], object], path: Path) -> None:
+    lines = [
+        Line(kind, CONSUMERS, [p.slowest for p in points], [p.allowed for p in points], colour)
+        for (kind, points), colour in zip(found[0].items(), ("tab:blue", "tab:purple"), strict=True)
+    ]
+    draw(path, lines, "consumers", "events/s of the slowest consumer")
+
+
+if __name__ == "__main__":
+    run(__doc__, "trees.svg", measure, show, plot)
