@@ -74,9 +74,8 @@ class Derive:
 
 @dataclass(frozen=True)
 class Flow:
-    """Publish `events` of them, or until Stop, as fast as they are accepted or at a `rate`, in tables
-    of so many rows. Answered with the time (seconds, monotonic) just before the
-    first."""
+    """Publish `events` of them, or until Stop, as fast as they are accepted or at a `rate`, in
+    tables of so many rows. Answered with the time (seconds, monotonic) just before the first."""
 
     events: int | None = None
     rows: int = 128  # small, so that relays pass them on soon

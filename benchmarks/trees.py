@@ -40,7 +40,11 @@ class Point:
     brokers: int
     levels: int  # links from the supplier to the farthest consumer
     streams: int  # on the fullest uplink
-    slowest: float  # events a second
+    rates: list[float]  # of the consumers, in events a second
+
+    @property
+    def slowest(self) -> float:
+        return min(self.rates)
 
     @property
     def allowed(self) -> float:
@@ -73,7 +77,7 @@ def grow(stage: Scene, tree: Distribute) -> list[Point]:
             len(feeders) - consumers,
             max(level(feeders, each) for each in feeders),
             streams_of(feeders),
-            min(each.at(start + SPAN) - each.at(start) for each in traces[:consumers]) / SPAN,
+            [(each.at(start + SPAN) - each.at(start)) / SPAN for each in traces[:consumers]],
         )
         for consumers, (feeders, start) in zip(CONSUMERS, spans, strict=True)
     ]
@@ -111,12 +115,12 @@ def measure() -> tuple[dict[str, list[Point]], dict[str, float]]:
 
 def show(found: tuple[dict[str, list[Point]], dict[str, float]]) -> dict[str, Any]:
     kinds, death = found
-    table = Table("", "consumers", "brokers", "levels", "streams", "slowest, events/s", "reached")
+    table = Table("", "consumers", "brokers", "levels", "streams", "slowest/s", "reached", "mean")
     for kind, points in kinds.items():
         for each in points:
             counts = each.consumers, each.brokers, each.levels, each.streams
-            share = each.slowest / each.allowed
-            table.add_row(kind, *map(str, counts), f"{each.slowest:,.0f}", f"{share:.0%}")
+            shares = (f"{rate / each.allowed:.0%}" for rate in (each.slowest, np.mean(each.rates)))
+            table.add_row(kind, *map(str, counts), f"{each.slowest:,.0f}", *shares)
     Console().print(table)
     last = kinds["tree"][-1]
     met = {"rate": verdict("the tree, of what the links allow", last.slowest / last.allowed, 0.95)}

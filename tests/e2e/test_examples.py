@@ -85,6 +85,11 @@ def adaptive(module: ModuleType, got: Any) -> None:
     assert steps[-49:] == [1] * 49
 
 
+def leased_line(module: ModuleType, got: Any) -> None:
+    ewr, jfk = [module.Summary("EWR", 20)] * 2, [module.Summary("JFK", 68)] * 2
+    assert got == (ewr + jfk, jfk)
+
+
 CHECKS = [
     paper_example,
     stateful,
@@ -96,6 +101,7 @@ CHECKS = [
     errors,
     video,
     adaptive,
+    leased_line,
 ]
 each_example = pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
 HOT = [108.0, 108.5, 109.0, 109.5]

@@ -177,11 +177,11 @@ class Inlet:
                 self._break(flow)
             elif earlier not in self._ended:
                 flow.after.add(earlier)
-        if follows:
+        if follows:  # not those that were made later: they may follow this one
             flow.after |= {
                 each.id
                 for each in self.flows.values()
-                if each.supplier == supplier and each.outlet != outlet
+                if each.supplier == supplier and each.outlet != outlet and each.id < flow_id
             }
 
     def arrived(self, flow_id: int, item: Item) -> list[tuple[InFlow, Item]]:
@@ -231,14 +231,17 @@ class Inlet:
 
     def release(self, outlets: Iterable[int]) -> Offsets:
         """Drop the flows of these outlets, which will be replaced; return how far the inlet has
-        come."""
+        come. Flows that follow them would follow a gap."""
+        dropped: list[int] = []
         for outlet in outlets:
             self._released[outlet] = None
             self.sources.pop(outlet, None)
             self.leaving.pop(outlet, None)
             self.holes.pop(outlet, None)
             for flow in [flow for flow in self.flows.values() if flow.outlet == outlet]:
-                del self.flows[flow.id]
+                dropped.append(self.flows.pop(flow.id).id)
+        for flow_id in dropped:
+            self._lose(flow_id)
         return self.received
 
     def leave(self, upto: Offsets) -> None:

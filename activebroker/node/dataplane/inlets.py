@@ -91,7 +91,9 @@ class Inlets:
         supplier."""
         if (inlet := self._plane.inlets.get(id)) is None:
             return {}
-        return inlet.release(outlets)
+        came = inlet.release(outlets)
+        self._drop_broken(inlet)
+        return came
 
     def expect(self, spec: FlowSpec, recovers: bool) -> None:
         if (inlet := self._plane.inlets.get(spec.inlet)) is not None:

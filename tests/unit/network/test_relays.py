@@ -367,7 +367,7 @@ def test_an_offload_names_those_that_the_supplier_serves(scene: Scene) -> None:
         scene.offload(source, "atlantis", "dallas")
     scene.offload(source, "atlanta")
     with pytest.raises(MoveFailed, match="has handed its fan-out to 'atlanta' already"):
-        scene.offload(source, "dallas", "west")
+        scene.offload(source, "dallas", "dallas")  # a filter, which no second relay takes
 
 
 def test_what_a_relay_feeds_does_not_move_to_the_supplier(scene: Scene) -> None:

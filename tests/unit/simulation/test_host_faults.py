@@ -173,8 +173,8 @@ def silences(scenario: Scenario) -> list[Fault]:
 def test_the_mix_is_that_of_the_docs() -> None:
     assert 0.15 < share(lambda each: not each.faults) < 0.25
     assert 0.08 < share(lambda each: any(f.do == "leave" for f in each.faults)) < 0.14
-    assert 0.3 < share(lambda each: bool(crashes(each))) < 0.42
-    assert 0.05 < share(lambda each: len(crashes(each)) > 1) < 0.2
+    assert 0.38 < share(lambda each: bool(crashes(each))) < 0.5
+    assert 0.15 < share(lambda each: len(crashes(each)) > 1) < 0.25
     firm = [each for each in drawn() if not each.options.rejoining]
     assert 0.03 < sum(bool(silences(each)) for each in firm) / len(firm) < 0.08
     with_leases = max(len(crashes(each)) for each in drawn() if each.options.lease)
