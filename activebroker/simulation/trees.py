@@ -26,7 +26,7 @@ def with_a_tree(rng: random.Random, scenario: Scenario) -> Scenario:
     """A scenario of this kind, with the network of another one."""
     pick, options = rng.choice, scenario.options
     rejoining = options.blob < HEAVY and rng.random() < 0.08
-    options = replace(options, brokers=3, sources=pick((2, 3)), sinks=2, roots=1, refusing=False)
+    options = replace(options, brokers=3, sources=pick((2, 3, 3)), sinks=2, roots=1, refusing=False)
     options = replace(options, rejoining=rejoining, supervised=0.0)
     turn = 10 * options.slowest + 0.02  # about as long as a request takes
     source, hosts = 1 + options.brokers, 1 + options.brokers + options.sources + options.sinks
@@ -37,13 +37,17 @@ def with_a_tree(rng: random.Random, scenario: Scenario) -> Scenario:
     def publish(at: float) -> Step:
         return Step(at, "publish", 0, 0, pick((1, 2)), 0, pick((2, 4, 6)), 2 * turn)
 
-    at_brokers = rng.sample(range(source), pick((0, 1, 2, 4)))
+    at_brokers = rng.sample(range(source), pick((0, 1, 2, 3, 4)))
     consumers = [*range(source + 1, hosts), *at_brokers]
     rng.shuffle(consumers)
     early = rng.randrange(len(consumers) + 1)
     steps = [Step(0.0, "open supplier", source)]
     steps += [Step(0.0, "subscribe", each, ROOT, pick((0, 0, 0, 1))) for each in consumers[:early]]
-    at = begin = (1 + early / 2) * turn
+    at, top = (1 + early / 2) * turn, rng.randrange(options.brokers)
+    if rng.random() < 0.6:  # all of the tree is below one relay
+        steps.append(Step(at, "offload", place=top))
+        at += turn
+    begin = at
     steps += [publish(at - turn / 2), Step(at, "distribute", choice=pick((2, 2, 2, 3)))]
     for host in consumers[early:]:
         at += rng.uniform(0.2, 1.0) * turn
@@ -57,8 +61,8 @@ def with_a_tree(rng: random.Random, scenario: Scenario) -> Scenario:
         steps += [publish(at - turn), Step(at, do, number(), what, 0, number())]
     faults = []
     for _ in range(pick((0, 1, 1, 1, 2, 3))):
-        due = rng.uniform(pick((begin, at - turn)), at + turn)
-        host = pick((1 + rng.randrange(options.brokers),) * 5 + (number(),))
+        due = rng.uniform(*pick(((begin, begin + turn), (begin, at), (at - turn, at + turn))))
+        host = pick((1 + top, 1 + top, 1 + top, 1 + rng.randrange(options.brokers), number()))
         if rejoining and not 0 < host < source:
             continue
         death = Fault(due, pick(DEATHS), host, seconds=pick((0.0, 0.05, 0.5)))
