@@ -6,7 +6,7 @@ import pytest
 from planting_for_tests import found
 from plants_for_tests import PLANTS, SEEDS
 from relays_for_tests import relay_dies, slow
-from test_seeds import kept
+from test_seeds import REGRESSIONS
 
 from activebroker.simulation.drawing import draw
 
@@ -25,7 +25,7 @@ FOUND = {
     "the state is not restored": 18,
     "the snapshot is one event early": 18,
     "the snapshot is one event late": 11,
-    "the sources' predicate is not widened": 44,
+    "the sources' predicate is not widened": 20,
     "events sent by the wider predicate are not filtered": 948,
     "events sent before are filtered with the new parameters": 108,
     "a filter goes on before its new parameters are saved": 1576,
@@ -36,7 +36,7 @@ FOUND = {
     "inputs are acknowledged before the directory has the checkpoint": 205,
     "the retained events go with the flow that is lost": 207,
     "the retained events are not sent to a subscriber that resumes": 207,
-    "an inlet does not tell how far it has come": 9,
+    "an inlet does not tell how far it has come": 21,
     "the checkpoint's state is not restored": 639,
     "the numbering of the output is not restored": 76,
     "a filter goes on before its subscribers are served": 207,
@@ -52,25 +52,25 @@ FOUND = {
     "credit leaks": 31,
     "credit is returned twice": 31,
     "timers are never cancelled": 0,
-    "the loss of one source ends the streams of all": 462,
+    "the loss of one source ends the streams of all": 30,
     "a filter that may begin waits for the next tick": 1,
     "a process that answers loses its name": 1411,
-    "a lease runs though the channel has a subscriber": 73,
-    "leases do not run out": 15,
+    "a lease runs though the channel has a subscriber": 484,
+    "leases do not run out": 35,
     "a malformed row loses its batch": 36,
     "a malformed event is lost without a word": 18,
     "a malformed batch is dropped without a word": 645,
-    "a failed effect is not reported": 32,
+    "a failed effect is not reported": 75,
     "the sources of a filter that was stopped retain its events": 397,
     "a log acknowledges what is not on disk": 105,
     "a log takes again what came after its checkpoint": 219,
-    "a log that is opened again begins at the front": 9,
+    "a log that is opened again begins at the front": 105,
     "a log goes on at another broker": 105,
-    "a late subscriber begins with the second event": 9,
+    "a late subscriber begins with the second event": 105,
     "what comes while the log is read is taken for read": 629,
     "what comes overtakes what is read": 812,
     "a slow subscriber of a log misses what it has no credit for": 113,
-    "one that resumes gets again what it has": 9,
+    "one that resumes gets again what it has": 105,
     "the end of a stream is not read": 1088,
     "a new subscriber gets what was selected for others": 108,
     "the hops above a new subscriber are not told": 20,
@@ -84,6 +84,10 @@ FOUND = {
     "a switch that fails forgets what it has held": 287,
     "a mark overtakes the events that wait for a filter": 49,
     "the filter of a switch begins before the marks": 136,
+    "a lost relay leaves those below it as they are": 906,
+    "a relay below does not know what its subscribers have": 174,
+    "the relays below a lost one are not taken down": 174,
+    "a filter goes on before what its hook did is saved": 38,
 }
 
 
@@ -98,11 +102,14 @@ RELAYS = {
 }
 
 
-# A broker that leaves in the very moment: a scenario that once found the fault.
-LEAVES = {
-    "a checkpoint of a broker that leaves is accepted": next(
-        each.scenario for each in kept("regressions.jsonl") if "leaves in good order" in each.why
-    )
+# Rare coincidences: a regression that finds the fault, by words of its note.
+KEPT = {
+    name: next(each.scenario for each in REGRESSIONS if words in each.why)
+    for name, words in {
+        "a checkpoint of a broker that leaves is accepted": "leaves in good order",
+        "hooks are called while a recovered filter repeats": "a backlog while it repeats",
+        "a relay hides that a supplier publishes events again": "dropped them as repeated",
+    }.items()
 }
 
 # A broker whose log has events that nobody was sent when it left: a scenario that once found this.
@@ -110,11 +117,11 @@ LOGS = {"one that has nothing yet resumes at the end of the log": draw(11167)}
 
 
 def test_every_plant_is_found_within_so_many_seeds() -> None:
-    assert FOUND.keys() | RELAYS.keys() | LEAVES.keys() | LOGS.keys() == PLANTS.keys()
+    assert FOUND.keys() | RELAYS.keys() | KEPT.keys() | LOGS.keys() == PLANTS.keys()
     assert max(FOUND.values()) < SEEDS
 
 
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_planted_fault_is_found(name: str) -> None:
-    scenario = draw(FOUND[name]) if name in FOUND else {**RELAYS, **LEAVES, **LOGS}[name]
+    scenario = draw(FOUND[name]) if name in FOUND else {**RELAYS, **KEPT, **LOGS}[name]
     assert found(scenario, PLANTS[name]) is not None
