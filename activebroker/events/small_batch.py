@@ -86,9 +86,9 @@ class SmallBatch(Batch):
         return self._nbytes
 
     def _size(self) -> int:
-        nbytes = len(self) * self.type.fixed_width
-        for index in self.type.varying:
-            nbytes += 4 * len(self)  # Arrow's offsets
+        varying = self.type.varying  # each with Arrow's offsets
+        nbytes = len(self.lists[0]) * (self.type.fixed_width + 4 * len(varying))
+        for index in varying:
             for value in self.lists[index]:
                 if value is not None:
                     nbytes += len(value.encode() if value.__class__ is str else value)
@@ -141,6 +141,6 @@ def load_lists(type: EventType, supplier: str, data: memoryview) -> SmallBatch:
         raise ProtocolError(
             f"a batch of {type.name} from supplier {supplier!r} is malformed: {error}"
         ) from error
-    if type.listed is None or len({len(values) for values in lists}) != 1:
+    if type.listed is None or len(set(map(len, lists))) != 1:
         raise ProtocolError(f"a batch of {type.name} from supplier {supplier!r} has uneven lists")
     return SmallBatch(supplier, type, lists)

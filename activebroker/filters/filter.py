@@ -110,7 +110,7 @@ class FIFOFilter:
         """Run when no event came for `idle_after` seconds; may forward."""
 
     def on_emitted(self, counts: Mapping[str, int]) -> None:
-        """Run when events have left: how many each subscriber has been sent from this place."""
+        """Run when events have left: how many each subscriber has been sent since either moved."""
 
     def on_flows(self, flows: Sequence[Flow]) -> None:
         """Run when the rate, the queue or the credit of a flow to a subscriber has changed."""

@@ -52,10 +52,16 @@ class Intercepting:
             self._suppliers.add(supplier)
             self._news = True
 
-    def measure(self, sample: Sample, links: Mapping[str, Link], waiting: int) -> None:
-        """Called at each tick, with the number of events that wait for the filter."""
-        self._samples.append(sample)
-        if sample.now > self._samples[0].now:
+    def measure(
+        self, now: float, cpu_seconds: float, own: float, links: Mapping[str, Link], waiting: int
+    ) -> None:
+        """Called at each tick; see `Sample`. `waiting` events wait for the filter."""
+        carried = {}
+        for flow in self._outlet.flows.values():
+            if (link := links.get(flow.spec.target)) is not None:
+                link.metered, carried[link.peer] = True, link.carried
+        self._samples.append(Sample(now, cpu_seconds, own, carried))
+        if now > self._samples[0].now:
             facts = {hook: self._fact(hook, links, waiting) for hook in self._hooks}
             self._news |= facts != self._facts
             self._facts, self._measured = facts, True
@@ -69,13 +75,13 @@ class Intercepting:
 
     def _fact(self, hook: str, links: Mapping[str, Link], waiting: int) -> object:
         served = {name: each for name, each in self._outlet.subscribers.items() if not each.closed}
+        flows = (each.flow for each in served.values() if each.flow is not None)
         first, last = self._samples[0], self._samples[-1]
         seconds = last.now - first.now
         match hook:
             case "on_emitted":
-                return MappingProxyType({name: each.sent_events for name, each in served.items()})
+                return MappingProxyType({each.spec.subscriber: each.sent_events for each in flows})
             case "on_flows":
-                flows = (each.flow for each in served.values() if each.flow is not None)
                 return tuple(self._flow(each, links.get(each.spec.target)) for each in flows)
             case "on_load":
                 cores = (last.cpu_seconds - first.cpu_seconds) / seconds

@@ -52,7 +52,6 @@ class Subscriber:
     flow: OutFlow | None = None
     last: int = 0  # the flow that served it last
     sent: Offsets = field(default_factory=dict)  # how far it was given events
-    sent_events: int = 0  # over all its flows from here
     acknowledged: Offsets = field(default_factory=dict)
     began: Offset | None = None  # where the supplier's stream was when it came
     retained: deque[tuple[str, Offset, Chunk | StreamEnded]] = field(default_factory=deque)
@@ -223,7 +222,6 @@ class Outlet:
             retains,
             self.tracks,
             since,
-            sent_events=0 if subscriber is None else subscriber.sent_events,
             acknowledged=dict(spec.began),
             began=self.began(spec.subscriber) or self._now(),
         )
@@ -497,9 +495,7 @@ class Outlet:
             subscriber.retain(supplier, item)
         if (flow := subscriber.flow) is not None:
             if isinstance(item, Chunk):
-                rows = item.batch.num_rows
-                subscriber.sent_events += rows
-                flow.sent_events += rows
+                flow.sent_events += item.batch.num_rows
                 flow.sent_bytes += item.nbytes
             else:
                 item = StreamEnded(flow.spec.id, flow.spec.inlet, supplier, item.upto)

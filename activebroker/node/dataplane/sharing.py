@@ -3,7 +3,7 @@ bitmap for each selection."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 import numpy as np
@@ -25,16 +25,17 @@ class Shipment:
     original: bool  # the outlet is a supplier's
     parts: list[tuple[Chunk, To]]
 
-    def messages(self) -> Iterator[tuple[Events, Chunk]]:
+    def messages(self) -> list[tuple[Events, Chunk]]:
         """One message for all, or one for each selection if that takes fewer bytes."""
+        if len(self.parts) == 1:
+            ((chunk, to),) = self.parts
+            return [(self._head(chunk, (to,)), chunk)]
         selections: dict[int, tuple[Chunk, list[To]]] = {}
         for chunk, to in self.parts:
             selections.setdefault(id(chunk), (chunk, []))[1].append(to)
         if len(selections) > 1 and (joined := self._joined(list(selections.values()))):
-            yield joined
-            return
-        for chunk, flows in selections.values():
-            yield self._head(chunk, flows), chunk
+            return [joined]
+        return [(self._head(chunk, flows), chunk) for chunk, flows in selections.values()]
 
     def _joined(self, selections: list[tuple[Chunk, list[To]]]) -> tuple[Events, Chunk] | None:
         chunks = [chunk for chunk, _ in selections]

@@ -129,7 +129,7 @@ class Stage:
                     self._inbox.append((flow, item))
             elif isinstance(item, FlowEnded):
                 continue
-            elif self.marking.drops(supplier_of(item)):
+            elif self.marking.gated and self.marking.drops(supplier_of(item)):
                 self._give_back(flow, item)
                 self.saving.covered(offsets_after([item]), _size(item))
                 self.saving.urge()

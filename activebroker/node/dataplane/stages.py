@@ -13,7 +13,6 @@ from activebroker.core.errors import ProtocolError
 from activebroker.matching import Chunk
 from activebroker.node.dataplane.inlet import Inlet
 from activebroker.node.dataplane.inlets import Inlets
-from activebroker.node.dataplane.intercepting import Sample
 from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import FilterChanged, FilterSaved, InputEnded, Plane
@@ -152,10 +151,8 @@ class Stages:
         for stage in self._plane.stages.values():
             stage.saving.tick()
             if stage.intercepting is not None:
-                peers = (flow.spec.target for flow in stage.outlet.flows.values())
-                carried = {peer: links[peer].carried for peer in peers if peer in links}
-                sample = Sample(self._context.now, self.cpu_seconds, stage.cpu_seconds, carried)
-                stage.intercepting.measure(sample, links, stage.queue_length)
+                used = self.cpu_seconds, stage.cpu_seconds
+                stage.intercepting.measure(self._context.now, *used, links, stage.queue_length)
             self._plane.touch(stage.spec.id)
 
     def go_on(self) -> None:

@@ -40,7 +40,8 @@ class Link:
     peer_incarnation: int = 0  # of the process that was heard
     outgoing: list[tuple[bytes, Buffers]] = field(default_factory=list)  # frames for the wire
     announced: set[str] = field(default_factory=set)  # types the peer knows, by fingerprint
-    sent_bytes: int = 0  # of events
+    metered: bool = False  # from then on, `sent_bytes` counts the bytes of events
+    sent_bytes: int = 0
     # Each frame with its number, and with `sent_bytes` before it.
     _unacked: deque[tuple[int, bytes, Buffers, int]] = field(default_factory=deque)
     _sent: int = 0
@@ -63,28 +64,27 @@ class Link:
         head = self._frame(body, self._sent)
         self._unacked.append((self._sent, head, buffers, self.sent_bytes))
         self.outgoing.append((head, buffers))
-        for each in buffers:
-            self.sent_bytes += len(each)
+        if self.metered:
+            self.sent_bytes += sum(map(len, buffers))
 
     def receive(self, frame: Frame, buffers: Buffers, now: float) -> list[tuple[Body, Buffers]]:
         """Take a frame of the peer's current incarnation; return the messages next in order."""
         self.heard_at = now
         while self._unacked and self._unacked[0][0] <= frame.ack:
             self._unacked.popleft()
-        oldest = begin = self._unacked[0][0] if self._unacked else self._sent + 1
-        for first, last in frame.missing:  # each frame once, even if the gaps overlap
-            begin, end = max(first, begin), last + 1
-            again = islice(self._unacked, begin - oldest, max(end, begin) - oldest)
-            self.outgoing += [(head, parts) for _, head, parts, _ in again]
-            begin = max(end, begin)
+        if frame.missing:
+            self._send_again(frame.missing)
         self._announced = max(self._announced, frame.seq)
         ready: list[tuple[Body, Buffers]] = []
         if not isinstance(frame.body, Heard):
-            if frame.seq <= self._received:
+            if frame.seq == self._received + 1:
+                self._received += 1
+                ready.append((frame.body, buffers))
+            elif frame.seq <= self._received:
                 self._acked = min(self._acked, frame.seq - 1)  # our acknowledgement was lost
             elif frame.seq <= self._received + MOST_EARLY:
                 self._early[frame.seq] = frame.body, buffers
-            while (following := self._early.pop(self._received + 1, None)) is not None:
+            while self._early and (following := self._early.pop(self._received + 1, None)):
                 self._received += 1
                 ready.append(following)
         if ready:
@@ -140,6 +140,15 @@ class Link:
 
     def unacknowledged_bodies(self) -> list[tuple[Body, Buffers]]:
         return [(decode(head).body, buffers) for _, head, buffers, _ in self._unacked]
+
+    def _send_again(self, gaps: tuple[tuple[int, int], ...]) -> None:
+        """Each frame once, even if the gaps overlap."""
+        oldest = begin = self._unacked[0][0] if self._unacked else self._sent + 1
+        for first, last in gaps:
+            begin, end = max(first, begin), last + 1
+            again = islice(self._unacked, begin - oldest, max(end, begin) - oldest)
+            self.outgoing += [(head, parts) for _, head, parts, _ in again]
+            begin = max(end, begin)
 
     def _ask_again(self, now: float) -> None:
         gaps, last = [], self._received
