@@ -115,13 +115,15 @@ def measure() -> tuple[dict[str, list[Point]], dict[str, float]]:
 
 def show(found: tuple[dict[str, list[Point]], dict[str, float]]) -> dict[str, Any]:
     kinds, death = found
-    table = Table("", "consumers", "brokers", "levels", "streams", "slowest/s", "reached", "mean")
+    table = Table(
+        "", "consumers", "brokers", "levels", "streams", "slowest, events/s", "reached", "mean"
+    )
     for kind, points in kinds.items():
         for each in points:
             counts = each.consumers, each.brokers, each.levels, each.streams
             shares = (f"{rate / each.allowed:.0%}" for rate in (each.slowest, np.mean(each.rates)))
             table.add_row(kind, *map(str, counts), f"{each.slowest:,.0f}", *shares)
-    Console().print(table)
+    Console(width=110).print(table)
     last = kinds["tree"][-1]
     met = {"rate": verdict("the tree, of what the links allow", last.slowest / last.allowed, 0.95)}
     for what, seconds in death.items():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Iterable
 from typing import Any
 
@@ -109,6 +110,8 @@ class Supplier(Publishing, Bound):
         for name, value, least in (("fan_out", fan_out, 2), ("max_brokers", max_brokers or 0, 0)):
             if type(value) is not int or not least <= value < 1 << 31:
                 raise InvalidOption(f"{name} is a whole number from {least} on, got {value!r}.")
+        if not (isinstance(timeout, int | float) and 0 < timeout < math.inf):
+            raise InvalidOption(f"timeout is in seconds, above 0, not {timeout!r}.")
         if isinstance(brokers, str):
             brokers = (brokers,)
         if not isinstance(brokers, Iterable | None):

@@ -121,6 +121,11 @@ def test_on_ray(check: Callable[[ModuleType, Any], None], ray_fabric: Any) -> No
     check(module, module.run(ray_fabric))
 
 
+def test_a_filter_adapts_at_a_broker_too(fabric: ab.Fabric) -> None:
+    module = load("adaptive")
+    adaptive(module, module.run(fabric, at="dallas"))
+
+
 def test_a_device_joins_a_broker() -> None:
     assert load("device").main() == HOT
 
