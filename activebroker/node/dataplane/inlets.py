@@ -240,6 +240,7 @@ class Inlets:
                 stage.saving.urge()  # the source may retain events that were filtered before
             self._plane.facts.append(InputBegan(inlet.id, opened.flow))
         self._drop_broken(inlet)
+        self._after(inlet)  # it may have waited for this flow alone
 
     def _drop_broken(self, inlet: Inlet) -> None:
         """Drop the flows that follow a gap: the directory lets the filter go on from before the
