@@ -51,7 +51,8 @@ def with_a_tree(rng: random.Random, scenario: Scenario) -> Scenario:
     steps += [publish(at - turn / 2), Step(at, "distribute", choice=pick((2, 2, 2, 3)))]
     for host in consumers[early:]:
         at += rng.uniform(0.2, 1.0) * turn
-        steps += [*[publish(at - turn / 2)][: pick((0, 1))], Step(at, "subscribe", host, ROOT)]
+        flowing = publish(at - turn / 2)
+        steps += [*pick(((), (flowing,))), Step(at, "subscribe", host, ROOT)]
     at += 2 * turn
     for do in rng.choices(list(CHANGES), list(CHANGES.values()), k=pick((0, 1, 2, 4))):
         at += rng.uniform(0.2, 1.0) * turn
@@ -74,11 +75,8 @@ def with_a_tree(rng: random.Random, scenario: Scenario) -> Scenario:
             held = pick((2, 4)) * min(turn, 0.4)
             faults.append(Fault(due - turn, pick(HOLDS), pick((host, number())), number(), held))
     if rejoining:
-        gone, seconds, host = (
-            rng.uniform(begin, at),
-            rng.uniform(12.0, 20.0),
-            rng.randrange(source, hosts),
-        )
+        gone, seconds = rng.uniform(begin, at), rng.uniform(12.0, 20.0)
+        host = rng.randrange(source, hosts)
         faults += [Fault(gone, "cut", host, other, seconds) for other in range(hosts - 1)]
         steps += [publish(gone), publish(gone + seconds + 10.0)]
     steps.append(publish(at + 2 * turn))

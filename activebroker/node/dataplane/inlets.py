@@ -240,7 +240,6 @@ class Inlets:
                 stage.saving.urge()  # the source may retain events that were filtered before
             self._plane.facts.append(InputBegan(inlet.id, opened.flow))
         self._drop_broken(inlet)
-        self._after(inlet)  # it may have waited for this flow alone
 
     def _drop_broken(self, inlet: Inlet) -> None:
         """Drop the flows that follow a gap: the directory lets the filter go on from before the
@@ -249,6 +248,7 @@ class Inlets:
             self._drop_flow(flow, goes_on=True)
             if inlet.id in self._plane.stages:
                 self._plane.facts.append(InputEnded(inlet.id, flow.id, lost=True))
+            self._after(inlet)  # it may have waited for this flow alone
 
     def _pass(self, inlet: Inlet, free: list[tuple[InFlow, Item]]) -> None:
         repeated = inlet.take_repeated()

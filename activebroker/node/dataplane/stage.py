@@ -93,6 +93,11 @@ class Stage:
         return self.state in BUSY or bool(self._inbox)
 
     @property
+    def intercepted(self) -> bool:
+        """Whether intercept hooks run, or what they did is being saved."""
+        return self.state is StageState.INTERCEPTING or self.saving.holds
+
+    @property
     def backlog(self) -> int:
         """Batches that wait for the filter."""
         return len(self._inbox)

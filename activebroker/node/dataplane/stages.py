@@ -150,7 +150,8 @@ class Stages:
         """Called several times a second."""
         for stage in self._plane.stages.values():
             stage.saving.tick()
-            if stage.intercepting is not None:
+            # Not while hooks hold the filter up: after them it is the turn of its events.
+            if stage.intercepting is not None and not stage.intercepted:
                 used = self.cpu_seconds, stage.cpu_seconds
                 stage.intercepting.measure(self._context.now, *used, links, stage.queue_length)
             self._plane.touch(stage.spec.id)

@@ -160,3 +160,17 @@ def test_a_recovered_filter_is_told_nothing_before_its_horizon(
         if told[-1]:
             bench.it.done(RunResult())
     assert told == [False] * before + [True] * (4 - before)
+
+
+@pytest.mark.parametrize("changed", [False, True])
+def test_events_have_their_turn_however_long_hooks_take(changed: bool) -> None:
+    bench = Bench("on_load", recovers=True)
+    bench.filter()
+    assert bench.tick().interception is not None
+    assert bench.put() is None and bench.tick() is None  # that an event waits is news
+    bench.it.done(RunResult(changed=changed))
+    if changed:
+        assert bench.tick() == SnapshotStage(7)
+        bench.it.snapshot_taken({})
+        bench.store()
+    assert bench.work().items
