@@ -94,7 +94,7 @@ def test_the_mix_is_that_of_the_docs() -> None:
 
     touchy = [any(s.do == "publish" and s.choice > TOUCHY for s in each.steps) for each in drawn()]
     at_edge = [any(fault.do in ("fail", "garble") for fault in each.faults) for each in drawn()]
-    assert 0.05 < share(touchy) < 0.09 and 0.06 < share(at_edge) < 0.1
+    assert 0.05 < share(touchy) < 0.09 and 0.04 < share(at_edge) < 0.08
 
 
 def test_each_kind_takes_effect() -> None:

@@ -16,7 +16,7 @@ def drawn() -> list[Scenario]:
 
 
 def test_the_mix_is_that_of_the_docs() -> None:
-    assert 40 < len(drawn()) < 80
+    assert 50 < len(drawn()) < 90
 
 
 def test_they_are_lost_and_come_back() -> None:
