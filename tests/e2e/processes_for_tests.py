@@ -113,13 +113,13 @@ class Program:
         self._process = process
         self._errors = errors
 
-    def line(self) -> str:
+    def line(self, patience: float = PATIENCE) -> str:
         """The next line that it says."""
         out = self._process.stdout
         assert out is not None
         with selectors.DefaultSelector() as ready:
             ready.register(out, selectors.EVENT_READ)
-            assert ready.select(PATIENCE), "it says nothing"
+            assert ready.select(patience), "it says nothing"
         line = out.readline().decode().rstrip("\n")
         if not line and self._process.poll() is not None:
             raise AssertionError(f"it has ended: {self.finish()}")

@@ -23,6 +23,7 @@ from processes_for_tests import PATIENCE, Program, Programs
 
 import activebroker as ab
 from activebroker.core.errors import UnknownPlace
+from activebroker.fabric.spark_brokers import START
 
 pytestmark = [pytest.mark.spark, pytest.mark.timeout(300)]  # slow on a busy machine
 
@@ -197,7 +198,8 @@ def until(true: Callable[[], object], patience: float = PATIENCE) -> None:
 
 def ask(program: Program, expression: str) -> Any:
     program.tell(expression)
-    return json.loads(program.line())
+    # It may start a session, and then wait for a task, before it answers or gives up.
+    return json.loads(program.line(PATIENCE + START))
 
 
 def javas(program: Program) -> list[psutil.Process]:
