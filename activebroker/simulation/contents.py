@@ -171,11 +171,15 @@ class Ways:
 
     def go(self, stream: Stream, root: Path, changes: tuple[Changed, ...]) -> list[Path]:
         ways = [Way(root, changes)]
-        before = 0
+        before, closing = 0, False
         for element in stream:
             if element.raw > before:
                 ways = self._merged(self._choices(ways, before, element.raw))
                 before = element.raw
+            if element.closing and not closing and self._start.between(before, before + 1):
+                # It may have begun after the last event, and before its parent was closed.
+                ways += [way.begin() for way in ways if not way.begun]
+            closing = element.closing
             if issubclass(self._filter, Adapting):
                 ways = self._merged(each for way in ways for each in way.adapted())
             ways = [way for way in ways if not self._take(way, element)]
