@@ -107,7 +107,8 @@ class Supplier(Publishing, Bound):
         Raises InvalidOption, UnknownPlace, and MoveFailed if a broker could not take its part
         within `timeout` seconds: then the tree grows later.
         """
-        for name, value, least in (("fan_out", fan_out, 2), ("max_brokers", max_brokers or 0, 0)):
+        most = 0 if max_brokers is None else max_brokers
+        for name, value, least in (("fan_out", fan_out, 2), ("max_brokers", most, 0)):
             if type(value) is not int or not least <= value < 1 << 31:
                 raise InvalidOption(f"{name} is a whole number from {least} on, got {value!r}.")
         if not (isinstance(timeout, int | float) and 0 < timeout < math.inf):

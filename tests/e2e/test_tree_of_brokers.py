@@ -47,7 +47,7 @@ def test_a_broker_in_the_middle_dies(brokers: Any, joined: ab.Fabric) -> None:
     [
         ({"fan_out": 1}, InvalidOption, "from 2 on, got 1"),
         ({"fan_out": 2.5}, InvalidOption, "fan_out is a whole number"),
-        ({"max_brokers": -1}, InvalidOption, "max_brokers"),
+        *(({"max_brokers": each}, InvalidOption, "max_brokers") for each in (-1, "", 0.0, [])),
         ({"timeout": 0}, InvalidOption, "timeout is in seconds"),
         ({"brokers": 3}, InvalidOption, "Did you mean max_brokers"),
         ({"brokers": [None]}, InvalidName, "broker: expected a text"),
