@@ -33,6 +33,7 @@ from derivation.protocol import (
     RemoveFilter,
     SaveFilter,
     Send,
+    State,
     Ties,
 )
 
@@ -64,7 +65,7 @@ class EndMarkerReceived:
 class StateCaptured:
     """The filter has stopped running, and its state was taken."""
 
-    state: dict[str, bytes]
+    state: dict[str, State]
     buffer: tuple[tuple[str, Any], ...]  # (supplier, events) in the order of arrival
     error: Error | None = None  # why the filter was stopped meanwhile, if it was
     inputs: Offsets = field(default_factory=dict)  # what it has filtered

@@ -43,6 +43,17 @@ Offset = tuple[Count, Count]
 Offsets = dict[str, Offset]  # by supplier
 
 
+class InBlocks(msgspec.Struct, frozen=True, array_like=True):
+    """A large state. Messages have only the names of its blocks, which travel by themselves."""
+
+    snapshot: bytes  # empty if that is large itself, and is cut into `pieces`
+    pieces: tuple[str, ...]
+    journals: tuple[tuple[str, ...], ...]  # of the StateDicts to which the snapshot refers
+
+
+State = bytes | InBlocks  # of a filter's instance; opaque to machines
+
+
 @dataclass(frozen=True, slots=True)
 class Swap:
     """One outlet's part: between two events, end the `old` flows and open the `new` one."""
@@ -148,7 +159,7 @@ class HandOver(Message, Generic[Item], frozen=True):
 
     move: int
     origin: Party
-    state: dict[str, bytes]  # of the filter, by supplier
+    state: dict[str, State]  # of the filter, by supplier
     buffer: tuple[Item, ...]  # the events that reached the origin but not its filter, in order
     ended: tuple[FlowId, ...]  # the origin's input flows, which the new flows follow
     error: Error | None = None  # why the filter was stopped before, if it was
@@ -214,7 +225,7 @@ class CaptureState(msgspec.Struct, frozen=True):
 
 
 class RestoreState(msgspec.Struct, frozen=True):
-    state: dict[str, bytes]
+    state: dict[str, State]
 
 
 class MergeBuffer(msgspec.Struct, frozen=True):

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from activebroker.directory.context import Context
 from activebroker.directory.parts import SUPPLIER, Derived
 from activebroker.directory.requests import Change, RequestQueue
 from activebroker.directory.wiring import Wiring
+from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.messages import CheckpointStored, CheckpointTaken
 from activebroker.protocol.orders import ForgetSaved, ForgetSubscriber
 from activebroker.protocol.specs import merged
@@ -35,6 +38,13 @@ class Checkpoints:
     def forget(self, name: str) -> None:
         """Drop the checkpoints that wait: the filter or the relay has ended, or begins anew."""
         self.waiting.pop(name, None)
+
+    def blocks(self) -> Iterator[str]:
+        """The blocks of the checkpoints that are kept, or wait."""
+        kept = (each.checkpoint for each in self._graph.derived)
+        waiting = (each.checkpoint for stages in self.waiting.values() for each in stages.values())
+        for checkpoint in filter(None, (*kept, *waiting)):
+            yield from blocks_of(checkpoint.state)
 
     def accept(self, name: str) -> None:
         """Accept a checkpoint, unless what its filter made at an earlier place may still be

@@ -8,6 +8,8 @@ A request becomes a change (see `requests.py`): of the members in `membership.py
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
+from functools import partial
 
 from activebroker.core.errors import Unreachable
 from activebroker.directory.channels import Channels
@@ -122,7 +124,11 @@ class Directory:
         # A request to give something up is carried out, however late.
         gives_up = isinstance(body, Unsubscribe | CloseSupplier | CloseChannel)
         patience = math.inf if gives_up else PATIENCE
-        self._queue.submit(change, done, self._obstacle(body), patience)
+        submit = partial(self._queue.submit, change, done, self._obstacle(body), patience)
+        if isinstance(body, Move):
+            self._moves.before_its_turn(body, submit, done)
+        else:
+            submit()
 
     def _change(self, body: ChangeRequest) -> Change:
         """The change that a request asks for."""
@@ -270,7 +276,11 @@ class Directory:
 
     def answered(self, body: Prepared | Refused | Started) -> None:
         """Take an answer of a party to a move."""
-        self._queue.move_on(body.move, body)
+        self._moves.answered(body)
+
+    def blocks(self) -> Iterator[str]:
+        """The blocks of large states that its node has to keep."""
+        return self._checkpoints.blocks()
 
     def lost(self, node: str) -> None:
         """A member fell silent: all that it had is gone."""

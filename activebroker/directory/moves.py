@@ -2,18 +2,34 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+
 from activebroker.core.errors import InvalidFilter, MoveFailed, UnknownPlace
+from activebroker.directory.ahead import copy_ahead
 from activebroker.directory.checkpoints import Checkpoints
-from activebroker.directory.context import Context
+from activebroker.directory.context import Context, Done
 from activebroker.directory.endings import Endings
 from activebroker.directory.names import channel_named, place_named, supplier_named
-from activebroker.directory.parts import SUPPLIER, Channel, Derived, Flow, Made, Outlet, Relay, Root
+from activebroker.directory.parts import (
+    CONSUMER,
+    SPARK,
+    SUPPLIER,
+    Channel,
+    Derived,
+    Flow,
+    Made,
+    Outlet,
+    Relay,
+    Root,
+)
 from activebroker.directory.planning import PlannedMove, plan_move, plan_offload
 from activebroker.directory.requests import Attempt, Change, RequestQueue
 from activebroker.directory.wiring import Wiring
 from activebroker.protocol.orders import ReportNode
 from activebroker.protocol.requests import Move, Offload
-from derivation.protocol import Finish, Outcome
+from derivation.initiator import InitiatorState
+from derivation.protocol import Finish, Outcome, Prepared, Refused, Started
 from derivation.story import held_up_by
 
 PATIENCE = 2.0  # seconds for a party of an overdue move to say which parties it waits for
@@ -28,6 +44,7 @@ class Moves:
         checkpoints: Checkpoints,
         endings: Endings,
     ) -> None:
+        self._context = context
         self._me = context.me  # the initiator
         self._graph = context.graph
         self._members = context.members
@@ -35,6 +52,43 @@ class Moves:
         self._queue = queue
         self._checkpoints = checkpoints
         self._endings = endings
+
+    def before_its_turn(self, body: Move, then: Callable[[], None], done: Done) -> None:
+        """Copy a large state ahead before a move is queued, since other changes wait for a move.
+        `done` is told if the destination is lost meanwhile."""
+        channel = self._graph.channels.get(body.channel)
+        node = body.node if body.to in (CONSUMER, SPARK) else body.to
+        member = self._members.get(node)
+        if not isinstance(channel, Derived) or member is None or node in dict(channel.places):
+            then()
+            return
+
+        def copied() -> None:
+            if self._members.get(node) is member:
+                then()
+            else:
+                stays = f"Channel {channel.name!r} stays where it was"
+                done(None, MoveFailed(f"{stays}: {node!r} was lost."))
+
+        copy_ahead(self._context, channel, [node], {}, self._context.now + body.patience, copied)
+
+    def answered(self, body: Prepared | Refused | Started) -> None:
+        """Give a move the answer of a party. The last one that is prepared waits until a large
+        state has been copied ahead: only now a filter at its suppliers has a checkpoint."""
+        then = partial(self._queue.move_on, body.move, body)
+        planned = self._queue.planned.get(body.move)
+        if (
+            isinstance(body, Prepared)
+            and planned is not None
+            and isinstance(planned.channel, Derived)
+            and planned.machine.state is InitiatorState.PREPARING
+            and planned.machine.waiting_for == (body.party,)
+        ):
+            nodes, streams = list(planned.plan.destinations), dict(planned.plan.suppliers)
+            until = (self._context.now + planned.deadline) / 2
+            copy_ahead(self._context, planned.channel, nodes, streams, until, then)
+        else:
+            then()
 
     def move(self, body: Move) -> Change:
         """Move a derived channel's filter. Raises MoveFailed, or an error about the request."""

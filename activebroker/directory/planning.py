@@ -51,6 +51,7 @@ class PlannedMove:
     commit: Callable[[Graph], None]  # puts the new parts into the graph
     request: Move | Offload
     machine: Initiator = field(init=False)
+    deadline: float = 0.0  # of its present phase
 
     def __post_init__(self) -> None:
         self.machine = Initiator(self.plan, self.request.patience)
@@ -77,6 +78,7 @@ class PlannedMove:
                 case Send(to, Proceed() | Cancel() | End() as message):
                     context.tell(to, message)
                 case SetDeadline(at):
+                    self.deadline = at
                     context.set_timer("move", self.plan.move, at - context.now)
                 case CancelDeadline():
                     context.set_timer("move", self.plan.move, None)

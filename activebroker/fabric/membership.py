@@ -192,9 +192,10 @@ class Membership:
         return Described(info.name, self._runtime.registry.resolve(info.type), info.parent)
 
     def derive_elsewhere(self, body: Move | Offload | Distribute) -> None:
-        """Ask for a move or an offload; each of its two phases may take the request's patience."""
+        """Ask for a move or an offload; copying ahead and each of the two phases may take the
+        request's patience."""
         with self.steady():  # not repeated on another node: it may have been carried out
-            self._request(body, 2 * body.patience + BLAME)
+            self._request(body, (3 if isinstance(body, Move) else 2) * body.patience + BLAME)
 
     def distribute(self, buffer: PublishBuffer, body: Distribute) -> None:
         again = {id(buffer): structs.replace(body, again=True)}

@@ -24,6 +24,7 @@ from activebroker.core.errors import FilterNotPicklable, InvalidFilter
 from activebroker.events import Event
 from activebroker.filters.intercepts import INTERCEPTS, Flow, Load, Subscribers
 from activebroker.filters.shipping import dumps, loads
+from activebroker.filters.statedict import StateDict
 
 log = logging.getLogger(__name__)
 _told: MutableMapping[type, set[str]] = WeakKeyDictionary()  # of which attributes, once
@@ -124,8 +125,9 @@ class FIFOFilter:
     def snapshot(self) -> bytes:
         """Return the state, to be given to `restore` of a new instance at another place.
 
-        That is all attributes. What cannot be pickled is left out if `__init__` or `on_start` has
-        made it, for these make it anew; else this raises FilterNotPicklable.
+        That is all attributes; for a large one, see `StateDict`. What cannot be pickled is left out
+        if `__init__` or `on_start` has made it, for these make it anew; else this raises
+        FilterNotPicklable.
         """
         state = self._state()
         try:
@@ -172,7 +174,7 @@ class FIFOFilter:
                 dumps(value)
             except Exception as error:
                 # What is in a container has come there since, or may have.
-                held = isinstance(value, dict | list | set | tuple | deque)
+                held = isinstance(value, dict | list | set | tuple | deque | StateDict)
                 if held or self._begun_with.get(name) != _class_of(value):
                     raise FilterNotPicklable(
                         f"The state of {type(self).__qualname__} cannot be taken to another place: "

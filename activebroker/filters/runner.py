@@ -17,6 +17,7 @@ from activebroker.events import Batch, Event, EventType, build_batch, piecewise,
 from activebroker.events.columns.generated import filler
 from activebroker.events.columns.records import Record
 from activebroker.events.small_batch import SmallBatch
+from activebroker.filters.blocks import COMPARING, of_stream, set_to
 from activebroker.filters.filter import FIFOFilter, FunctionFilter, refuse_unrun, truth
 from activebroker.filters.intercepts import Interception
 from activebroker.filters.payload import Envelope, Payload
@@ -287,7 +288,7 @@ class FilterRunner:
         """The state of every instance, by supplier."""
         if self._payload.stateless:
             return {}
-        return {key: instance.snapshot() for key, instance in self._instances.items()}
+        return {key: of_stream(key, each.snapshot) for key, each in self._instances.items()}
 
     def restore(self, states: dict[str, bytes]) -> None:
         """Make an instance for every state; `on_start` ran at the old place, and is run only to
@@ -403,7 +404,8 @@ def _tell(instance: FIFOFilter, hook: str, fact: object) -> None:
 def _state_of(instance: FIFOFilter) -> object:
     """The snapshot; if there is none, what equals nothing else."""
     try:
-        return instance.snapshot()
+        with set_to(COMPARING, True):
+            return instance.snapshot()
     except BaseException:  # noqa: BLE001 - user code; the checkpoint that follows reports it
         return object()
 

@@ -33,7 +33,7 @@ from activebroker.filters.origins import is_users_own
 from activebroker.filters.wrapped import REDUCERS, reduce_function
 
 _NO_FILE = "<dynamic-code>"  # what cloudpickle gives for the name of a file
-_lock = threading.Lock()  # which modules travel by value is a setting of the whole process
+_lock = threading.RLock()  # which modules travel by value is a setting of the whole process
 _seen: tuple[ModuleType, ...] = ()  # all modules, when it was last looked which of them travel
 _travelling: list[ModuleType] = []
 _shipped: WeakSet[type] = WeakSet()  # classes that other processes have defined

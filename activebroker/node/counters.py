@@ -5,7 +5,13 @@ from __future__ import annotations
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.links.peers import Peers
 from activebroker.node.moves import Moves
-from activebroker.protocol.status import FlowStatus, LinkStatus, NodeStatus, StageStatus
+from activebroker.protocol.status import (
+    BlockStatus,
+    FlowStatus,
+    LinkStatus,
+    NodeStatus,
+    StageStatus,
+)
 
 
 def counters(plane: Plane, cpu_seconds: float, moves: Moves, peers: Peers) -> NodeStatus:
@@ -45,5 +51,8 @@ def counters(plane: Plane, cpu_seconds: float, moves: Moves, peers: Peers) -> No
         ],
         cpu_seconds=cpu_seconds,
         moves=moves.under_way(),
+        blocks=BlockStatus(
+            sum(plane.blocks.here.values()), plane.blocks.sent, plane.blocks.received
+        ),
         links={peer: LinkStatus(link.unacknowledged) for peer, link in peers.links.items()},
     )

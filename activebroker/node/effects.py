@@ -19,7 +19,7 @@ from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.frame import Buffers
 from activebroker.protocol.messages import CallBody, FailuresReported
 from activebroker.protocol.specs import Offset, Offsets, Since, StageSpec
-from derivation.protocol import Error
+from derivation.protocol import Error, State
 
 # --- inputs -----------------------------------------------------------------------------------
 
@@ -155,7 +155,32 @@ class LogRead(Struct, frozen=True):
 
 class StateSnapshotted(Struct, frozen=True):
     stage: int
-    state: dict[str, bytes]
+    state: dict[str, State]
+    blocks: dict[str, bytes] = field(default_factory=dict)  # those that are new
+    cpu_seconds: float = 0.0  # that it took
+
+
+class StateRestored(Struct, frozen=True):
+    """The blocks of a stage's state have been read. A state without blocks is not answered."""
+
+    stage: int
+
+
+class StateRead(Struct, frozen=True):
+    """The answer to `ReadAhead`."""
+
+    channel: str
+
+
+class BlockStored(Struct, frozen=True):
+    name: str
+    nbytes: int
+
+
+class BlockRead(Struct, frozen=True):
+    name: str
+    peer: str
+    data: bytes | None  # None: there is no such block
 
 
 class StateFailed(Struct, frozen=True):
@@ -170,8 +195,9 @@ class StageChanged(Struct, frozen=True):
     """A filter has taken other parameters, and this is its state; or it could not: `error`."""
 
     stage: int
-    state: dict[str, bytes]
+    state: dict[str, State]
     error: str | None = None
+    blocks: dict[str, bytes] = field(default_factory=dict)  # those that are new
 
 
 class TimerFired(Struct, frozen=True):
@@ -196,6 +222,10 @@ Input = (
     | LogAppended
     | LogRead
     | StateSnapshotted
+    | StateRestored
+    | StateRead
+    | BlockStored
+    | BlockRead
     | StateFailed
     | StageChanged
     | TimerFired
@@ -362,13 +392,15 @@ class SnapshotStage(Struct, frozen=True):
     """Take the filter's state; `StateSnapshotted` answers."""
 
     stage: int
+    known: tuple[str, ...] = ()  # the blocks of earlier snapshots that it may refer to
+    last: bool = False  # the filter runs no more here
 
 
 class RestoreStage(Struct, frozen=True):
     """Give the filter the state from its old place, before any further work."""
 
     stage: int
-    state: dict[str, bytes]
+    state: dict[str, State]
 
 
 class ChangeFilter(Struct, frozen=True):
@@ -376,6 +408,35 @@ class ChangeFilter(Struct, frozen=True):
 
     stage: int
     envelope: Envelope
+    known: tuple[str, ...] = ()  # as for `SnapshotStage`
+
+
+class StoreBlock(Struct, frozen=True):
+    """Keep a block of a large state; `BlockStored` answers. Work on blocks is done in order."""
+
+    name: str
+    data: bytes | memoryview
+    packed: bool  # it is from the wire
+
+
+class ReadBlock(Struct, frozen=True):
+    """Read a block for a peer; `BlockRead` answers."""
+
+    name: str
+    peer: str
+
+
+class DropBlocks(Struct, frozen=True):
+    names: tuple[str, ...]
+
+
+class ReadAhead(Struct, frozen=True):
+    """Unpickle a state of a channel's filter, for a move to come; `StateRead` answers. Without an
+    envelope, drop what was read, and do not answer."""
+
+    channel: str
+    envelope: Envelope | None = None
+    state: dict[str, State] = field(default_factory=dict)
 
 
 class UnloadStage(Struct, frozen=True):
@@ -427,6 +488,10 @@ Effect = (
     | SnapshotStage
     | RestoreStage
     | ChangeFilter
+    | StoreBlock
+    | ReadBlock
+    | DropBlocks
+    | ReadAhead
     | UnloadStage
     | LeaveFabric
     | ShowFailures

@@ -13,6 +13,7 @@ from typing import TypeVar
 
 from activebroker.core.errors import ActiveBrokerError, LogUnavailable, flatten
 from activebroker.filters import Envelope, Failure, Payload, Runner, RunResult, make_runner
+from activebroker.filters.blocks import Ahead, States
 from activebroker.node.effects import (
     AppendLog,
     ChangeFilter,
@@ -25,11 +26,15 @@ from activebroker.node.effects import (
     StageChanged,
     StageLoaded,
     StateFailed,
+    StateRestored,
     StateSnapshotted,
     WorkDone,
 )
 from activebroker.node.logwriter import LogWriter
+from activebroker.node.store import Store
+from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.specs import StageSpec
+from derivation.protocol import State
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -38,7 +43,14 @@ MakeRunner = Callable[[Payload, Envelope, StageSpec], Runner | LogWriter]
 Unpack = Callable[[Envelope], Payload]
 Work = RunStage | RestoreStage | SnapshotStage | ChangeFilter | AppendLog | ReadLog
 Answer = (
-    StageLoaded | WorkDone | StateFailed | StateSnapshotted | StageChanged | LogAppended | LogRead
+    StageLoaded
+    | WorkDone
+    | StateFailed
+    | StateSnapshotted
+    | StateRestored
+    | StageChanged
+    | LogAppended
+    | LogRead
 )
 
 
@@ -49,9 +61,17 @@ def python_runner(payload: Payload, envelope: Envelope, stage: StageSpec) -> Run
 
 class Executor:
     """Runs one stage's filter. `unpack` makes a payload of an envelope; an engine makes a runner of
-    the payload."""
+    the payload; `store` has the blocks of large states."""
 
-    def __init__(self, spec: StageSpec, unpack: Unpack, engines: Mapping[str, MakeRunner]) -> None:
+    def __init__(
+        self,
+        spec: StageSpec,
+        unpack: Unpack,
+        engines: Mapping[str, MakeRunner],
+        store: Store | None = None,
+    ) -> None:
+        self._store = store or Store()
+        self._states = States(spec.id, self._store.size)
         self.spec = spec
         self._unpack = unpack
         self._engines = engines
@@ -89,19 +109,34 @@ class Executor:
                     result, failed = self._attempt(lambda: runner.run(items))
                 return [WorkDone(stage, result or RunResult(failures=failed))]
             case RestoreStage(_, state):
-                _, failed = self._attempt(lambda: runner.restore(state))
-                return self._state_failed(failed)
-            case SnapshotStage():
-                taken, failed = self._attempt(runner.snapshot)
-                return [*self._state_failed(failed), StateSnapshotted(stage, taken or {})]
-            case ChangeFilter(_, envelope):
+                return self._restore(runner, state)
+            case SnapshotStage(_, known, last):
+                state, blocks, told = self._snapshot(runner, known, last)
+                return [*told, StateSnapshotted(stage, state, blocks)]
+            case ChangeFilter(_, envelope, known):
                 try:
                     runner.reconfigure(self._unpack(envelope), envelope)
                 except BaseException as error:  # noqa: BLE001 - a payload can raise anything
                     return [StageChanged(stage, {}, _text(error))]
-                taken, failed = self._attempt(runner.snapshot)
-                return [*self._state_failed(failed), StageChanged(stage, taken or {})]
+                state, blocks, told = self._snapshot(runner, known)
+                return [*told, StageChanged(stage, state, None, blocks)]
         return []  # for a log, and this is none
+
+    def _snapshot(
+        self, runner: Runner, known: tuple[str, ...], last: bool = False
+    ) -> tuple[dict[str, State], dict[str, bytes], list[Answer]]:
+        """The state and its new blocks; or none, and why."""
+        taken, failed = self._attempt(lambda: self._states.take(runner.snapshot, set(known), last))
+        return *(taken or ({}, {})), self._state_failed(failed)
+
+    def _restore(self, runner: Runner, state: dict[str, State]) -> list[Answer]:
+        store = self._store
+        ahead = store.ahead.pop(self.spec.channel, Ahead())
+        _, failed = self._attempt(
+            lambda: self._states.give(runner.restore, state, store.get, ahead)
+        )
+        read = [StateRestored(self.spec.id)] if blocks_of(state) else []
+        return [*self._state_failed(failed), *read]
 
     def _log(self, log: LogWriter, work: Work) -> list[Answer]:
         """Append to a log, or read from it."""

@@ -16,8 +16,9 @@ from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.stage import Stage
 from activebroker.node.dataplane.stages import Stages
-from activebroker.node.effects import LoadStage, RestoreStage
+from activebroker.node.effects import LoadStage
 from activebroker.node.handover import Item, pack, unpack
+from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.messages import Body, ChunkHead, PrepareMove, SwapFlows
 from activebroker.protocol.specs import FlowSpec, Offsets
 from activebroker.protocol.status import PartStatus
@@ -35,6 +36,7 @@ from derivation.protocol import (
     Proceed,
     Refused,
     Started,
+    State,
     Ties,
 )
 from derivation.source import Source
@@ -126,10 +128,11 @@ class Moves:
             if at.stage.spec.id == stage_id:
                 self._at_destination(move, destination.BeginMarkerReceived(flow))
 
-    def captured(self, stage_id: int, state: dict[str, bytes]) -> None:
+    def captured(self, stage_id: int, state: dict[str, State]) -> None:
         """The filter of a stage has stopped running, and this is its state."""
         for move, at in self._origins_of(stage_id, OriginState.CAPTURING):
             stage = at.stage
+            self._plane.blocks.hold(("origin", move), blocks_of(state))
             buffer, error = stage.take_buffer(), stage.outlet.error or stage.inlet.error
             captured = origin.StateCaptured(
                 state,
@@ -254,7 +257,19 @@ class Moves:
             here, there = self._context.here, body.origin
             reason = f"{here!r} cannot read what {there!r} has handed over: {malformed}"
             error = flatten(FilterStopped(reason))
-        self._at_destination(body.move, structs.replace(body, buffer=items, error=error))
+        move, there = body.move, body.origin
+
+        def arrived(complete: bool) -> None:
+            if complete:
+                self._at_destination(move, structs.replace(body, buffer=items, error=error))
+            else:
+                why = f"a block of the state that {there!r} has handed over cannot be read"
+                refused = Refused(move, self._context.here, why)
+                self._context.send(self._context.directory, refused, ())
+
+        if move in self._destinations:  # the machine sees a hand-over when its state is here
+            key, sources = ("destination", move, there), (there, self._context.directory)
+            self._plane.blocks.fetch(key, blocks_of(body.state), sources, arrived)
 
     def _end(self, end: Cancel | End) -> None:
         move, cancelled = end.move, isinstance(end, Cancel)
@@ -276,7 +291,10 @@ class Moves:
             if len(self._stories) > STORIES:
                 del self._stories[next(iter(self._stories))]
         self._origins.pop(move, None)
-        self._destinations.pop(move, None)
+        self._plane.blocks.release(("origin", move))
+        if (at := self._destinations.pop(move, None)) is not None:
+            for origin_ in at.machine.plan.origins:
+                self._plane.blocks.release(("destination", move, origin_))
         for key in [key for key in self._sources if key[0] == move]:
             del self._sources[key]
 
@@ -305,7 +323,7 @@ class Moves:
         for effect in at.machine.handle(input, self._context.now):
             match effect:
                 case protocol.RestoreState(state):
-                    self._context.effects.append(RestoreStage(at.stage.spec.id, state))
+                    self._stages.keeping.restore(at.stage, state)
                 case protocol.MergeBuffer(got):
                     at.stage.take_over(got.inputs, got.outputs)
                     at.stage.saving.urge()

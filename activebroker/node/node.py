@@ -42,6 +42,8 @@ from activebroker.node.departing import Departing
 from activebroker.node.effects import (
     BatchConsumed,
     BatchPublished,
+    BlockRead,
+    BlockStored,
     CancelTimer,
     Effect,
     ForgetPeer,
@@ -64,6 +66,8 @@ from activebroker.node.effects import (
     StageChanged,
     StageLoaded,
     StateFailed,
+    StateRead,
+    StateRestored,
     StateSnapshotted,
     SupplierDrained,
     SyncAsked,
@@ -74,6 +78,7 @@ from activebroker.node.links.calls import Calls
 from activebroker.node.links.peers import Peers
 from activebroker.node.moves import Moves
 from activebroker.node.orders import Orders
+from activebroker.protocol.blocks import Block, BlocksHeld, FetchBlock, HoldBlocks
 from activebroker.protocol.flows import (
     Acknowledged,
     CreditReturned,
@@ -192,8 +197,12 @@ class Node:
                 self.inlets.consumed(inlet, flow, nbytes)
             case StageLoaded() | WorkDone() | LogAppended() | LogRead():
                 self.orders.driver_answered(input)
-            case StateSnapshotted() | StateFailed() | StageChanged():
+            case StateSnapshotted() | StateRestored() | StateFailed() | StageChanged():
                 self.orders.driver_answered(input)
+            case BlockStored() | BlockRead():
+                self.plane.blocks.driver_answered(input)
+            case StateRead():
+                self.stages.keeping.read(input)
             case RequestMade():
                 self._request(input)
             case SyncAsked(id, outlet):
@@ -281,6 +290,12 @@ class Node:
                 self.registry.resolve(description)
             case CheckpointStored(stage_id):
                 self.stages.checkpoint_stored(stage_id)
+            case FetchBlock() | Block():
+                self.plane.blocks.receive(source, body, buffers)
+            case HoldBlocks():
+                self.stages.keeping.hold_for(source, body)
+            case BlocksHeld():
+                self.stages.keeping.confirmed(body)
             case Call(call_id, request):
                 answer = self._answer(source, call_id)
                 try:
@@ -432,6 +447,10 @@ class Node:
                 self._calls.expired(int(number))
             case "idle":
                 self.stages.idle(int(number))
+            case "blocks":
+                self.plane.blocks.sweep(() if self.directory is None else self.directory.blocks())
+            case "ahead":
+                self.stages.keeping.drop_ahead(number)
             case "awaited":
                 self.outlets.await_no_more()
             case "departure":
@@ -514,6 +533,7 @@ class Node:
         self.orders.switches.lost(peer)
         self.outlets.lost(peer)
         self.inlets.lost(peer)
+        self.stages.keeping.lost(peer)
         self.moves.lost(peer)
         # Before calls to the peer fail, and those that wait for them go on:
         if self.directory is not None:

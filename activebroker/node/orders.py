@@ -24,10 +24,10 @@ from activebroker.node.effects import (
     LogAppended,
     LogRead,
     LogState,
-    RestoreStage,
     StageChanged,
     StageLoaded,
     StateFailed,
+    StateRestored,
     StateSnapshotted,
     WorkDone,
 )
@@ -42,6 +42,7 @@ from activebroker.protocol.orders import (
     CloseFlow,
     CloseInlet,
     CloseOutlet,
+    CopyAhead,
     Deploy,
     FinishFlow,
     ForgetSaved,
@@ -69,7 +70,7 @@ SAMPLES = 10  # failures reported in full for each piece of work
 
 
 class Orders:
-    """Carries orders out. Two of them, which the driver has to do, are answered later."""
+    """Carries orders out. Those for which the driver has work to do are answered later."""
 
     def __init__(
         self,
@@ -97,6 +98,8 @@ class Orders:
                 self.switches.carry_out(order, done)
             case Deploy(spec):
                 self._deploy(spec, done)
+            case CopyAhead():
+                self._stages.keeping.copy_ahead(order, lambda: done(None, None))
             case ChangeStage():
                 self._change(order, done)
             case _:
@@ -125,9 +128,13 @@ class Orders:
                     told = [*result.failures, *result.late_samples]
                     self._report(stage, told, len(result.failures) + result.late)
                     stage.done(result, cpu_seconds)
-            case StateSnapshotted(stage_id, state):
+            case StateRestored(stage_id):
+                self._stages.keeping.restored(stage_id)
+            case StateSnapshotted(stage_id, state, blocks, cpu_seconds):
+                self._plane.blocks.put(blocks)
                 if stage is not None and stage.state is StageState.SNAPSHOTTING:
-                    stage.snapshot_taken(state)
+                    stage.snapshot_taken(state, cpu_seconds)
+                    self._stages.keeping.taken(stage)
                 else:
                     self._moves.captured(stage_id, state)
             case StateFailed(_, failures) if stage is not None:
@@ -135,15 +142,18 @@ class Orders:
                     self._report(stage, failures, len(failures))
                 saving = stage.saving.state is SavingState.TAKING or stage.changing is not None
                 stage.saving.fails |= saving
-            case StageChanged(_, state, error) if stage is not None:
+            case StageChanged(_, state, error, blocks) if stage is not None:
+                self._plane.blocks.put(blocks)
                 stage.changed(state, error)
+                if error is None:
+                    self._stages.keeping.taken(stage)
         self._plane.touch(answer.stage)
 
     # --- inside -------------------------------------------------------------------------------
 
     def _answer(self, order: Order) -> Any:
         """Carry out an order at once; return the answer."""
-        assert not isinstance(order, Deploy | ChangeStage | SwitchOrder)
+        assert not isinstance(order, Deploy | CopyAhead | ChangeStage | SwitchOrder)
         match order:
             case OpenOutlet(outlet, channel, supplier, stream, again):
                 self._outlets.open(outlet, channel, supplier, stream, again)
@@ -208,7 +218,13 @@ class Orders:
         self.deploying[spec.id] = done
         self._context.effects.append(LoadStage(spec))
         if spec.checkpoint is not None and spec.checkpoint.state:
-            self._context.effects.append(RestoreStage(spec.id, spec.checkpoint.state))
+            self._stages.keeping.recover(stage, spec.checkpoint.state, lambda: self._start(spec.id))
+
+    def _start(self, stage_id: int) -> None:
+        """Start a stage once its filter is loaded and the blocks of its state are here."""
+        waits = stage_id in self.deploying or self._plane.blocks.fetching(("restore", stage_id))
+        if not waits and (stage := self._plane.stages.get(stage_id)) is not None:
+            self._stages.start(stage)
 
     def _loaded(self, stage_id: int, error: str | None) -> None:
         if (done := self.deploying.pop(stage_id, None)) is None:
@@ -217,8 +233,8 @@ class Orders:
             self._stages.remove(stage_id)
             done(None, PayloadRefused(f"{self._context.here!r} cannot run it: {error}"))
         else:
-            if (stage := self._plane.stages.get(stage_id)) is not None:  # else it was taken down
-                self._stages.start(stage)
+            self._start(stage_id)
+            stage = self._plane.stages.get(stage_id)  # None if it was taken down
             done(stage is not None and bool(stage.outlet.awaited), None)
 
     def _begin_log(self, stage: Stage, log: LogState) -> str | None:

@@ -12,6 +12,7 @@ import msgspec
 
 from activebroker.events import TypeDescription
 from activebroker.filters import Failure
+from activebroker.protocol.blocks import Block, BlocksHeld, FetchBlock, HoldBlocks
 from activebroker.protocol.flows import (
     Acknowledged,
     CreditReturned,
@@ -248,6 +249,10 @@ Body = (
     | Acknowledged
     | CheckpointTaken
     | CheckpointStored
+    | HoldBlocks
+    | BlocksHeld
+    | FetchBlock
+    | Block
     | OutletDrained
     | FlowRefused
     | PeerSuspected

@@ -12,6 +12,7 @@ from activebroker.protocol.specs import (
 )
 from derivation.protocol import (
     Message,
+    State,
 )
 
 
@@ -177,6 +178,14 @@ class Deploy(Message, frozen=True):
     stage: StageSpec
 
 
+class CopyAhead(Message, frozen=True):
+    """A filter is about to move here: fetch this state of it, and read it. Answer after that."""
+
+    channel: str
+    envelope: Envelope
+    state: dict[str, State]
+
+
 class Undeploy(Message, frozen=True):
     """Take a stage down."""
 
@@ -247,5 +256,6 @@ Order = (
     | AbandonInlet
     | ReleaseInlet
     | Deploy
+    | CopyAhead
     | Undeploy
 )

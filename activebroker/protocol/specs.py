@@ -12,6 +12,7 @@ from activebroker.matching import EVERYTHING, Interest
 from derivation.protocol import Count as Count
 from derivation.protocol import Offset as Offset
 from derivation.protocol import Offsets as Offsets
+from derivation.protocol import State
 
 NOWHERE: Offset = (-1, 0)  # before the first event of any stream
 UNPLACED = ""  # instead of a node's name: the place of a filter that waits for one
@@ -91,7 +92,7 @@ class FlowSpec(msgspec.Struct, frozen=True):
 class Checkpoint(msgspec.Struct, frozen=True):
     """A filter's state between two events."""
 
-    state: dict[str, bytes]  # by supplier; by "" if the filter is shared
+    state: dict[str, State]  # by supplier; by "" if the filter is shared
     inputs: Offsets  # of the last events that the state has seen
     outputs: Offsets  # of the last events that it made of them
 

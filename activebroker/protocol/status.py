@@ -51,6 +51,14 @@ class LinkStatus(msgspec.Struct, frozen=True):
     unacknowledged: int
 
 
+class BlockStatus(msgspec.Struct, frozen=True):
+    """Bytes of large states, as they are on the wire: those kept now, and sent and received."""
+
+    kept: int = 0
+    sent: int = 0
+    received: int = 0
+
+
 class NodeStatus(msgspec.Struct, frozen=True):
     """A node's own counters, or why it did not tell them."""
 
@@ -59,6 +67,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     cpu_seconds: float = 0.0
     moves: list[PartStatus] = []
     links: dict[str, LinkStatus] = {}  # by peer
+    blocks: BlockStatus = BlockStatus()
     error: str | msgspec.UnsetType = msgspec.UNSET
 
 

@@ -40,6 +40,7 @@ from activebroker.node.effects import (
     Deliver,
     Depart,
     DrainSupplier,
+    DropBlocks,
     Effect,
     EndSubscription,
     EndSupplier,
@@ -56,6 +57,8 @@ from activebroker.node.effects import (
     PeerEnded,
     PeerHeard,
     PeerHungUp,
+    ReadAhead,
+    ReadBlock,
     ReadLog,
     Reply,
     RequestMade,
@@ -65,6 +68,7 @@ from activebroker.node.effects import (
     SetTimer,
     ShowFailures,
     SnapshotStage,
+    StoreBlock,
     SupplierDrained,
     SwitchSubscription,
     SyncAsked,
@@ -478,6 +482,10 @@ class Runtime:
                 self._workers.do(effect)
             case ChangeFilter():
                 self._workers.do(effect)
+            case StoreBlock() | ReadBlock() | DropBlocks():
+                self._workers.store(effect)
+            case ReadAhead():
+                self._workers.read_ahead(effect)
             case Depart(legacy):
                 self._departed = legacy
             case ResumeOutlet(outlet):

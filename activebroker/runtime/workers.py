@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
 from activebroker.events import TypeRegistry
 from activebroker.filters import Envelope, Payload, load
-from activebroker.node.effects import Input, WorkDone
+from activebroker.node.effects import Input, ReadAhead, StateSnapshotted, WorkDone
 from activebroker.node.executor import Executor, MakeRunner, Work
+from activebroker.node.store import Store, StoreWork
 from activebroker.protocol.specs import StageSpec
-from activebroker.runtime.pool import POOL
+from activebroker.runtime.pool import POOL, Strand
+from activebroker.runtime.spilling import Spilling
 
 Post = Callable[[Input], None]
 
@@ -28,12 +30,15 @@ class Workers:
         self._engines = engines
         self._post = post
         self._stages: dict[int, _Worker] = {}
-        # So that there is a thread for filters even when the system gives no more.
+        # It stores blocks, and is a thread for filters even when the system gives no more.
         self._reserve = POOL.strand()
+        self._blocks = Spilling()
+        self._store = Store(self._blocks)
+        self._reading: Strand | None = None  # reads ahead, which takes long
 
     def load(self, spec: StageSpec) -> None:
         """Verify and unpack a payload, outside the node's thread, since imports can take long."""
-        executor = Executor(spec, self._unpack, self._engines)
+        executor = Executor(spec, self._unpack, self._engines, self._store)
         worker = self._stages[spec.id] = _Worker(executor, self._post)
         worker.strand.do(lambda: self._post(executor.load()))
 
@@ -42,6 +47,18 @@ class Workers:
         if (worker := self._stages.get(work.stage)) is not None:
             worker.strand.do(lambda: worker.carry_out(work))
 
+    def store(self, work: StoreWork) -> None:
+        """Queue work on blocks."""
+        self._reserve.do(lambda: self._tell(self._store.carry_out(work)))
+
+    def read_ahead(self, work: ReadAhead) -> None:
+        self._reading = self._reading or POOL.strand()
+        self._reading.do(lambda: self._tell(self._store.read_ahead(work, self._unpack)))
+
+    def _tell(self, answers: Sequence[Input]) -> None:
+        for answer in answers:
+            self._post(answer)
+
     def unload(self, stage: int) -> None:
         if (worker := self._stages.pop(stage, None)) is not None:
             worker.strand.end(worker.executor.close)
@@ -49,7 +66,9 @@ class Workers:
     def close(self) -> None:
         for stage in list(self._stages):
             self.unload(stage)
-        self._reserve.end()
+        self._reserve.end(self._blocks.close)
+        if self._reading is not None:
+            self._reading.end(self._store.ahead.clear)
 
     def _unpack(self, envelope: Envelope) -> Payload:
         return load(envelope, self._key, self._registry)
@@ -67,8 +86,11 @@ class _Worker:
     def carry_out(self, work: Work) -> None:
         begin = time.thread_time()
         answers = self.executor.carry_out(work)
-        self._cpu_seconds += time.thread_time() - begin
+        took = time.thread_time() - begin
+        self._cpu_seconds += took
         for answer in answers:
             if isinstance(answer, WorkDone):
                 answer, self._cpu_seconds = replace(answer, cpu_seconds=self._cpu_seconds), 0.0
+            elif isinstance(answer, StateSnapshotted):
+                answer = replace(answer, cpu_seconds=took)
             self._post(answer)

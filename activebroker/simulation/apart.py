@@ -13,6 +13,7 @@ from activebroker.simulation.scenario import (
     DEADLY,
     FROM_ITS_BEGIN,
     HEAVY,
+    JOURNALED,
     KEYED,
     LOGGED,
     RAISING,
@@ -42,6 +43,9 @@ def vary(scenario: Scenario) -> Scenario:
     rng = random.Random(f"tree {scenario.seed}")
     if rng.random() < 0.06:
         scenario = with_a_tree(rng, scenario)
+    rng = random.Random(f"large {scenario.seed}")
+    if rng.random() < 0.1 and not scenario.options.rejoining:
+        scenario = large(rng, scenario)
     rng = random.Random(f"switching {scenario.seed}")
     return switching(rng, scenario) if rng.random() < 0.2 else scenario
 
@@ -71,6 +75,24 @@ def adapting(rng: random.Random, scenario: Scenario) -> Scenario:
     steps = _sorted(*found, *(step for step in scenario.steps if step.do != "derive"))
     others = [each for each in scenario.faults if not deaths or each.do != "crash"]
     return Scenario(scenario.seed, options, steps, (*others, *deaths))
+
+
+def large(rng: random.Random, scenario: Scenario) -> Scenario:
+    """States travel as blocks. Some filters have a StateDict, and live long enough to move again
+    with a state that has been saved several times."""
+    steps = [
+        replace(step, choice=JOURNALED)
+        if step.do == "derive" and step.choice < RECONFIGURED and rng.random() < 0.6
+        else step
+        for step in scenario.steps
+    ]
+    if not scenario.options.supervised and scenario.options.blob < HEAVY:
+        over, number = rng.choice((1.0, 3.0)), rng.randrange(64)
+        steps.append(Step(0.2, "publish", 0, number, 1, 0, 8, over + 0.5))
+        steps.append(Step(over, "move", *(rng.randrange(64) for _ in range(4))))
+    # With heavy events, a filter that holds one back has a large state.
+    block = rng.choice((24, 200)) + scenario.options.blob // 8
+    return replace(scenario, options=replace(scenario.options, block=block), steps=_sorted(*steps))
 
 
 def switching(rng: random.Random, scenario: Scenario) -> Scenario:

@@ -214,6 +214,8 @@ def nothing_left(host: Host) -> Iterator[str]:
         left.pop("stopped", None)
     if host.executors:
         left["executors"] = host.executors
+    if host.store.blocks or host.store.ahead:
+        left["store"] = [*host.store.blocks, *host.store.ahead]
     if timers := [key for key in host.timers if key != "tick" and not host.world.deaths]:
         left["timers"] = timers
     for what, value in left.items():

@@ -14,11 +14,13 @@ from msgspec import structs
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.events import Batch, TypeRegistry
 from activebroker.filters import Envelope, Failure, Payload
+from activebroker.filters.blocks import BLOCK_BYTES
 from activebroker.node import effects as fx
 from activebroker.node.effects import Legacy
 from activebroker.node.executor import Answer, Executor, MakeRunner, Work, python_runner
 from activebroker.node.logwriter import LogWriter
 from activebroker.node.node import TICK, Node
+from activebroker.node.store import Store, StoreWork
 from activebroker.protocol.messages import CallBody, FailuresReported
 from activebroker.protocol.requests import Join
 from activebroker.protocol.specs import LOG, Member, StageSpec
@@ -34,6 +36,8 @@ from activebroker.simulation.scenario import HUB
 PATIENCE = 1000.0  # seconds: the directory's own, shorter patience is what is tested
 SLOWED = 0.01  # seconds that a slowed host takes for a frame
 SLOWED_WORK = 10.0  # times the work of its filters
+STORE, READER = 0, -1  # in place of stages: the threads for blocks, and for reading ahead
+BLOCK_WORK = 0.1  # of a piece of a filter's work
 INSTANT = 1e-9  # seconds between things in order, which rounding must not exchange
 
 
@@ -144,6 +148,7 @@ class Host:
         self.reports: list[FailuresReported] = []
         self.garbles_until = 0.0  # until when it sends nonsense for events
         self.executors: dict[int, Executor] = {}
+        self.store = Store(size=world.options.block or BLOCK_BYTES)
         self._spoiled: set[int] = set()  # stages of which the next payload cannot be unpacked
         self._closed_outlets: dict[int, bool] = {}  # before their supplies were made
         self._answers: dict[int, Answered] = {}
@@ -413,7 +418,9 @@ class Host:
 
     # --- filters ------------------------------------------------------------------------------
 
-    def _work(self, stage: int, action: Callable[[], Sequence[fx.Input]]) -> None:
+    def _work(
+        self, stage: int, action: Callable[[], Sequence[fx.Input]], share: float = 1.0
+    ) -> None:
         """Carry out in order, after some time, as a stage's thread does."""
 
         def carry_out(_: object) -> None:
@@ -421,14 +428,14 @@ class Host:
                 self.give(answer)
 
         now = self.world.env.now
-        took = self.world.work_time() * (SLOWED_WORK if now < self.slow_until else 1.0)
+        took = share * self.world.work_time() * (SLOWED_WORK if now < self.slow_until else 1.0)
         due = self._free_at[stage] = max(now, self._free_at.get(stage, 0.0) + INSTANT) + took
         self.world.soon(due - now, carry_out)
 
     def _load_stage(self, effect: fx.LoadStage) -> None:
         unpack = partial(self._unpack, effect.stage)
         engines: dict[str, MakeRunner] = {"python": python_runner, LOG: self._log_writer}
-        executor = Executor(effect.stage, unpack, engines)
+        executor = Executor(effect.stage, unpack, engines, self.store)
 
         def load() -> list[fx.Input]:
             self.executors[effect.stage.id] = executor
@@ -464,6 +471,12 @@ class Host:
             return list(map(_placeless, answers))
 
         self._work(work.stage, carry_out)
+
+    def _store(self, work: StoreWork) -> None:
+        self._work(STORE, lambda: self.store.carry_out(work), BLOCK_WORK)
+
+    def _read_ahead(self, work: fx.ReadAhead) -> None:
+        self._work(READER, lambda: self.store.read_ahead(work, payload_of))
 
     def _unpack(self, spec: StageSpec, envelope: Envelope) -> Payload:
         if spec.id in self._spoiled:
@@ -513,6 +526,10 @@ _PERFORM: dict[type, Callable[[Host, Any], None]] = {
     fx.SnapshotStage: Host._carry_out,
     fx.RestoreStage: Host._carry_out,
     fx.ChangeFilter: Host._carry_out,
+    fx.StoreBlock: Host._store,
+    fx.ReadBlock: Host._store,
+    fx.DropBlocks: Host._store,
+    fx.ReadAhead: Host._read_ahead,
     fx.UnloadStage: Host._unload_stage,
     fx.Reply: Host._reply,
     fx.SetTimer: Host._set_timer,

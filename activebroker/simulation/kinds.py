@@ -15,7 +15,14 @@ from activebroker.node.node import Node
 from activebroker.protocol.requests import Move, Offload
 from activebroker.simulation.machines import planned
 from activebroker.simulation.outcome import Carried
-from activebroker.simulation.reference import ADAPTING, FILTERS, KEYED, RAISING, RECONFIGURED
+from activebroker.simulation.reference import (
+    ADAPTING,
+    FILTERS,
+    JOURNALED,
+    KEYED,
+    RAISING,
+    RECONFIGURED,
+)
 from activebroker.simulation.scenario import BROKER_NAMES, HUB
 
 BROKER = "broker"
@@ -42,7 +49,7 @@ Cell = tuple[str, str, bool]  # row, column, whether of stateful filters
 
 _STATEFUL = {
     cls.__name__
-    for cls in (*FILTERS, *RECONFIGURED, *RAISING, *KEYED, *ADAPTING)
+    for cls in (*FILTERS, *RECONFIGURED, *RAISING, *KEYED, *ADAPTING, *JOURNALED)
     if vars(cls()).keys() - {"_forwarded", *cls.parameters}
 }
 

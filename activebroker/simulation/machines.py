@@ -117,6 +117,9 @@ def leftovers(node: Node) -> dict[str, object]:
         "acknowledging": node.inlets.acknowledging,
         "calls": node._calls._pending,
         "deploying": node.orders.deploying,
+        "blocks": plane.blocks.here,
+        "holds on blocks": plane.blocks.holds,
+        "copying": node.stages.keeping.copying,
     }
     if node.directory is not None:
         graph = node.directory.graph

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+import copy
+from collections.abc import Iterator, Mapping, MutableMapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any
@@ -19,6 +20,7 @@ from activebroker.filters import (
     unpack,
 )
 from activebroker.filters.intercepts import Flow, Load, Subscribers
+from activebroker.filters.statedict import StateDict
 
 KEY = b"k" * 32
 UNREADABLE = "no such event"  # what a class raises that refuses to be built
@@ -315,8 +317,34 @@ class GroupedByHand(FIFOFilter):
             super().enqueue(event.replace(Item(last, group, f"/gone{seen}", b"")))
 
 
-# By what a keyed filter is checked.
-BY_HAND: dict[type[FIFOFilter], type[FIFOFilter]] = {Grouped: GroupedByHand}
+class Recent(FIFOFilter):
+    """Stateful: what it forwards tells all entries of its StateDict, and their order."""
+
+    def __init__(self) -> None:
+        self.recent: MutableMapping[int, list[int]] = StateDict({9: [0]})
+
+    def enqueue(self, event: Event) -> None:
+        item, recent = event.content, self.recent
+        if item.n % 3 == 2:
+            recent.pop(item.group, None)
+        recent.setdefault(item.n % 5, []).append(item.n)
+        told = [*recent, sum(recent.get(item.group, ())), sum(recent[item.n % 5])]
+        super().enqueue(event.replace(item.marked("".join(map(str, told)))))
+
+
+class RecentByHand(Recent):
+    """The same with a plain dict, which is never changed in place."""
+
+    def __init__(self) -> None:
+        self.recent = {9: [0]}
+
+    def enqueue(self, event: Event) -> None:
+        self.recent = copy.deepcopy(self.recent)
+        super().enqueue(event)
+
+
+# By what these filters are checked.
+BY_HAND: dict[type[FIFOFilter], type[FIFOFilter]] = {Grouped: GroupedByHand, Recent: RecentByHand}
 
 
 GROUPS = ((0, 1), (2, 3), (1, 2), (0,), (1, 2, 3))
@@ -325,6 +353,7 @@ RAISING: tuple[type[FIFOFilter], ...] = (Rated,)
 DEADLY: tuple[type[FIFOFilter], ...] = (Deadly,)
 CHAINED: tuple[type[FIFOFilter], ...] = (Few, Even, Turn, Above, Some, Rated, CountAbove, Twice)
 ADAPTING: tuple[type[FIFOFilter], ...] = (Adapting, Eager, Restless)
+JOURNALED: tuple[type[FIFOFilter], ...] = (Recent,)
 KEYED: tuple[type[FIFOFilter], ...] = (Grouped,)
 FILTERS: tuple[type[FIFOFilter], ...] = (Count, Few, HoldBack, Twice, Count, Some, CountAll, Faulty)
 

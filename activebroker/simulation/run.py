@@ -8,6 +8,8 @@ import traceback
 from functools import partial
 
 from activebroker.directory.recoveries import LONGEST_WAIT
+from activebroker.node.dataplane.blocks import SWEEP
+from activebroker.node.dataplane.keeping import AHEAD
 from activebroker.simulation import checkers
 from activebroker.simulation.allowance import Allowance
 from activebroker.simulation.faults import Faults
@@ -112,6 +114,9 @@ def _play(world: World, scenario: Scenario) -> None:
         if consumer.there:
             users.leave(consumer)
     _calm(world, users)
+    if options.block:  # what was copied ahead waits a while, and so do blocks that nobody holds
+        world.run_for(AHEAD + 2 * SWEEP)
+        _calm(world, users)
     for host in (*world.alive(), *world.ended):
         world.violations += checkers.nothing_left(host)
         world.violations += checkers.membership(host)

@@ -74,6 +74,7 @@ class Options:
     rejoining: bool = False  # processes that are no brokers join again when they are lost
     supervised: float = 0.0  # seconds until a broker that a filter has killed starts again
     noticed: float = 0.0  # seconds until the directory hears of a death; 0: of none
+    block: int = 0  # bytes of the blocks of states, so that small ones count as large; 0: as usual
 
     @property
     def brief(self) -> float:
@@ -91,10 +92,10 @@ class Step:
     filter, from `RECONFIGURED` on one that can be reconfigured, from `RAISING` on one whose
     predicate raises, from `LOGGED` on a log, from `KEYED` on one whose state is by key, from
     `CHAINED` on mostly one through which predicates are pushed, from `ADAPTING` on one with
-    intercept hooks; its new parameter; 1 for a slow consumer, with the bit `FROM_ITS_BEGIN` for one
-    that takes all that a log has; 1 for a supplier that ended before, to open again; how many
-    processes an offload is for, 0 for all; the fan-out of a tree; the filter that a consumer
-    switches to, 0 for a channel that is there.
+    intercept hooks, from `JOURNALED` on one with a StateDict; its new parameter; 1 for a slow
+    consumer, with the bit `FROM_ITS_BEGIN` for one that takes all that a log has; 1 for a supplier
+    that ended before, to open again; how many processes an offload is for, 0 for all; the fan-out
+    of a tree; the filter that a consumer switches to, 0 for a channel that is there.
     `place`: of a derivation. `times`: batches published, in `over` seconds.
     """
 
@@ -147,6 +148,7 @@ FROM_ITS_BEGIN = 2  # as a bit
 KEYED = 5000
 CHAINED = 6000
 ADAPTING = 9000
+JOURNALED = 10_000
 TOUCHY = 100
 HEAVY = 100_000  # bytes of events with which flows use up their credit
 SHORT = 6.0  # seconds of silence after which nobody is taken for lost

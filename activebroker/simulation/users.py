@@ -57,6 +57,7 @@ from activebroker.simulation.scenario import (
     DEADLY,
     FROM_ITS_BEGIN,
     HUB,
+    JOURNALED,
     KEYED,
     LOGGED,
     RAISING,
@@ -391,6 +392,7 @@ class Users:
         if len(self.channels) >= MOST_CHANNELS:
             return
         sorts = (
+            (JOURNALED, reference.JOURNALED),
             (ADAPTING, reference.ADAPTING),
             (CHAINED, reference.CHAINED),
             (KEYED, reference.KEYED),

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from activebroker.node.context import Context
+from activebroker.node.dataplane.blocks import Blocks
 from activebroker.node.dataplane.inlet import Inlet
 from activebroker.node.dataplane.outlet import Item, Outlet
 from activebroker.node.dataplane.stage import Stage
@@ -76,6 +77,7 @@ class Plane:
         self.outlets: dict[int, Outlet] = {}
         self.inlets: dict[int, Inlet] = {}
         self.stages: dict[int, Stage] = {}
+        self.blocks = Blocks(context)
         self.stopped: dict[int, Error] = {}  # outlets whose filter was stopped, and why
         self.under_way: deque[Body | Arrival] = deque()  # between two parts of this node
         self.facts: deque[Fact] = deque()  # for other parts of this node

@@ -14,10 +14,15 @@ from enum import Enum, auto
 
 from activebroker.node.dataplane.inlet import Inlet
 from activebroker.node.dataplane.outlet import WINDOW, Outlet
+from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.specs import NOWHERE, Checkpoint, Offsets, StageSpec
+from derivation.protocol import State
 
 CHECKPOINT_BYTES = WINDOW // 4  # of input since the last checkpoint
 CHECKPOINT_TICKS = 10  # ticks of the node without a checkpoint, if there was any input
+# A snapshot that takes long is taken less often, so that it costs the filter a twentieth of its
+# time; but at least as often as this many times the two bounds above.
+CHEAP, RAREST = 0.05, 4
 
 
 class SavingState(Enum):
@@ -44,6 +49,10 @@ class Saving:
         self._recovered = spec.checkpoint is not None  # and has not got over any input since
         self._checkpoint: Checkpoint | None = None
         self.change = 0  # the change after which the checkpoint under way is the first
+        self.blocks: tuple[str, ...] = ()  # of the last state, if that is large
+        self.unheld = 0  # the `HoldBlocks` that the checkpoint under way waits for
+        self._rarity = 1.0
+        self._urged = False
         self._owed = 0  # checkpoints that have to be stored before the filter goes on
 
     def begin_to_recover(self, sent: Offsets) -> None:
@@ -55,7 +64,8 @@ class Saving:
 
     def recover_no_more(self) -> None:
         self.recovers = self.wanted = False
-        self.change = self._owed = 0
+        self.change = self._owed = self.unheld = 0
+        self.blocks = ()
         self._first.clear()
         if self.state is not SavingState.TAKING:  # else `taken` ends it
             self.state, self._checkpoint = SavingState.IDLE, None
@@ -77,7 +87,7 @@ class Saving:
     def urge(self) -> None:
         """Take a checkpoint as soon as possible."""
         self._uncovered = max(self._uncovered, 1)
-        self._ticks = CHECKPOINT_TICKS
+        self._urged = True
 
     def commit(self) -> None:
         """The state has changed in a way that recovery cannot repeat: the filter `holds` until the
@@ -116,7 +126,9 @@ class Saving:
         """Whether the next piece of work is to be a snapshot."""
         if not self.recovers or not self._has_use or not self.possible:
             return False
-        return self._uncovered >= CHECKPOINT_BYTES or self._ticks >= CHECKPOINT_TICKS
+        if self._urged or self._ticks >= self._rarity * CHECKPOINT_TICKS:
+            return True
+        return self._uncovered >= self._rarity * CHECKPOINT_BYTES
 
     @property
     def possible(self) -> bool:
@@ -129,22 +141,25 @@ class Saving:
     def begin(self) -> None:
         self.state = SavingState.TAKING
 
-    def taken(self, state: dict[str, bytes], change: int = 0) -> None:
-        """The driver has taken the filter's state, between two pieces of work."""
+    def taken(self, state: dict[str, State], change: int = 0, seconds: float = 0.0) -> None:
+        """The driver has taken the filter's state, between two pieces of work, in `seconds`."""
         if not self.recovers:
             self.state = SavingState.IDLE
             return
         self.change = change
         self.state = SavingState.ACKNOWLEDGING
         self._checkpoint = Checkpoint(state, dict(self.inputs), dict(self._outlet.offsets))
+        self.blocks = blocks_of(state)
+        self._rarity = min(max(1.0, seconds / CHEAP), RAREST)
         self._uncovered = self._ticks = 0
+        self._urged = False
 
     def to_send(self) -> Checkpoint | None:
         """The checkpoint, once, when all that the filter made before it is acknowledged."""
         checkpoint = self._checkpoint
         if self.state is not SavingState.ACKNOWLEDGING or checkpoint is None:
             return None
-        if not self._outlet.all_acknowledged(checkpoint.outputs):
+        if self.unheld or not self._outlet.all_acknowledged(checkpoint.outputs):
             return None
         self.state = SavingState.SENT
         return checkpoint

@@ -38,7 +38,7 @@ from activebroker.node.effects import (
 )
 from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
 from activebroker.protocol.specs import LOG, Offset, Offsets, StageSpec, later
-from derivation.protocol import Error
+from derivation.protocol import Error, State
 
 WORK_BYTES = 1 << 20  # that one piece of work may hold
 WORK_SECONDS = 0.25  # of CPU time that one may take, estimated by what the filter has used so far
@@ -190,7 +190,7 @@ class Stage:
             return None
         if self._captures and (self.outlet.ended or not self.saving.holds):
             self._enter(StageState.CAPTURING)
-            return SnapshotStage(self.spec.id)
+            return SnapshotStage(self.spec.id, self.saving.blocks, last=True)
         if self.outlet.ended:
             self._enter(StageState.ENDED)
             self._discard()
@@ -205,7 +205,7 @@ class Stage:
             self.saving.begin()
             if not self.exact and not self.saving.fails:
                 self._enter(StageState.SNAPSHOTTING)
-                return SnapshotStage(self.spec.id)
+                return SnapshotStage(self.spec.id, self.saving.blocks)
             self.saving.taken({})
         if self.saving.holds:
             return None
@@ -364,9 +364,9 @@ class Stage:
         self.saving.covered(later(self.saving.inputs, changing.passed), 0)
         self.inlet.took(changing.passed)
         self._enter(StageState.CHANGING)
-        return ChangeFilter(self.spec.id, changing.envelope)
+        return ChangeFilter(self.spec.id, changing.envelope, self.saving.blocks)
 
-    def changed(self, state: dict[str, bytes], error: str | None) -> None:
+    def changed(self, state: dict[str, State], error: str | None) -> None:
         """The driver has given the filter its new parameters, and this is its state."""
         assert self.changing is not None
         if error is not None:
@@ -501,10 +501,10 @@ class Stage:
         self._inbox.appendleft((flow, rest))
         return first
 
-    def snapshot_taken(self, state: dict[str, bytes]) -> None:
+    def snapshot_taken(self, state: dict[str, State], seconds: float = 0.0) -> None:
         """The driver has taken a snapshot for a checkpoint."""
         self._enter(StageState.IDLE)
-        self.saving.taken(state)
+        self.saving.taken(state, seconds=seconds)
 
     def _next(self) -> bool:
         """Whether there is something new in the inbox; then it is the first item.

@@ -13,9 +13,11 @@ from activebroker.core.errors import ProtocolError
 from activebroker.matching import Chunk
 from activebroker.node.dataplane.inlet import Inlet
 from activebroker.node.dataplane.inlets import Inlets
+from activebroker.node.dataplane.keeping import Keeping
 from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import FilterChanged, FilterSaved, InputEnded, Plane
+from activebroker.node.dataplane.saving import SavingState
 from activebroker.node.dataplane.stage import Stage
 from activebroker.node.effects import CancelTimer, Effect, RunStage, SetTimer, UnloadStage
 from activebroker.node.links.link import Link
@@ -33,6 +35,7 @@ class Stages:
         self._context = plane.context
         self._outlets = outlets
         self._inlets = inlets
+        self.keeping = Keeping(plane)
         self.cpu_seconds = 0.0  # used by filters, also by those that are gone
         self.filtered: Mapping[str, Offsets] = {}  # how far filters had come at the node before
 
@@ -66,6 +69,8 @@ class Stages:
         self._plane.stopped.pop(id, None)
         if (stage := self._plane.stages.pop(id, None)) is None:
             return
+        self.keeping.forget(id)
+        self.keeping.restored(id)
         if stage.changing is not None:
             self._plane.facts.append(FilterChanged(id, False))
         # A filter that was stopped goes on elsewhere if this node is lost before the directory
@@ -97,6 +102,7 @@ class Stages:
     def forget_saved(self, stage: Stage) -> None:
         """Let a filter beside its sources be lost with them again."""
         stage.saving.recover_no_more()
+        self.keeping.forget(stage.spec.id)
         for outlet, (node, subscriber) in stage.inlet.sources.items():
             if node == self._context.here:
                 self._outlets.forget_subscriber(outlet, subscriber)
@@ -108,6 +114,8 @@ class Stages:
         """The directory has a stage's checkpoint: acknowledge the inputs before it."""
         if (stage := self._plane.stages.get(stage_id)) is not None:
             waited = stage.saving.wanted
+            if stage.saving.state is SavingState.SENT:
+                self.keeping.stored(stage_id)
             for node, outlet, subscriber, upto, ended in stage.saving.kept():
                 self._plane.tell(node, Acknowledged(outlet, subscriber, upto, ended))
             if waited and not stage.saving.wanted:

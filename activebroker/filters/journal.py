@@ -1,0 +1,120 @@
+"""A dict as a row of immutable blocks, each with entries that were written or deleted.
+
+A write adds blocks for what has changed. It also retires old blocks, of twice as many bytes, and
+writes again those of their entries that still count. So the journal stays within about twice the
+size of the dict, and is never written whole again. This is the segment cleaning of Rosenblum and
+Ousterhout, "The design and implementation of a log-structured file system" (1992), section 3.3,
+with the oldest segment first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import count, takewhile
+from typing import Any, NamedTuple
+
+from activebroker.filters.shipping import dumps, loads
+
+CLEANING = 2  # bytes of old blocks that are retired for each byte of changes
+
+
+class _Block(NamedTuple):
+    keys: tuple[Any, ...]
+    nbytes: int
+
+
+class Journal:
+    """The blocks of `data`. Its owner notes in `changed` each key that it sets, and calls `forget`
+    for each that it deletes."""
+
+    def __init__(self, data: dict[Any, Any]) -> None:
+        self.data = data
+        self.changed: dict[Any, None] = {}
+        self.blocks: dict[str, _Block] = {}  # by name, the oldest first
+        self._gone: list[Any] = []
+        # Of each key that was written: its rank in the dict's order, and its latest block. Two
+        # dicts of plain values, which the garbage collector does not have to go through.
+        self._ranks: dict[Any, int] = {}
+        self._homes: dict[Any, str] = {}
+        self._next_rank = 0
+        self._entries = 16  # that fill a block, going by the last one
+        self._credit = 0  # bytes to retire
+
+    def forget(self, key: Any) -> None:
+        self.changed.pop(key, None)
+        if self._ranks.pop(key, None) is not None:
+            del self._homes[key]
+            self._gone.append(key)
+
+    def write(self, put: Callable[[bytes], str], size: int, cleans: bool = True) -> None:
+        """Make blocks of about `size` bytes of what has changed; `put` takes one and names it.
+
+        Raises whatever pickling raises; then the journal is of no further use.
+        """
+        ranks, old = self._ranks, list(self.blocks)
+        kept = [key for key in self.changed if key in ranks]
+        new = list(takewhile(lambda key: key not in ranks, reversed(self.data)))[::-1]
+        gone, self._gone = self._gone, []
+        self.changed.clear()
+        ranks.update(zip(new, count(self._next_rank)))
+        self._next_rank += len(new)
+        freed = len(gone) * size // self._entries
+        written = self._append(gone, kept + new, put, size)
+        # A small block counts for more than its bytes, or there would be ever more of them.
+        least = size // 4
+        if written and old:
+            self._credit += CLEANING * max(written + freed if kept or gone else 0, least)
+        if cleans and self._credit >= size:
+            self._append([], self._retire(old, least), put, size)
+
+    def _retire(self, names: list[str], least: int) -> list[Any]:
+        """Drop the oldest of these blocks, as credit allows. Returns the keys that they had."""
+        keys: list[Any] = []
+        for name in names:
+            if self._credit <= 0:
+                return keys
+            block = self.blocks.pop(name)
+            self._credit -= max(block.nbytes, least)
+            keys += [key for key in block.keys if self._homes.get(key) == name]
+        self._credit = 0
+        return keys
+
+    def _append(
+        self, gone: list[Any], keys: list[Any], put: Callable[[bytes], str], size: int
+    ) -> int:
+        written = at = 0
+        while gone or at < len(keys):
+            some = tuple(keys[at : at + self._entries])
+            ranks, values = [self._ranks[key] for key in some], [self.data[key] for key in some]
+            block = dumps((gone, some, ranks, values))
+            self._note(put(block), some, len(block))
+            if some:
+                self._entries = max(1, min(4 * self._entries, size * len(some) // len(block)))
+            gone, at, written = [], at + len(some), written + len(block)
+        return written
+
+    def _note(self, name: str, keys: tuple[Any, ...], nbytes: int) -> None:
+        self.blocks[name] = _Block(keys, nbytes)
+        self._homes.update(dict.fromkeys(keys, name))
+
+    def leads_to(self, names: Sequence[str]) -> bool:
+        """Whether these are the blocks of the same journal, now or at a later time."""
+        return next(reversed(self.blocks), None) in names
+
+    def read(self, names: Sequence[str], get: Callable[[str], bytes]) -> None:
+        """Become the journal of these blocks. It has to be empty, or to lead to them."""
+        whole = not self.blocks
+        self.blocks = {name: self.blocks[name] for name in names if name in self.blocks}
+        for name in names[len(self.blocks) :]:
+            block = get(name)
+            gone, keys, ranks, values = loads(block)
+            for key in gone:
+                for table in (self.data, self._ranks, self._homes):
+                    table.pop(key, None)
+            self.data.update(zip(keys, values, strict=True))
+            self._ranks.update(zip(keys, ranks, strict=True))
+            self._next_rank = max(self._next_rank, max(ranks, default=0) + 1)
+            self._note(name, keys, len(block))
+        if whole:  # entries that were written again have come out of order
+            order = sorted(self.data, key=self._ranks.__getitem__)
+            self.data = {key: self.data[key] for key in order}

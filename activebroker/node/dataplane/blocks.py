@@ -1,0 +1,178 @@
+"""The blocks of large states at a node: which are here, who holds them, and fetching them.
+
+Their bytes are with the driver. A block stays as long as a *hold* names it. A node fetches a few
+blocks at a time, so that the events on the same link wait behind these few at most.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+
+from activebroker.node.context import Context
+from activebroker.node.effects import (
+    BlockRead,
+    BlockStored,
+    DropBlocks,
+    ReadBlock,
+    SetTimer,
+    StoreBlock,
+)
+from activebroker.protocol.blocks import Block, FetchBlock
+from activebroker.protocol.frame import Buffers
+
+AT_ONCE = 4  # blocks on their way from one peer
+SWEEP = 1.0  # seconds between two looks for blocks that nobody holds
+
+Key = tuple[str | int, ...]  # of a hold: its purpose, and whom it is for
+Arrived = Callable[[bool], None]  # is told whether all blocks are here
+
+
+@dataclass(slots=True)
+class _Fetch:
+    """A hold that waits for blocks."""
+
+    sources: Sequence[str]
+    arrived: Arrived
+    lacking: dict[str, int]  # with the number of sources that have not had it
+    complete: bool = True
+
+
+@dataclass(slots=True)
+class Blocks:
+    """The blocks of one node."""
+
+    _context: Context
+    here: dict[str, int] = field(default_factory=dict)  # with their bytes, as they are stored
+    holds: dict[Key, Sequence[str]] = field(default_factory=dict)
+    sent: int = 0  # bytes
+    received: int = 0
+    _fetches: dict[Key, _Fetch] = field(default_factory=dict)
+    # Blocks on their way, until they are stored: with the peer that was asked, or this node.
+    _coming: dict[str, str] = field(default_factory=dict)
+    _storing: dict[str, None] = field(default_factory=dict)  # those of them that the driver has
+    _asked: Counter[str] = field(default_factory=Counter)  # how many, by peer
+    _sweeps: bool = False
+
+    def put(self, blocks: Mapping[str, bytes]) -> None:
+        """Store blocks that were made here. Hold them in the same input."""
+        for name, data in blocks.items():
+            self._coming[name], self._storing[name] = self._context.here, None
+            self._context.effects.append(StoreBlock(name, data, packed=False))
+
+    def hold(self, key: Key, names: Sequence[str]) -> None:
+        """Keep those of these blocks that are here, or come, in place of what `key` has held."""
+        self._fetches.pop(key, None)
+        if names:
+            self.holds[key] = names
+        else:
+            self.holds.pop(key, None)
+
+    def release(self, key: Key) -> None:
+        self.hold(key, ())
+
+    def fetch(
+        self, key: Key, names: Sequence[str], sources: Sequence[str], arrived: Arrived
+    ) -> None:
+        """Hold blocks, and get each that is lacking from the first of `sources` that has it.
+        `arrived` is called once, perhaps at once, unless the hold is replaced before."""
+        self.hold(key, names)
+        lacking = {name: 0 for name in names if name not in self.here}
+        others = [each for each in sources if each != self._context.here]
+        self._fetches[key] = _Fetch(others, arrived, lacking)
+        self._go_on()
+
+    def fetching(self, key: Key) -> bool:
+        return key in self._fetches
+
+    def receive(self, source: str, body: FetchBlock | Block, buffers: Buffers) -> None:
+        name = body.name
+        if isinstance(body, FetchBlock):
+            self._context.effects.append(ReadBlock(name, source))
+        elif self._coming.get(name) == source and name not in self._storing:
+            if len(buffers) == 1:
+                self.received += len(buffers[0])
+                self._storing[name] = None
+                self._context.effects.append(StoreBlock(name, buffers[0], packed=True))
+            else:
+                self._refused(name)
+                self._go_on()
+
+    def driver_answered(self, answer: BlockStored | BlockRead) -> None:
+        match answer:
+            case BlockRead(name, peer, data):
+                self.sent += len(data or b"")
+                self._context.send(peer, Block(name), () if data is None else (data,))
+            case BlockStored(name, nbytes):
+                del self._storing[name]
+                self._has_come(name)
+                self.here[name] = nbytes
+                for fetch in self._fetches.values():
+                    fetch.lacking.pop(name, None)
+                self._sweep_soon()
+                self._go_on()
+
+    def lost(self, peer: str) -> None:
+        """A node is gone: it sends no further block."""
+        for name in [name for name, asked in self._coming.items() if asked == peer]:
+            if name not in self._storing:
+                self._has_come(name)
+        for fetch in self._fetches.values():
+            if peer in fetch.sources:
+                fetch.sources = [each for each in fetch.sources if each != peer]
+                fetch.lacking = dict.fromkeys(fetch.lacking, 0)
+        self._go_on()
+
+    def sweep(self, also: Iterable[str] = ()) -> None:
+        """Drop the blocks that no hold names, nor `also`."""
+        held = set(also).union(*self.holds.values())
+        if unheld := tuple(name for name in self.here if name not in held):
+            for name in unheld:
+                del self.here[name]
+            self._context.effects.append(DropBlocks(unheld))
+        self._sweeps = False
+        self._sweep_soon()
+
+    # --- inside -------------------------------------------------------------------------------
+
+    def _go_on(self) -> None:
+        for key, fetch in list(self._fetches.items()):
+            self._ask(fetch)
+            if not fetch.lacking and self._fetches.get(key) is fetch:
+                del self._fetches[key]
+                fetch.arrived(fetch.complete)
+
+    def _ask(self, fetch: _Fetch) -> None:
+        """Ask for the first blocks that a fetch lacks; give up those that no source has."""
+        while hopeless := [
+            name
+            for name, refusals in islice(fetch.lacking.items(), 2 * AT_ONCE)
+            if name not in self._coming and refusals >= len(fetch.sources)
+        ]:
+            fetch.complete = False
+            for name in hopeless:
+                del fetch.lacking[name]
+        for name, refusals in islice(fetch.lacking.items(), 2 * AT_ONCE):
+            if name not in self._coming and self._asked[peer := fetch.sources[refusals]] < AT_ONCE:
+                self._coming[name] = peer
+                self._asked[peer] += 1
+                self._context.send(peer, FetchBlock(name), ())
+
+    def _refused(self, name: str) -> None:
+        peer = self._has_come(name)
+        for fetch in self._fetches.values():
+            refusals = fetch.lacking.get(name)
+            if refusals is not None and peer in fetch.sources[refusals : refusals + 1]:
+                fetch.lacking[name] += 1
+
+    def _has_come(self, name: str) -> str:
+        peer = self._coming.pop(name)
+        self._asked -= Counter([peer])
+        return peer
+
+    def _sweep_soon(self) -> None:
+        if self.here and not self._sweeps:
+            self._sweeps = True
+            self._context.effects.append(SetTimer("blocks", SWEEP))
