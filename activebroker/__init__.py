@@ -23,6 +23,7 @@ from activebroker.events import Batch, Event, Precision, Shape, Zone
 from activebroker.fabric import Channel, Fabric, Subscription, Supplier, connect
 from activebroker.filters import Failure, FIFOFilter, KeyedFilter, predicate_of
 from activebroker.filters.intercepts import Flow, Load, Subscribers
+from activebroker.filters.shared import Shared
 from activebroker.filters.statedict import StateDict
 from activebroker.runtime import Gap
 from activebroker.transport import generate_key
@@ -45,6 +46,7 @@ __all__ = [
     "Load",
     "Precision",
     "Shape",
+    "Shared",
     "StateDict",
     "Subscribers",
     "Subscription",

@@ -48,6 +48,7 @@ def extract(
     content: type | None = None,
     parameters: Mapping[str, object] | None = None,
     header: bool = False,
+    event_channel: str | None = None,
     **kwargs: object,
 ) -> Extraction:
     """Find the predicate of a filter class, of an instance of one, or of a function of the content.
@@ -60,14 +61,15 @@ def extract(
 
     With `header`, `event.supplier`, `.type`, `.seq` and `.time` are the fields `$supplier`,
     `$type`, `$seq` and `$time`, and a test for a subtype `T` needs `$is.T`. Such a predicate is
-    for those who have whole events: on a content alone it raises.
+    for those who have whole events: on a content alone it raises. `event_channel` is
+    what `event.channel` is for all of these events, if that is known.
 
     A filter class may have the attribute `effects = "ignore"`: then an event that would only change
     its state, or be logged, need not arrive.
 
     Raises: NotAFilter, if the target is none of the three, or if only a class can take arguments.
     """
-    known = Content(schema, content, header)
+    known = Content(schema, content, header, event_channel)
     return _unfailing(target, lambda: _extract(target, known, args, kwargs, parameters))
 
 

@@ -6,7 +6,7 @@ import asyncio
 import functools
 import inspect
 import logging
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, ParamSpec, TypeVar
 
 import activebroker.fabric as blocking
@@ -184,6 +184,7 @@ class Channel(Wrapper[blocking.Channel]):
     move = awaited(blocking.Channel.move)
     publish_once = awaited(blocking.Channel.publish_once)
     positions = awaited(blocking.Channel.positions)
+    shared = awaited(blocking.Channel.shared)
     close = awaited(blocking.Channel.close)
     supplier = opening(blocking.Channel.supplier, Supplier)
 
@@ -286,6 +287,16 @@ class Fabric(ClosingWrapper[blocking.Fabric]):
     split = awaited(blocking.Fabric.split)
     stop_broker = awaited(blocking.Fabric.stop_broker)
     balance = opening(blocking.Fabric.balance, Balancing)
+
+    async def derive(self, parents: Sequence[Channel], filter: object, **options: Any) -> Channel:
+        """Derive a channel from several parents, as `activebroker.Fabric.derive` does."""
+        given: Any = parents
+        if isinstance(parents, list | tuple):
+            given = [each.sync if isinstance(each, Channel) else each for each in parents]
+        made = await self._calls.run(
+            lambda: self.sync.derive(given, filter, **options), blocking.Channel.close
+        )
+        return Channel(made, self._calls)
 
     async def story(self, channel: Channel | str) -> dict[str, Any]:
         """How the last move or offload of a channel went, as `activebroker.Fabric.story` tells."""

@@ -13,12 +13,14 @@ from derivation.split import MoveTo
 class Placed:
     """The filters that were placed at brokers by name, or recovered there.
 
-    A filter that is derived from one of these at "supplier" runs beside it, and moves with it.
+    A filter that is derived from one of these at "supplier" runs beside it, and moves with it. So
+    do the branches of a filter with several parents.
     """
 
     def __init__(self, status: Status) -> None:
         self.brokers: list[str] = [each.name for each in status.members if each.broker]
         self._channels = {each.name: each for each in status.channels if not each.closed}
+        self._branches = {name for each in self._channels.values() for name in each.branches}
 
     def at(self, broker: str) -> dict[str, list[int]]:
         """The channels whose filters were placed at a broker, each with its stages and those
@@ -30,13 +32,18 @@ class Placed:
         found: dict[str, list[int]] = {}
         for channel in self._channels.values():
             carrier = self._carrier(channel.name)
-            if carrier is not None and self._channels[carrier].at == broker and not logs(carrier):
+            if carrier is None or carrier in self._branches:
+                continue
+            if self._channels[carrier].at == broker and not logs(carrier):
                 found.setdefault(carrier, []).extend(stage.id for stage in channel.stages)
         return found
 
     def parent(self, channel: str) -> str | None:
         """The channel whose filter moves together with the filter of this channel's parent."""
-        return self._carrier(self._channels[channel].parent)
+        parent = self._channels[channel].parent
+        if parent is not None and parent in self._branches:  # the first parent stands for all
+            parent = self._channels[parent].parent
+        return self._carrier(parent)
 
     def with_those_beside(self, moves: Iterable[MoveTo]) -> tuple[MoveTo, ...]:
         """The moves, with those of the filters beside: these move before a filter, and are then put

@@ -20,11 +20,14 @@ from activebroker.core.errors import (
 from activebroker.directory.context import Context
 from activebroker.directory.demand import demand
 from activebroker.directory.endings import Endings
+from activebroker.directory.homes import Home
 from activebroker.directory.horizons import extend_horizons
+from activebroker.directory.joins import connect_branches, junction_for
 from activebroker.directory.leases import Leases
 from activebroker.directory.names import (
     brokers,
     channel_named,
+    check_place,
     free_name,
     open_names,
     place_named,
@@ -35,6 +38,7 @@ from activebroker.directory.parts import (
     Channel,
     Derived,
     Inlet,
+    Junction,
     Outlet,
     Root,
 )
@@ -187,7 +191,11 @@ class Channels:
     # --- derived channels ---------------------------------------------------------------------
 
     def derive(self, body: Derive) -> Change:
-        parent = channel_named(self._graph, body.channel)
+        parent = (
+            junction_for(self._context, body)
+            if body.branches
+            else channel_named(self._graph, body.channel)
+        )
         nodes, engine = place_named(self._members, parent, body.at, body.node)
         if body.log is not None:
             if body.at in FIXED_PLACES:
@@ -196,11 +204,7 @@ class Channels:
                     f"channel.log(path, at=...).{suggestion('', brokers(self._members))}"
                 )
             engine = LOG
-        if body.envelope.shared and body.at == SUPPLIER:
-            raise InvalidFilter(
-                f"Filter {body.envelope.name} is shared (one instance for all suppliers) and so "
-                "cannot run at 'supplier': choose 'consumer', 'spark' or a broker."
-            )
+        check_place(body.envelope, parent, body.at)
         name = body.name or free_name(self._graph, f"{parent.name}.{body.envelope.name}")
         known = self._graph.channels.get(name)
         if known is not None and not known.closed:
@@ -235,6 +239,8 @@ class Channels:
             log=body.log,
             gated=body.gated,
         )
+        if body.envelope.shares:
+            child.shared = Home(self._context.tell)
         share_versions(child, parent)
         child.onward = demand(child)
         parent.subscribers.pop(name, None)  # of an earlier channel
@@ -242,6 +248,8 @@ class Channels:
         try:
             if body.at != SUPPLIER:
                 yield from self._wiring.deploy(child, nodes, engine)
+            if isinstance(parent, Junction):
+                yield from connect_branches(self._context, self._wiring, parent, body, child)
             yield from self._placing.place(child)
             yield from self._wiring.connect(parent)
             if child.closed and child.instead:
@@ -258,8 +266,9 @@ class Channels:
     def _adopts(self, known: Derived, body: Derive) -> bool:
         """Whether a process asks for a channel that an earlier process of its name derived."""
         ours = not known.owned and known.owner == body.node
-        known_as = known.parent.name, known.envelope, known.log
-        return ours and known_as == (body.channel, body.envelope, body.log)
+        branches = tuple((each.parent.name, each.envelope) for each in known.branches)
+        known_as = known.info.parent, known.envelope, known.log, branches
+        return ours and known_as == (body.channel, body.envelope, body.log, body.branches)
 
     def end_unheld(self, name: str) -> Change:
         """End a channel whose lease has run out, unless somebody holds it again by now."""

@@ -11,6 +11,7 @@ from activebroker.directory.wiring import Wiring
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.messages import CheckpointStored, CheckpointTaken
 from activebroker.protocol.orders import ForgetSaved, ForgetSubscriber
+from activebroker.protocol.sharing import ToHome
 from activebroker.protocol.specs import merged
 
 
@@ -69,14 +70,17 @@ class Checkpoints:
         if moving is None and not made.recovers:
             waiting.clear()  # sent before the filter was lost with its suppliers again
         for stage, node in places.items():
-            if node not in self._context.members:
-                continue  # gone, or leaving: the filter goes on from the checkpoint before
+            if node not in self._context.members or (
+                isinstance(made, Derived) and stage <= made.fenced
+            ):
+                continue  # gone, leaving or replaced: the filter goes on from the checkpoint before
             if (taken := waiting.pop(stage, None)) is not None:
                 # Each stage of a filter at its suppliers has a part of the checkpoint.
-                parts = [made.checkpoint] if made.checkpoint and len(places) > 1 else []
-                made.checkpoint = merged([*parts, taken.checkpoint])
+                made.checkpoint = merged(made.checkpoint, taken.checkpoint, len(places) > 1)
                 if isinstance(made, Derived):
                     self._goes_on(made, taken.change)
+                    if made.shared is not None:
+                        made.shared.take(ToHome(stage, updates=taken.updates))
                 self._context.tell(node, CheckpointStored(stage))
         if moving is None:
             self.forget(name)  # the rest is from earlier places

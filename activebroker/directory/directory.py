@@ -32,6 +32,7 @@ from activebroker.directory.requests import (
     Obstacle,
     RequestQueue,
 )
+from activebroker.directory.sharing import Sharing
 from activebroker.directory.stories import Stories
 from activebroker.directory.switching import switch
 from activebroker.directory.trees import Trees
@@ -59,6 +60,7 @@ from activebroker.protocol.requests import (
     OpenChannel,
     OpenSupplier,
     Question,
+    ReadShared,
     Reconfigure,
     ReportStatus,
     Subscribe,
@@ -66,6 +68,7 @@ from activebroker.protocol.requests import (
     TellStory,
     Unsubscribe,
 )
+from activebroker.protocol.sharing import JoinHome, ToHome
 from activebroker.protocol.specs import Member
 from derivation.initiator import DeadlinePassed
 from derivation.protocol import Prepared, Refused, Started
@@ -83,6 +86,7 @@ class Directory:
         self._stories = Stories(context, queue)
         self._wiring = wiring = Wiring(context)
         self._leases = Leases(context)
+        self._sharing = Sharing(context)
         self._checkpoints = Checkpoints(context, wiring, queue)
         self._recoveries = Recoveries(context, wiring, self._checkpoints, budget)
         self._endings = endings = Endings(
@@ -104,6 +108,8 @@ class Directory:
                 report(self._context, self._stories, done)
             case TellStory(channel):
                 self._stories.tell(channel, done)
+            case ReadShared(channel):
+                self._sharing.read(channel, done)
             case ClaimName():
                 self._membership.claim(body, done)
             case Dismiss(name):
@@ -167,6 +173,7 @@ class Directory:
     def tick(self) -> None:
         """Called several times a second."""
         self._queue.expire()
+        self._sharing.review()
         if self._trees.rested():
             self._grow_trees()
 
@@ -215,17 +222,20 @@ class Directory:
                 name = body.name
             if name is None or (channel := self.graph.channels.get(name)) is None:
                 return None
-            root = channel.root
+            root, family = channel.root, self.graph.family(channel)
+            if isinstance(body, Derive):  # with several parents
+                others = (self.graph.channels.get(each) for each, _ in body.branches)
+                family += [each for one in others if one for each in self.graph.family(one)]
             for planned in self._queue.overdue():
-                if planned.channel.root is root:
+                if planned.channel.root in family:
                     return f"Channel {planned.plan.channel!r} is still moving"
             whole = isinstance(
                 body, Move | Offload | Distribute | Reconfigure | SwitchChannel | CloseChannel
             )
-            relays = (relay.name for relay in self.graph.relays_of(root))
+            relays = (relay.name for each in family for relay in self.graph.relays_of(each))
             if whole and any(map(self._recoveries.waits, relays)):
                 return f"A relay of channel {root.name!r} waits for a place to go on"
-            for each in self.graph.below(root):
+            for each in self.graph.below(*family):
                 if each.next is not None:
                     return f"The filter of channel {each.name!r} is still changing"
                 if whole and self._recoveries.waits(each.name):
@@ -257,7 +267,9 @@ class Directory:
         return carry_out()
 
     def told(
-        self, source: str, body: CheckpointTaken | OutletDrained | FlowRefused | PeerSuspected
+        self,
+        source: str,
+        body: CheckpointTaken | OutletDrained | FlowRefused | PeerSuspected | JoinHome | ToHome,
     ) -> None:
         """Take news from a node. One that has left goes on for a while, and its filters are
         elsewhere by then."""
@@ -271,6 +283,8 @@ class Directory:
             case FlowRefused(node, flow, outlet):
                 if node in self.members:
                     self._context.tell(node, FlowDropped(flow, outlet))
+            case JoinHome() | ToHome():
+                self._sharing.told(source, body)
             case PeerSuspected():
                 self._membership.judge(source, body)
 
@@ -286,6 +300,7 @@ class Directory:
         """A member fell silent: all that it had is gone."""
         self._wiring.pushdown.lost(node)
         self._membership.lost(node)
+        self._sharing.review()
 
     def ended(self, node: str) -> None:
         """The process of a member has ended."""

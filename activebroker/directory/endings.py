@@ -52,12 +52,17 @@ class Endings:
 
     def close(self, top: Channel) -> Change:
         """End a channel and all below it; its consumers get what was published before."""
-        if isinstance(top, Derived):
-            ends = yield from self._finish(top)
-        else:
-            ends = [(each.node, CloseOutlet(each.id, True)) for each in top.outlets.values()]
+        tops = self._graph.ending_with(top)
+        for first in tops:
+            yield from self._flush(first)
+        ends: Calls = []
+        for first in tops:
+            if isinstance(first, Derived):
+                ends += yield from self._finish(first)
+            else:
+                ends += [(each.node, CloseOutlet(each.id, True)) for each in first.outlets.values()]
         calls: Calls = []
-        for channel in self._graph.subtree(top):
+        for channel in self._graph.subtree(*tops):
             channel.closed = True
             for outlet in channel.outlets.values():
                 for flow in self._graph.out_of(outlet.id):
@@ -66,14 +71,17 @@ class Endings:
             # Consumers of a channel that never had a supplier, and relays.
             calls += [self._complete(inlet) for inlet in channel.inlets.values()]
         yield from self._wiring.tidy([*dict.fromkeys(calls), *ends])
-        yield from self._forget(top)
+        yield from self._forget(tops)
 
-    def _finish(self, top: Derived) -> Change:
-        """The calls that let a filter end when it has all that was published before."""
-        if isinstance(top.parent, Derived) and top.inlets:
+    def _flush(self, top: Channel) -> Change:
+        """Let what was published pass the filters above a channel."""
+        if isinstance(top, Derived) and isinstance(top.parent, Derived) and top.inlets:
             flushed = yield from self._wiring.pushdown.flush(top.parent, self._context.now + FLUSH)
             if not flushed:
                 log.warning("channel %r ends without what is held up in filters above it", top.name)
+
+    def _finish(self, top: Derived) -> Change:
+        """The calls that let a filter end when it has all that was sent for it."""
         on_its_way = yield from self._on_its_way(top)
         calls: Calls = []
         for inlet in self._graph.feeding_inlets(top):
@@ -98,9 +106,9 @@ class Endings:
         flows = tuple(flow.id for flow in self._graph.into(inlet.id))
         return inlet.node, CloseInlet(inlet.id, flows)
 
-    def _forget(self, top: Channel) -> Change:
-        """Take a closed channel and all below it out of the picture."""
-        for channel in self._graph.subtree(top):
+    def _forget(self, tops: list[Channel]) -> Change:
+        """Take closed channels and all below them out of the picture."""
+        for channel in self._graph.subtree(*tops):
             channel.closed = True
             for relay in self._graph.relays_of(channel):
                 self._remove_relay(relay)
@@ -115,9 +123,11 @@ class Endings:
             channel.inlets.clear()
             channel.subscribers.clear()
             channel.left.clear()
-        self._graph.bury(top, CLOSED_KEPT)
-        if isinstance(top, Derived):
-            yield from self._wiring.pushdown.update(top.parent)
+        for top in tops:
+            self._graph.bury(top, CLOSED_KEPT)
+        for top in tops:
+            if isinstance(top, Derived):
+                yield from self._wiring.pushdown.update(top.parent)
 
     def remove_supplier(self, channel: Root, supplier: str) -> Change:
         """End a supplier's outlet. The supplier's relays stay until they have passed on all its
@@ -333,18 +343,22 @@ class Endings:
         it."""
         log.warning("channel %r ends: %s", top.name, reason)
         calls: Calls = []
-        for channel in (top, *self._graph.below(top)):
+        tops = self._graph.ending_with(top)
+        for channel in self._graph.subtree(*tops):
+            assert isinstance(channel, Derived)
             channel.ended = f" {reason}"
             stages = channel.stages.values()
             calls += [(stage.node, Undeploy(stage.id, True)) for stage in stages]
             calls += [(each.node, CloseOutlet(each.id, True)) for each in channel.left.values()]
             consumers = [each for each in channel.inlets.values() if each.makes is None]
-            if channel is top:
+            if channel in tops:
                 for stage in stages:
                     calls += self._wiring.stop_feeding(channel, stage)
             calls += [(inlet.node, AbandonInlet(inlet.id, reason)) for inlet in consumers]
         # The channel may have no stage now, and `stop_feeding` has not been called for it then.
-        outlets = top.parent.outlets.values()
-        calls += [(each.node, ForgetSubscriber(each.id, top.name)) for each in outlets]
+        for first in tops:
+            assert isinstance(first, Derived)
+            outlets = first.parent.outlets.values()
+            calls += [(each.node, ForgetSubscriber(each.id, first.name)) for each in outlets]
         yield from self._wiring.tidy(calls)
-        yield from self._forget(top)
+        yield from self._forget(tops)

@@ -81,25 +81,43 @@ class Graph:
 
     def children(self, channel: Channel) -> list[Derived]:
         """The channels derived from `channel`."""
-        return [each for each in self.derived if each.parent is channel]
+        return [each for each in self.derived if each.parent is channel or channel in each.branches]
 
     def below(self, *channels: Channel) -> Iterator[Derived]:
         """The channels derived from these, directly or not, parents first."""
         children: dict[Channel, list[Derived]] = {}
         for each in self.derived:
-            children.setdefault(each.parent, []).append(each)
+            for parent in (each.parent, *each.branches):
+                children.setdefault(parent, []).append(each)
 
         def descend(parent: Channel) -> Iterator[Derived]:
             for child in children.get(parent, ()):
                 yield child
                 yield from descend(child)
 
-        for channel in channels:
-            yield from descend(channel)
+        found = [each for channel in channels for each in descend(channel)]
+        # A filter with several parents comes where it was found last.
+        return reversed(dict.fromkeys(reversed(found)))
 
-    def subtree(self, channel: Channel) -> list[Channel]:
-        """`channel` and all below it, parents first."""
-        return [channel, *self.below(channel)]
+    def family(self, channel: Channel) -> list[Root]:
+        """The root of a channel, and those that are tied to it by filters with several parents."""
+        ties = [(each.root, each.junction) for each in self.derived if each.junction]
+        roots = [channel.root]
+        for root in roots:
+            roots += {r: None for tie in ties if root in tie for r in tie if r not in roots}
+        return roots
+
+    def ending_with(self, top: Channel) -> list[Channel]:
+        """The uppermost of the channels that end with one. A filter with several parents ends with
+        any of them, and all its branches do."""
+        below = self.subtree(top)
+        joins = [each for each in below if isinstance(each, Derived) and each.branches]
+        others = [branch for each in joins for branch in each.branches if branch not in below]
+        return [*([] if top in joins else [top]), *others]
+
+    def subtree(self, *channels: Channel) -> list[Channel]:
+        """These channels, of which none is below another, and all below them, parents first."""
+        return [*channels, *self.below(*channels)]
 
     def all_made(self) -> list[Made]:
         """All relays, and all derived channels, parents first."""
@@ -283,14 +301,17 @@ class Graph:
             )
         )
 
-    def feeds(self, child: Derived) -> list[tuple[Outlet, list[Flow]]]:
+    def feeds(
+        self, child: Derived, branch: Channel | None = None
+    ) -> list[tuple[Outlet, list[Flow]]]:
         """For each stream of the parent, the outlet that feeds `child` with it, and the flows.
 
-        The outlet is the channel's own, or that of a relay.
+        The outlet is the channel's own, or that of a relay. With a `branch`, only its streams
+        count.
         """
         into = [flow for stage_id in child.stages for flow in self.into(stage_id)]
         feeds: list[tuple[Outlet, list[Flow]]] = []
-        for outlet in child.parent.outlets.values():
+        for outlet in (branch or child.parent).outlets.values():
             flows = [flow for flow in into if _stream(flow.outlet) == _stream(outlet)]
             feeds.append((flows[0].outlet if flows else outlet, flows))
         return feeds

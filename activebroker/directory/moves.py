@@ -10,7 +10,7 @@ from activebroker.directory.ahead import copy_ahead
 from activebroker.directory.checkpoints import Checkpoints
 from activebroker.directory.context import Context, Done
 from activebroker.directory.endings import Endings
-from activebroker.directory.names import channel_named, place_named, supplier_named
+from activebroker.directory.names import channel_named, check_place, place_named, supplier_named
 from activebroker.directory.parts import (
     CONSUMER,
     SPARK,
@@ -91,8 +91,16 @@ class Moves:
             then()
 
     def move(self, body: Move) -> Change:
-        """Move a derived channel's filter. Raises MoveFailed, or an error about the request."""
+        """Move a derived channel's filter, and then its branches, if it has several parents. Raises
+        MoveFailed, or an error about the request."""
         channel = channel_named(self._graph, body.channel)
+        yield from self._move(channel, body)
+        for branch in channel.branches if isinstance(channel, Derived) else ():
+            if (yield from self._queue.catch_up()):
+                return  # a process was lost meanwhile; the branches work where they are
+            yield from self._move(branch, body)
+
+    def _move(self, channel: Channel, body: Move) -> Change:
         if not isinstance(channel, Derived):
             raise InvalidFilter(
                 f"Channel {channel.name!r} is not derived, there is no filter to move. To hand a "
@@ -105,9 +113,10 @@ class Moves:
             )
         parent = channel.parent
         nodes, engine = place_named(self._members, parent, body.to, body.node)
-        if channel.envelope.shared and body.to == SUPPLIER:
+        check_place(channel.envelope, parent, body.to)
+        if channel.junction and body.to in (SUPPLIER, SPARK):
             raise InvalidFilter(
-                f"Filter {channel.envelope.name} is shared and cannot run at 'supplier'."
+                f"Channel {channel.name!r} is a branch, and goes with its filter: move that."
             )
         if body.to == SUPPLIER:
             feeds = [outlet for outlet, _ in self._graph.feeds(channel)]

@@ -2,9 +2,18 @@
 
 from __future__ import annotations
 
-from activebroker.core.errors import Closed, UnknownChannel, UnknownPlace, suggestion
+from activebroker.core.errors import Closed, InvalidFilter, UnknownChannel, UnknownPlace, suggestion
 from activebroker.directory.graph import Graph
-from activebroker.directory.parts import CONSUMER, FIXED_PLACES, SPARK, SUPPLIER, Channel, Outlet
+from activebroker.directory.parts import (
+    CONSUMER,
+    FIXED_PLACES,
+    SPARK,
+    SUPPLIER,
+    Channel,
+    Junction,
+    Outlet,
+)
+from activebroker.filters import Envelope
 from activebroker.protocol.specs import Member
 
 
@@ -30,6 +39,27 @@ def place_named(
     if at == SPARK:
         return [node], "spark"
     return [broker_named(members, at, *FIXED_PLACES)], "python"
+
+
+def check_place(envelope: Envelope, parent: Channel, at: str) -> None:
+    """Raise InvalidFilter if a filter of this kind cannot run at a place, below this parent."""
+    joins = isinstance(parent, Junction)
+    if envelope.shared and at == SUPPLIER:
+        what = "has several parents" if joins else "is shared (one instance for all suppliers)"
+        raise InvalidFilter(
+            f"Filter {envelope.name} {what} and so cannot run at 'supplier': choose 'consumer', "
+            "'spark' or a broker."
+        )
+    if at == SPARK and (joins or envelope.shares):
+        raise InvalidFilter(
+            f"Filter {envelope.name} has several parents or shared objects, and cannot run as "
+            "Spark jobs: choose a broker, or let Spark's executors reach the fabric."
+        )
+    if envelope.intercepts and isinstance(parent.root, Junction):
+        raise InvalidFilter(
+            f"Filter {envelope.name} has intercept hooks, which are not called below a filter with "
+            "several parents: derive it from one of those parents."
+        )
 
 
 def broker_named(members: dict[str, Member], name: str, *others: str) -> str:

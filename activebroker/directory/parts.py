@@ -4,11 +4,15 @@ the inlets that want them, and the flows between outlets and inlets.
 
 from __future__ import annotations
 
+from collections import ChainMap
+from collections.abc import MutableMapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from typing import ClassVar
 
+from activebroker.directory.homes import Home
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
+from activebroker.filters.joins import branch_prefix
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.requests import Distribute
 from activebroker.protocol.specs import (
@@ -138,10 +142,10 @@ class _Channel:
     type: TypeDescription
     closed: bool = False
     ended: str = ""  # why
-    outlets: dict[int, Outlet] = field(default_factory=dict)
+    outlets: MutableMapping[int, Outlet] = field(default_factory=dict)
     inlets: dict[int, Inlet] = field(default_factory=dict)
     # Outlets that have ended, and may still retain events for subscribers.
-    left: dict[int, Outlet] = field(default_factory=dict)
+    left: MutableMapping[int, Outlet] = field(default_factory=dict)
     # By name, the offsets after which each has had the channel's events.
     subscribers: dict[str, Offsets] = field(default_factory=dict)
     # The versions of the event class that processes have opened it with. Derived channels with
@@ -183,6 +187,23 @@ class Root(_Channel):
 
 
 @dataclass(slots=True, eq=False)
+class Junction(Root):
+    """The parent of a filter that has several: its outlets are those of its branches, which all
+    feed its inlets. It is no channel for users, and the root of all that is derived below it."""
+
+    recovers: ClassVar[bool] = True
+    sequenced: ClassVar[bool] = False
+
+    branches: list[Derived] = field(default_factory=list)
+
+    def add(self, branch: Derived) -> None:
+        self.branches.append(branch)
+        branch.junction, branch.inlets, branch.subscribers = self, self.inlets, self.subscribers
+        self.outlets = ChainMap(*(each.outlets for each in self.branches))
+        self.left = ChainMap(*(each.left for each in self.branches))
+
+
+@dataclass(slots=True, eq=False)
 class Derived(_Channel):
     """A channel with the events that a filter makes of another channel; each of the filter's stages
     has an outlet."""
@@ -216,6 +237,25 @@ class Derived(_Channel):
     gated: bool = False  # its filter is to begin at the marks of a switch
     awaits: bool = False  # a stage keeps events for subscribers that are to join the fabric again
     horizon: Horizon = field(default_factory=Horizon)  # of a filter with intercept hooks
+    branches: Sequence[Derived] = ()  # of its parent, if that is a junction
+    junction: Junction | None = None  # of which it is a branch
+    shared: Home | None = None  # of its filter's shared objects
+    fenced: int = 0  # stages up to this id have been replaced: nothing of them counts any more
+
+    @property
+    def sources(self) -> Sequence[Channel]:
+        """The channels whose outlets feed its filter: its parent, or its branches."""
+        return self.branches if isinstance(self.parent, Junction) else (self.parent,)
+
+    @property
+    def prefix(self) -> str:
+        """What a branch puts before the names of its streams."""
+        return branch_prefix(self.parent.name) if self.junction else ""
+
+    @property
+    def harmless(self) -> bool:
+        """Whether its stages run no code of users, and so cause no deaths."""
+        return bool(self.home or self.junction)
 
     @property
     def root(self) -> Root:
@@ -223,7 +263,8 @@ class Derived(_Channel):
 
     @property
     def info(self) -> ChannelInfo:
-        return ChannelInfo(self.name, self.type, self.parent.name)
+        parent = self.branches[0].parent if self.branches else self.parent
+        return ChannelInfo(self.name, self.type, parent.name)
 
     @property
     def recovers(self) -> bool:
@@ -281,6 +322,7 @@ class Derived(_Channel):
             sequenced=self.sequenced,
             gated=self.gated,
             horizon=self.horizon,
+            prefix=self.prefix,
         )
 
 
@@ -291,6 +333,7 @@ class Relay:
 
     recovers: ClassVar[bool] = True
     home: ClassVar[str] = ""
+    harmless: ClassVar[bool] = True
     name: str
     parent: Root  # the supplier's channel
     supplier: str

@@ -156,7 +156,7 @@ def plan_move(
     def commit(graph: Graph) -> None:
         for stage in old:
             graph.displace(channel, stage.id)
-        channel.left |= {each.id: each for each in old_outlets if not each.drained}
+        channel.left.update({each.id: each for each in old_outlets if not each.drained})
         channel.at = channel.asked = request.to
         channel.instead = ""
         channel.returning = stays

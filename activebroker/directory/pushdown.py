@@ -118,10 +118,9 @@ class Pushdown:
     def flush(self, made: Made, until: float) -> Change:
         """Wait until all that was published has passed a filter or relay, and those above it.
         Returns whether it has by the time `until`."""
-        above: Iterable[Made] = (
-            [made.parent] if isinstance(made.parent, Derived) else self._relays(made)
-        )
-        for each in above:
+        sources = made.sources if isinstance(made, Derived) else ()
+        above: list[Made] = [each for each in sources if isinstance(each, Derived)]
+        for each in above or self._relays(made):
             if not (yield from self.flush(each, until)):
                 return False
         flows = [flow for stage in made.stages for flow in self._graph.into(stage)]

@@ -101,7 +101,7 @@ class Recoveries:
                 record.placed = None
             else:
                 record.died(node, now, stuck)
-        filters = [each for each in lost if isinstance(each, Derived) and each not in acquitted]
+        filters = [each for each in lost if not each.harmless and each not in acquitted]
         found = [(self._records[each.name], inputs_of(each)) for each in filters]
         acquit(found, self._records.values(), self._budget, now)
 
@@ -129,8 +129,7 @@ class Recoveries:
         name, now = made.name, self._context.now
         search = self._waiting.pop(name, None) or Search(now)
         search.left = (*search.left, *also)
-        # These run no code of users, and cause no deaths.
-        harmless = isinstance(made, Relay) or bool(made.home)
+        harmless = made.harmless
         if not harmless and (why := self._recovery.impossible(made)):
             return f"it could not go on elsewhere: {why}"
         record = self._records.get(name, Record())
@@ -212,9 +211,12 @@ class Recoveries:
             if outlet.supplier is not None and graph.relay_at(outlet) is None:
                 stuck[outlet.supplier] = inputs.get(outlet.supplier, NOWHERE)
             else:
-                above = (graph.relay_at(outlet) or made.parent).name
-                record = self._records.get(above, Record())
-                stuck |= {each: inputs.get(each, NOWHERE) for each in record.stuck}
+                branches = made.branches if isinstance(made, Derived) else ()
+                branch = next((each for each in branches if outlet.id in each.outlets), None)
+                above = (branch or graph.relay_at(outlet) or made.parent).name
+                prefix = branch.prefix if branch else ""
+                names = [prefix + each for each in self._records.get(above, Record()).stuck]
+                stuck |= {each: inputs.get(each, NOWHERE) for each in names}
         for _, name, supplier in self._cut_off:
             if name == made.name:  # its supplier has died as well, and is not there to ask
                 stuck.setdefault(supplier, inputs.get(supplier, NOWHERE))

@@ -20,6 +20,7 @@ from activebroker.directory.context import Context
 from activebroker.directory.horizons import set_horizon
 from activebroker.directory.parts import (
     SUPPLIER,
+    Channel,
     Derived,
     Flow,
     Made,
@@ -30,12 +31,20 @@ from activebroker.directory.parts import (
 )
 from activebroker.directory.requests import Attempt, Change
 from activebroker.directory.wiring import Wiring
-from activebroker.protocol.orders import Deploy, OpenFlow, ReleaseInlet, ReportNode, Undeploy
+from activebroker.protocol.orders import (
+    Deploy,
+    OpenFlow,
+    ReleaseInlet,
+    ReportNode,
+    StartStage,
+    Undeploy,
+)
 from activebroker.protocol.specs import Member, Offsets, Since, later
 
 log = logging.getLogger(__name__)
 
 Stages = tuple[tuple[str, int], ...]  # (node, stage)
+Feed = tuple[Channel, Outlet, bool]  # an outlet with its channel, and whether it serves
 PROOF = 3.0  # seconds in which a node has to answer before it is given a filter
 
 
@@ -108,7 +117,7 @@ class Recovery:
                 beside = [
                     stage.node
                     for child in self._graph.children(made)
-                    if child.at == SUPPLIER
+                    if child.at == SUPPLIER or made.junction
                     for stage in child.stages.values()
                 ]
                 places = dict.fromkeys([*beside, *brokers, made.owner, *consumers])
@@ -140,6 +149,10 @@ class Recovery:
         if made.stopped:  # the nodes have told so by now; it would be stopped again
             return None
         outlets = tuple(stage for _, stage in old)
+        if isinstance(made, Derived):
+            made.fenced = max((made.fenced, *outlets))
+            if made.shared is not None:
+                made.shared.remove(outlets)
         inlets = made.wanting
         asked = [inlet for inlet in inlets if inlet.node in self._members]
         came = yield from self._wiring.tidy(
@@ -232,24 +245,27 @@ class Recovery:
         self._graph.displace(made, stage.id)
         yield from self._wiring.tidy([(stage.node, Undeploy(stage.id, discard=True))])
 
-    def _feeds(self, made: Made) -> list[tuple[Outlet, bool]]:
+    def _feeds(self, made: Made) -> list[Feed]:
         """The outlets of the parent that retain events for the filter, or will make some.
 
         Those that no longer serve the filter come first, in the order in which they did. With each
         comes whether it still serves the filter, or will again.
         """
-        graph, parent = self._graph, made.parent
         if isinstance(made, Relay):
             own = made.own
             lives = own.node in self._members and made.fed
-            return [(made.feeder, own.id in parent.outlets)] if lives else []
+            return [(made.parent, made.feeder, own.id in made.parent.outlets)] if lives else []
+        return [feed for parent in made.sources for feed in self._feeds_from(parent, made)]
+
+    def _feeds_from(self, parent: Channel, made: Derived) -> list[Feed]:
+        graph = self._graph
         earlier_places = [each for each in parent.left.values() if each.supplier is None]
         if any(each.node not in self._members for each in earlier_places):
             return []  # the parent's filter is recovered as well, and will feed this one then
-        serving = [outlet for outlet, flows in graph.feeds(made) if flows]
+        serving = [outlet for outlet, flows in graph.feeds(made, parent) if flows]
         earlier = [each for each in graph.retaining(parent, made.name) if each not in serving]
         feeds = [(outlet, False) for outlet in earlier] + [(outlet, True) for outlet in serving]
-        return [(outlet, serves) for outlet, serves in feeds if self._lives(outlet)]
+        return [(parent, outlet, serves) for outlet, serves in feeds if self._lives(outlet)]
 
     def _lives(self, outlet: Outlet) -> bool:
         """Whether what an outlet retains can still come. A lost relay goes on if its supplier is
@@ -262,7 +278,7 @@ class Recovery:
         self,
         made: Made,
         stage: Stage,
-        feeds: list[tuple[Outlet, bool]],
+        feeds: list[Feed],
         received: dict[int, Offsets],
     ) -> Change:
         graph = self._graph
@@ -287,6 +303,8 @@ class Recovery:
             for flow, at in down
             for began in [made.subscribers.get(flow.inlet.subscriber, {})]
         )
+        if made.checkpoint is not None and made.checkpoint.saved:
+            self._context.ask(stage.node, StartStage(stage.id))
         yield from self._wiring.tidy(
             (
                 flow.outlet.node,
@@ -301,7 +319,7 @@ class Recovery:
         )
 
     def _serve(
-        self, made: Made, stage: Stage, feeds: list[tuple[Outlet, bool]]
+        self, made: Made, stage: Stage, feeds: list[Feed]
     ) -> list[tuple[Flow, tuple[int, ...]]]:
         """Add the flows into a stage to the picture. Returns those to open, each with the flows
         that it follows."""
@@ -309,15 +327,18 @@ class Recovery:
         inlet = made.parent.inlets[stage.id]
         up: list[tuple[Flow, tuple[int, ...]]] = []
         earlier: list[Flow] = []
-        for source, serves in feeds:
+        for parent, source, serves in feeds:
             if not self._lives(source):
                 continue  # lost meanwhile
-            flow = Flow(graph.new_id(), made.parent, source, inlet)
+            flow = Flow(graph.new_id(), parent, source, inlet)
             before = tuple(
                 each.id
                 for each in earlier
-                if each.outlet.supplier == source.supplier
-                or (serves and each.outlet.supplier is None)
+                if each.channel is parent
+                and (
+                    each.outlet.supplier == source.supplier
+                    or (serves and each.outlet.supplier is None)
+                )
             )
             if serves:
                 graph.flows[flow.id] = flow

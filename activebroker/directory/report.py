@@ -74,7 +74,8 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
         return told
     return structs.replace(
         told,
-        parent=channel.parent.name,
+        parent=next((each.name for each in channel.sources), None),
+        branches=[each.name for each in channel.branches],
         at=channel.at,
         asked=channel.asked,
         instead=channel.instead,

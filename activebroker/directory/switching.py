@@ -15,7 +15,7 @@ from activebroker.core.errors import (
 )
 from activebroker.directory.context import Context
 from activebroker.directory.names import channel_named
-from activebroker.directory.parts import Channel, Derived, Inlet, Made
+from activebroker.directory.parts import Channel, Derived, Inlet, Junction, Made
 from activebroker.directory.requests import Attempt, Calls, Change
 from activebroker.directory.wiring import Wiring
 from activebroker.protocol.orders import AwaitMarks, BeginSwitch, EndSwitch, OpenGate, SendMarks
@@ -67,6 +67,11 @@ class _Switching:
                 f"A subscription switches between channels with the same suppliers: {old.name!r} "
                 f"has those of {old.root.name!r}, and {new.name!r} those of {new.root.name!r}. "
                 "Subscribe anew."
+            )
+        if isinstance(old.root, Junction):
+            raise InvalidSubscription(
+                f"Channel {old.name!r} comes of a filter with several parents, where subscriptions "
+                "do not switch: subscribe anew."
             )
         for each in self._filters:
             if each.home:

@@ -181,6 +181,10 @@ class Batch:
         """Return the same events as instances of another class with the same fields."""
         return Batch(self.supplier, type, self.columns)
 
+    def of_supplier(self, supplier: str) -> Batch:
+        """Return the same events under another supplier's name."""
+        return Batch(supplier, self.type, self.columns)
+
     def with_fields_of(self, type: EventType) -> Batch:
         """Return the same events with the fields of another version of their type: what it lacks
         is left out, what it adds has its default."""

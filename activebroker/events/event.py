@@ -31,6 +31,15 @@ class Event:
         return Event(content, self.type, self.supplier, self.seq, self.time)
 
     @property
+    def channel(self) -> str:
+        """The parent that the event is from, in a filter with several. Elsewhere this raises
+        AttributeError."""
+        raise AttributeError(
+            "Only in a filter with several parents do events tell their channel; after it, the "
+            "name of their supplier begins with it."
+        )
+
+    @property
     def datetime(self) -> datetime:
         """The time of publication in UTC, cut to microseconds."""
         return _EPOCH + timedelta(microseconds=self.time // 1000)

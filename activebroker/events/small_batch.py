@@ -52,6 +52,9 @@ class SmallBatch(Batch):
     def as_type(self, type: EventType) -> Batch:
         return SmallBatch(self.supplier, type, self.lists)
 
+    def of_supplier(self, supplier: str) -> Batch:
+        return SmallBatch(supplier, self.type, self.lists)
+
     def with_fields_of(self, type: EventType) -> Batch:
         if (record := type.listed) is None:
             return super().with_fields_of(type)

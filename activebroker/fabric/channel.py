@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from os import PathLike, fspath
+from typing import Any
 
 from msgspec import structs
 
@@ -15,6 +16,7 @@ from activebroker.core.errors import (
     LogUnavailable,
     NameTaken,
     check_text,
+    suggestion,
 )
 from activebroker.events import Event, EventType
 from activebroker.fabric.bound import Bound
@@ -25,11 +27,14 @@ from activebroker.fabric.since import Since, condition, place
 from activebroker.fabric.subscription import Subscription
 from activebroker.fabric.supplier import Supplier
 from activebroker.filters import FIFOFilter, FilterSpec, analyse, pack
+from activebroker.filters.filter import Everything
+from activebroker.filters.shared import Replicas, shared_objects
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.requests import (
     CloseChannel,
     Derive,
     OpenSupplier,
+    ReadShared,
     Subscribe,
     Unsubscribe,
 )
@@ -288,7 +293,7 @@ class Channel(Bound):
                 f"keep_bytes={keep_bytes!r}, keep_seconds={keep_seconds!r}."
             )
         membership = self._membership
-        spec = FilterSpec.of(_All)
+        spec = FilterSpec.of(Everything)
         extraction = analyse(spec, self.type)
         envelope = pack(spec, self.type, extraction, key=membership.signing_key)
         log = LogSpec(fspath(path), segment_bytes, keep_bytes, keep_seconds)
@@ -324,6 +329,11 @@ class Channel(Bound):
                 f"The filter of channel {self.name!r} can be reconfigured where it was derived: on "
                 "the channel that derive(...) returned."
             )
+        if self.extraction is None:
+            raise InvalidFilter(
+                f"The filter of channel {self.name!r} has several parents, and keeps its "
+                "parameters: send new ones as the events of a further parent."
+            )
         membership = self._membership
         spec, input_type = self._derived
         spec = spec.reconfigured(values)
@@ -331,6 +341,23 @@ class Channel(Bound):
         envelope = pack(spec, input_type, extraction, key=membership.signing_key)
         membership.reconfigure(self.name, envelope, timeout)
         self._derived, self.extraction = (spec, input_type), extraction
+
+    def shared(self, name: str) -> Any:
+        """The value of a `Shared` object of this channel's filter, with all updates that have come
+        to its home. Call it on the channel that `derive` returned, also after it was closed.
+
+        Raises InvalidFilter, and UnknownChannel if a hundred channels have been closed since.
+        """
+        cls = FIFOFilter if self._derived is None else self._derived[0].cls
+        if name not in (known := shared_objects(cls)):
+            raise InvalidFilter(
+                f"Channel {self.name!r} has no shared object {name!r}, or is not the one that "
+                f"derive(...) returned.{suggestion(name, known)}"
+            )
+        base, entries = self._membership.request(ReadShared(self.name))
+        replicas = Replicas(cls)
+        replicas.hear(base, [(False, each) for each in entries])
+        return replicas.values[name]
 
     def move(self, to: str | SparkPlace, *, timeout: float = 30.0) -> None:
         """Move this channel's filter to another place while events flow.
@@ -359,13 +386,6 @@ class Channel(Bound):
     def __repr__(self) -> str:
         origin = f" derived from {self.parent!r}" if self.parent else ""
         return f"<channel {self.name!r} of {self.type.name}{origin}>"
-
-
-class _All(FIFOFilter):
-    """What a log wants."""
-
-    def enqueue(self, event: Event) -> None:
-        super().enqueue(event)
 
 
 def _positive(limit: float | None) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import atexit
 import logging
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 import msgspec
@@ -14,6 +14,7 @@ from activebroker.balancing.splitting import split_moves
 from activebroker.core.errors import (
     ActiveBrokerError,
     MoveFailed,
+    check_text,
 )
 from activebroker.events import EventType, describe, type_of
 from activebroker.fabric.balancing import Balancing
@@ -21,8 +22,10 @@ from activebroker.fabric.bound import Bound
 from activebroker.fabric.channel import Channel
 from activebroker.fabric.closing import Closing
 from activebroker.fabric.hosting import EmbeddedHost, Host, JoinedHost
+from activebroker.fabric.joining import derive_from
 from activebroker.fabric.membership import PATIENCE, Membership
 from activebroker.protocol.requests import OpenChannel, TellStory
+from activebroker.spark import SparkPlace
 from derivation.balance import Balance, Policy
 
 log = logging.getLogger(__name__)
@@ -82,6 +85,29 @@ class Fabric(Closing, Bound):
             channel.type = event_type  # this process's version
         return channel
 
+    def derive(
+        self,
+        parents: Sequence[Channel],
+        filter: object,
+        *,
+        at: str | SparkPlace = "consumer",
+        name: str | None = None,
+        keep: bool = False,
+        lease: float | None = None,
+    ) -> Channel:
+        """Make a channel of what one filter forwards of the events of several channels.
+
+        The filter has one instance. It sees each supplier's events in order, interleaved with the
+        others as they arrive, and `event.channel` tells their parent. Each parent sends only what
+        the filter wants of it. In the new channel a supplier is named `parent/supplier`, and events
+        are of the filter's `output`, or else of the parents' type if they have the same one. It
+        ends when any parent does.
+
+        The other arguments, and the errors, are those of `Channel.derive`; `at` is not "supplier".
+        """
+        seconds = None if keep else self._membership.lease if lease is None else lease
+        return derive_from(self._membership, parents, filter, at, name, seconds)
+
     def status(self, *, timeout: float = PATIENCE) -> dict[str, Any]:
         """Members, channels, and every node's counters, as plain data."""
         status: dict[str, Any] = msgspec.to_builtins(self._membership.status(timeout))
@@ -115,6 +141,8 @@ class Fabric(Closing, Bound):
         Raises UnknownPlace, and MoveFailed if a move fails; then no others follow, and the message
         says which channels had moved and which were left.
         """
+        check_text(broker, "broker")
+        check_text(to, "to")
         moves = split_moves(self._membership.status(), broker, to)
         moved: dict[str, None] = {}  # some move twice
         for move in moves:

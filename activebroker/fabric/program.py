@@ -36,7 +36,7 @@ class Program:
         self.subscriptions: dict[int, EventQueue] = {}  # by their first inlets
         self._opened: dict[str, OpenChannel] = {}
         self._derived: dict[str, Derive] = {}  # parents before children
-        self._parents: dict[str, str | None] = {}
+        self._parents: dict[str, str | None] = {}  # the first of several
 
     def knows(self, channel: str, parent: str | None) -> None:
         self._parents[channel] = parent
@@ -60,10 +60,10 @@ class Program:
 
     def above(self, channel: str) -> Iterator[str]:
         """A channel and those that it is derived from, as far as they are known here."""
-        name: str | None = channel
-        while name is not None:
-            yield name
-            name = self._parents.get(name)
+        yield channel
+        branches = self._derived[channel].branches if channel in self._derived else ()
+        for parent in filter(None, dict(branches) or [self._parents.get(channel)]):
+            yield from self.above(parent)
 
     def lay(self, runtime: Runtime) -> None:
         """Make all of it in the fabric of this runtime. Subscriptions and suppliers that the fabric

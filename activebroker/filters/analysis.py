@@ -21,18 +21,31 @@ def analyse(spec: FilterSpec, input_type: EventType, header: bool = True) -> Ext
     Raises UnknownField where the filter reads a field that the type lacks, as do the subtypes
     that the filter names.
     """
+    extraction = extraction_of(spec, input_type, header)
+    if input_type is not ANY:
+        check_fields(spec, extraction, input_type)
+    return extraction
+
+
+def extraction_of(
+    spec: FilterSpec, input_type: EventType, header: bool = True, channel: str | None = None
+) -> Extraction:
+    """The same without the check; with a `channel`, for the events of this one of its parents."""
     schema = None if input_type is ANY else input_type.schema
     content = None if input_type is ANY or input_type.generic else input_type.cls
     target: object = spec.cls if spec.instance is None else spec.instance
     args = spec.args if spec.instance is None else ()
     if spec.cls is FunctionFilter:
         target, args = spec.args[0], ()
-    extraction = predicate_extract.extract(
-        target, *args, schema=schema, content=content, parameters=spec.values, header=header
+    return predicate_extract.extract(
+        target,
+        *args,
+        schema=schema,
+        content=content,
+        parameters=spec.values,
+        header=header,
+        event_channel=channel,
     )
-    if schema is not None:
-        _check_fields(spec, extraction, input_type)
-    return extraction
 
 
 def predicate_of(filter: object, event_type: type | pa.Schema) -> Predicate:
@@ -46,17 +59,23 @@ def predicate_of(filter: object, event_type: type | pa.Schema) -> Predicate:
     return analyse(spec, spec.input_type(type_of(event_type)), header=False).predicate
 
 
-def _check_fields(spec: FilterSpec, extraction: Extraction, input_type: EventType) -> None:
+def check_fields(spec: FilterSpec, extraction: Extraction, *types: EventType) -> None:
+    """Raise UnknownField where a filter reads a field that events of all these types lack."""
     for use in extraction.fields:
         name = use.path[0]
-        if use.guarded or name in input_type.schema.names or hasattr(input_type.cls, name):
-            continue
-        with suppress(Exception):  # if it cannot be pickled, `pack` tells that
-            special = subtypes(spec.classes, input_type)
-            if any(name in EventType.of(each).schema.names for each in special):
-                continue
-        raise UnknownField(
-            f"Filter {extraction.name} reads the field {name!r} (line {use.line} of "
-            f"{extraction.filename}), which events of type {input_type.name} lack."
-            + suggestion(name, input_type.schema.names)
-        )
+        if not use.guarded and not any(_may_have(spec, each, name) for each in types):
+            raise UnknownField(
+                f"Filter {extraction.name} reads the field {name!r} (line {use.line} of "
+                f"{extraction.filename}), which events of type "
+                f"{' and '.join(each.name for each in types)} lack."
+                + suggestion(name, [field for each in types for field in each.schema.names])
+            )
+
+
+def _may_have(spec: FilterSpec, input_type: EventType, name: str) -> bool:
+    if name in input_type.schema.names or hasattr(input_type.cls, name):
+        return True
+    with suppress(Exception):  # if it cannot be pickled, `pack` tells that
+        special = subtypes(spec.classes, input_type)
+        return any(name in EventType.of(each).schema.names for each in special)
+    return False

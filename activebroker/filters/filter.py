@@ -50,6 +50,11 @@ class FIFOFilter:
         though it has a cache, say, or loads a model in `on_start`. Spark may then give its events
         to any number of instances, in any order. It counts for nothing beside `shared`, `on_end`,
         `on_idle`, the intercept hooks and keys.
+    `deterministic`
+        False: the filter may make something else of the same events a second time, since it uses a
+        clock, random numbers, a service, or the order in which suppliers are interleaved. Then its
+        output is saved before it leaves, so that a recovery neither loses nor repeats any. A filter
+        with several parents, or with `Shared` objects, is treated so in any case.
     `effects`
         `"keep"`: an event that would only change the filter's state, be logged, or do anything
         else that can be seen, has to arrive. `"ignore"`: it need not, which makes the predicate
@@ -71,6 +76,7 @@ class FIFOFilter:
     on_error: ClassVar[Literal["skip", "stop"]] = "skip"
     shared: ClassVar[bool] = False
     stateless: ClassVar[bool] = False
+    deterministic: ClassVar[bool] = True
     effects: ClassVar[Literal["keep", "ignore"]] = "keep"
     parameters: ClassVar[tuple[str, ...]] = ()
     idle_after: ClassVar[float | None] = None
@@ -195,6 +201,13 @@ class FIFOFilter:
     def _take(self) -> list[Event]:
         forwarded, self._forwarded = self._forwarded, []
         return forwarded
+
+
+class Everything(FIFOFilter):
+    """Forwards all: the filter of a log, and of a branch."""
+
+    def enqueue(self, event: Event) -> None:
+        super().enqueue(event)
 
 
 class FunctionFilter(FIFOFilter):

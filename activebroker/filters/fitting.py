@@ -77,6 +77,7 @@ def _check_attributes(cls: type[FIFOFilter]) -> None:
         ("on_error", cls.on_error in ("skip", "stop"), '"skip" or "stop"'),
         ("effects", cls.effects in ("keep", "ignore"), '"keep" or "ignore"'),
         ("shared", isinstance(cls.shared, bool), "True or False"),
+        ("deterministic", isinstance(cls.deterministic, bool), "True or False"),
         ("idle_after", idle is None or seconds, "None or a number of seconds above 0"),
         ("output", cls.output is None or isinstance(cls.output, type), "None or a class"),
     ):

@@ -8,6 +8,7 @@ from typing import Any
 
 from activebroker.core.errors import InvalidFilter, LateEvent
 from activebroker.events import Batch, Event, sketch
+from activebroker.filters.joins import JoinRunner
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.keyed_stream import KeyedStream
 from activebroker.filters.keys import Keys
@@ -172,6 +173,8 @@ class KeyedRunner(FilterRunner):
 
 def make_runner(payload: Payload, envelope: Envelope, channel: str) -> FilterRunner:
     """What runs a filter in this process."""
+    if payload.parents:
+        return JoinRunner(payload, envelope, channel)
     stop = envelope.on_error == "stop"
     if issubclass(payload.cls, KeyedFilter):
         return KeyedRunner(

@@ -40,11 +40,12 @@ from activebroker.filters.fitting import check_class, check_function
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.keys import check_keyed
 from activebroker.filters.outputs import PackedOutput
+from activebroker.filters.shared import shared_objects
 from activebroker.filters.shipping import dumps, loads
 from predicate_extract import Extraction, Predicate, PredicateFormatError
 from predicate_extract.algebra.header import reader
 
-PAYLOAD_VERSION = 4
+PAYLOAD_VERSION = 5
 PYTHON_VERSION = (sys.version_info.major, sys.version_info.minor)
 
 
@@ -67,6 +68,8 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
     on_error: Literal["skip", "stop"]
     idle_after: float | None
     intercepts: tuple[str, ...] = ()  # its intercept hooks
+    commits: bool = False  # its output is saved before it leaves
+    shares: Literal["", "freely", "by lease"] = ""  # objects with its replicas
     output: TypeDescription
     body: bytes
     signature: bytes = b""
@@ -89,6 +92,7 @@ class Payload:
     types: TypeRegistry = field(default_factory=TypeRegistry)
     live: bool = False
     cls: type[FIFOFilter] = FIFOFilter
+    parents: Mapping[str, EventType] = field(default_factory=dict)  # if it has several
 
     def own(self, batch: Batch) -> Batch:
         """A batch as events of the filter's own classes, whichever this process knows besides."""
@@ -182,6 +186,8 @@ class FilterSpec:
         raise InvalidFilter(
             "Expected a FIFOFilter class, (class, args…), an instance of one, or a function of the "
             f"content; got {given!r}."
+            + " For several parents: fabric.derive([one, other], Filter)."
+            * isinstance(given, list)
         )
 
     def check(self, found: Extraction) -> None:
@@ -225,9 +231,12 @@ class FilterSpec:
     def output(self) -> type | None:
         return self.cls.output
 
-    def output_type(self, input_type: EventType) -> EventType:
-        """The event type of what the filter forwards. Raises EventTypeError."""
-        return input_type if self.output is None else _event_type(self.output)
+    def output_type(self, *inputs: EventType) -> EventType:
+        """The event type of what the filter forwards, given those of its parents. Raises
+        EventTypeError."""
+        if self.output is not None:
+            return _event_type(self.output)
+        return inputs[0] if len(set(inputs)) == 1 else ANY
 
 
 def _check_parameters(cls: type[FIFOFilter]) -> None:
@@ -245,9 +254,15 @@ def _check_parameters(cls: type[FIFOFilter]) -> None:
 
 
 def pack(
-    spec: FilterSpec, input_type: EventType, extraction: Extraction, *, key: bytes
+    spec: FilterSpec,
+    input_type: EventType,
+    extraction: Extraction,
+    *,
+    key: bytes,
+    parents: Mapping[str, EventType] | None = None,
 ) -> Envelope:
-    """Serialise a filter with what the analysis found in it, and sign it with `key`.
+    """Serialise a filter with what the analysis found in it, and sign it with `key`. `parents`
+    are the types of its parents' events, if it has several.
 
     Raises InvalidFilter for one that cannot run; UnknownField, where a keyed filter goes by a field
     that the events lack; FilterNotPicklable, with the reason, where the
@@ -255,9 +270,19 @@ def pack(
     """
     spec.check(extraction)
     check_keyed(spec.cls, input_type)
-    output = spec.output_type(input_type)
+    inputs = list(parents.values()) if parents else [input_type]
+    output = spec.output_type(*inputs)
+    modes = {each.consistency for each in shared_objects(spec.cls).values()}
+    if modes and intercepts(spec.cls):
+        raise InvalidFilter(
+            f"{spec.name} has both shared objects and intercept hooks: derive two filters, one "
+            "from the other."
+        )
+    commits = bool(parents or modes) or not spec.cls.deterministic
     try:
-        body = dumps((*spec.code, input_type.cls, output.cls, subtypes(spec.classes, input_type)))
+        special = [cls for each in inputs for cls in subtypes(spec.classes, each)]
+        classes = {name: each.cls for name, each in (parents or {}).items()}
+        body = dumps((*spec.code, input_type.cls, output.cls, special, classes))
     except Exception as error:
         raise FilterNotPicklable(
             f"Filter {spec.name} cannot be shipped: {error}. Create such objects in on_start, "
@@ -265,7 +290,7 @@ def pack(
         ) from error
     keyed = issubclass(spec.cls, KeyedFilter)  # other methods than enqueue see events, too
     outputs = None
-    if extraction.outputs is not None:
+    if extraction.outputs is not None and not commits:
         outputs = tuple(PackedOutput.of(each, input_type, output) for each in extraction.outputs)
     # Other parameters may lead to other paths, and a channel is in step for all its life or never.
     in_step = extraction.in_step or (outputs is not None and not spec.cls.parameters)
@@ -275,20 +300,28 @@ def pack(
         code_hash=hashlib.sha256(body).hexdigest(),
         predicate=extraction.predicate.to_json(),
         # On an untyped channel the objects' own methods decide what a comparison means.
-        exact=extraction.exact and input_type is not ANY and spec.output is None,
+        exact=extraction.exact and input_type is not ANY and spec.output is None and not commits,
         only_looks=(extraction.exact or spec.cls is FunctionFilter) and spec.output is None,
         reads=_reads(extraction, input_type) if spec.output is None and not keyed else None,
-        in_step=in_step and not keyed,
+        in_step=in_step and not (keyed or commits),
         outputs=outputs,
         stateful=extraction.stateful,
-        shared=spec.cls.shared,
+        shared=spec.cls.shared or bool(parents),
         on_error=spec.cls.on_error,
         idle_after=spec.cls.idle_after,
         intercepts=intercepts(spec.cls),
+        commits=commits,
+        shares="by lease" if "lease" in modes else "freely" if modes else "",
         output=describe(output),
         body=body,
     )
-    return msgspec.structs.replace(unsigned, signature=_sign(unsigned, key))
+    return signed(unsigned, key)
+
+
+def signed(envelope: Envelope, key: bytes, **changes: Any) -> Envelope:
+    """An envelope with these changes, and its signature."""
+    changed = msgspec.structs.replace(envelope, **changes)
+    return msgspec.structs.replace(changed, signature=_sign(changed, key))
 
 
 def _reads(extraction: Extraction, input_type: EventType) -> tuple[str, ...] | None:
@@ -360,7 +393,7 @@ def unpack(envelope: Envelope, key: bytes) -> Payload:
             f"runs {_dotted(PYTHON_VERSION)}. Use the same minor version on both sides."
         )
     try:
-        cls, args, instance, values, input_cls, output_cls, special = loads(
+        cls, args, instance, values, input_cls, output_cls, special, parents = loads(
             envelope.body, FIFOFilter
         )
     except Exception as error:
@@ -381,9 +414,20 @@ def unpack(envelope: Envelope, key: bytes) -> Payload:
 
     code = args[0] if cls is FunctionFilter else cls.enqueue
     payload = Payload(
-        make, _event_type(input_cls), _event_type(output_cls), values, live=is_live(code), cls=cls
+        make,
+        _event_type(input_cls),
+        _event_type(output_cls),
+        values,
+        live=is_live(code),
+        cls=cls,
+        parents={name: _event_type(each) for name, each in parents.items()},
     )
-    for each in (payload.input, payload.output, *map(_event_type, special)):
+    for each in (
+        payload.input,
+        payload.output,
+        *payload.parents.values(),
+        *map(_event_type, special),
+    ):
         payload.types.register(each)
     return payload
 

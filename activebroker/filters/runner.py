@@ -21,6 +21,7 @@ from activebroker.filters.blocks import COMPARING, of_stream, set_to
 from activebroker.filters.filter import FIFOFilter, FunctionFilter, refuse_unrun, truth
 from activebroker.filters.intercepts import Interception
 from activebroker.filters.payload import Envelope, Payload
+from activebroker.filters.shared import Update
 
 _HERE = __file__.removesuffix("runner.py")
 SHARED = ""  # the stream key of a filter whose one instance sees all suppliers
@@ -73,6 +74,8 @@ class RunResult:
     late_samples: list[Failure] = field(default_factory=list)  # some of these
     keys: int = 0  # instances of a keyed filter now
     changed: bool = False  # intercept hooks have changed the state, if that was asked
+    update: Update | None = None  # of shared objects
+    base: bytes | None = None  # of shared objects, if their home has asked for it
 
 
 class Runner(Protocol):

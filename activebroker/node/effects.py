@@ -18,6 +18,7 @@ from activebroker.matching import Chunk
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.frame import Buffers
 from activebroker.protocol.messages import CallBody, FailuresReported
+from activebroker.protocol.sharing import FromHome
 from activebroker.protocol.specs import Offset, Offsets, Since, StageSpec
 from derivation.protocol import Error, State
 
@@ -361,6 +362,7 @@ class RunStage(Struct, frozen=True):
     idle: bool = False  # call the idle hook instead
     end: bool = False  # all streams have ended
     interception: Interception | None = None  # call the intercept hooks instead
+    news: FromHome | None = None  # merge these into its shared objects instead
 
 
 class AppendLog(Struct, frozen=True):

@@ -14,6 +14,7 @@ from typing import TypeVar
 from activebroker.core.errors import ActiveBrokerError, LogUnavailable, flatten
 from activebroker.filters import Envelope, Failure, Payload, Runner, RunResult, make_runner
 from activebroker.filters.blocks import Ahead, States
+from activebroker.filters.shared import Replicas
 from activebroker.node.effects import (
     AppendLog,
     ChangeFilter,
@@ -33,6 +34,7 @@ from activebroker.node.effects import (
 from activebroker.node.logwriter import LogWriter
 from activebroker.node.store import Store
 from activebroker.protocol.blocks import blocks_of
+from activebroker.protocol.sharing import FromHome
 from activebroker.protocol.specs import StageSpec
 from derivation.protocol import State
 
@@ -76,6 +78,7 @@ class Executor:
         self._unpack = unpack
         self._engines = engines
         self._runner: Runner | LogWriter | None = None
+        self._replicas: Replicas | None = None
 
     def load(self) -> StageLoaded:
         envelope = self.spec.envelope
@@ -84,7 +87,9 @@ class Executor:
             make = self._engines.get(self.spec.engine)
             if make is None:
                 raise ActiveBrokerError(f"This node cannot run filters on {self.spec.engine!r}.")
-            self._runner = make(self._unpack(envelope), envelope, self.spec)
+            payload = self._unpack(envelope)
+            self._replicas = Replicas(payload.cls) if envelope.shares else None
+            self._runner = make(payload, envelope, self.spec)
         except BaseException as error:  # noqa: BLE001 - a payload can raise anything
             return StageLoaded(self.spec.id, _text(error))
         log = self._runner.state if isinstance(self._runner, LogWriter) else None
@@ -92,14 +97,21 @@ class Executor:
 
     def carry_out(self, work: Work) -> list[Answer]:
         """Do a piece of work. The answer is empty if the filter was not loaded: the node knows."""
+        if self._replicas is not None:
+            return self._replicas.during(lambda: self._carry_out(work))
+        return self._carry_out(work)
+
+    def _carry_out(self, work: Work) -> list[Answer]:
         runner, stage = self._runner, self.spec.id
         if runner is None:
             return []
         if isinstance(runner, LogWriter):
             return self._log(runner, work)
         match work:
-            case RunStage(_, items, idle, end, interception):
-                if interception is not None:
+            case RunStage(_, items, idle, end, interception, news):
+                if news is not None:
+                    result, failed = self._attempt(RunResult)
+                elif interception is not None:
                     result, failed = self._attempt(lambda: runner.intercept(interception))
                 elif idle:
                     result, failed = self._attempt(runner.idle)
@@ -107,7 +119,10 @@ class Executor:
                     result, failed = self._attempt(runner.end_all)
                 else:
                     result, failed = self._attempt(lambda: runner.run(items))
-                return [WorkDone(stage, result or RunResult(failures=failed))]
+                result = result or RunResult(failures=failed)
+                if self._replicas is not None:
+                    self._share(self._replicas, news, result)
+                return [WorkDone(stage, result)]
             case RestoreStage(_, state):
                 return self._restore(runner, state)
             case SnapshotStage(_, known, last):
@@ -121,6 +136,30 @@ class Executor:
                 state, blocks, told = self._snapshot(runner, known)
                 return [*told, StageChanged(stage, state, None, blocks)]
         return []  # for a log, and this is none
+
+    def _share(self, replicas: Replicas, news: FromHome | None, result: RunResult) -> None:
+        """Merge news into shared objects, or take what the work has updated. If that fails the
+        filter is stopped: this replica no longer agrees with the others."""
+
+        def share() -> None:
+            if news is None:
+                result.update = replicas.take()
+                return
+            errors = replicas.hear(news.base, news.entries, news.confirmed)
+            result.failures += map(self._failure, errors)
+            result.base = replicas.base() if news.asks else None
+
+        _, failed = self._attempt(share)
+        result.failures += failed
+        result.stopped |= bool(failed) or (bool(result.failures) and self._stops)
+
+    @property
+    def _stops(self) -> bool:
+        return self.spec.envelope is not None and self.spec.envelope.on_error == "stop"
+
+    def _failure(self, error: BaseException) -> Failure:
+        name = "" if self.spec.envelope is None else self.spec.envelope.name
+        return Failure.of(error, self.spec.channel, name)
 
     def _snapshot(
         self, runner: Runner, known: tuple[str, ...], last: bool = False
@@ -163,9 +202,7 @@ class Executor:
             return action(), []
         except BaseException as error:  # even SystemExit must not end the thread
             log.exception("stage of channel %r failed", self.spec.channel)
-            envelope = self.spec.envelope
-            name = envelope.name if envelope is not None else ""
-            return None, [Failure.of(error, self.spec.channel, name)]
+            return None, [self._failure(error)]
 
     def _state_failed(self, failed: list[Failure]) -> list[Answer]:
         return [StateFailed(self.spec.id, tuple(failed))] if failed else []

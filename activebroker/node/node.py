@@ -111,6 +111,7 @@ from activebroker.protocol.messages import (
 )
 from activebroker.protocol.orders import Order
 from activebroker.protocol.requests import Join
+from activebroker.protocol.sharing import FromHome, JoinHome, ToHome
 from activebroker.protocol.specs import UNPLACED, Member
 from derivation.protocol import Prepared, Refused, Started
 
@@ -290,6 +291,8 @@ class Node:
                 self.registry.resolve(description)
             case CheckpointStored(stage_id):
                 self.stages.checkpoint_stored(stage_id)
+            case FromHome():
+                self.stages.news(body)
             case FetchBlock() | Block():
                 self.plane.blocks.receive(source, body, buffers)
             case HoldBlocks():
@@ -323,7 +326,14 @@ class Node:
                 self.peers.greet(peer, self._context.now)
             case FailuresReported():
                 self._context.effects.append(ShowFailures(body))
-            case CheckpointTaken() | OutletDrained() | FlowRefused() | PeerSuspected():
+            case (
+                CheckpointTaken()
+                | OutletDrained()
+                | FlowRefused()
+                | PeerSuspected()
+                | JoinHome()
+                | ToHome()
+            ):
                 if self.directory is not None:
                     self.directory.told(source, body)
             case Heard():

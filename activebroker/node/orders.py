@@ -60,6 +60,7 @@ from activebroker.protocol.orders import (
     SetHorizon,
     SetPredicate,
     SkipEvents,
+    StartStage,
     StepDown,
     SwitchOrder,
     Undeploy,
@@ -90,6 +91,7 @@ class Orders:
         self._peers = peers
         self.switches = Switches(plane, inlets)
         self.deploying: dict[int, Done] = {}
+        self._unconnected: dict[int, None] = {}  # stages that wait for `StartStage`
         self._changing: dict[int, Done] = {}
 
     def carry_out(self, order: Order, done: Done) -> None:
@@ -186,7 +188,11 @@ class Orders:
             case ReleaseInlet(inlet, outlets):
                 return self._inlets.release(inlet, outlets)
             case Undeploy(stage_id, discard):
+                self._unconnected.pop(stage_id, None)
                 (self._stages.discard if discard else self._stages.remove)(stage_id)
+            case StartStage(stage_id):
+                self._unconnected.pop(stage_id, None)
+                self._start(stage_id)
             case ForgetSaved(stage_id):
                 if (stage := self._plane.stages.get(stage_id)) is not None:
                     self._stages.forget_saved(stage)
@@ -217,19 +223,25 @@ class Orders:
             return
         self.deploying[spec.id] = done
         self._context.effects.append(LoadStage(spec))
+        if stage.committing is not None and spec.checkpoint is not None and spec.checkpoint.saved:
+            self._unconnected[spec.id] = None
+            stage.committing.resume(spec.checkpoint.saved, self._context.registry)
         if spec.checkpoint is not None and spec.checkpoint.state:
             self._stages.keeping.recover(stage, spec.checkpoint.state, lambda: self._start(spec.id))
 
     def _start(self, stage_id: int) -> None:
-        """Start a stage once its filter is loaded and the blocks of its state are here."""
+        """Start a stage once its filter is loaded, the blocks of its state are here, and the
+        subscribers for its saved output."""
         waits = stage_id in self.deploying or self._plane.blocks.fetching(("restore", stage_id))
-        if not waits and (stage := self._plane.stages.get(stage_id)) is not None:
+        stage = self._plane.stages.get(stage_id)
+        if stage is not None and not waits and stage_id not in self._unconnected:
             self._stages.start(stage)
 
     def _loaded(self, stage_id: int, error: str | None) -> None:
         if (done := self.deploying.pop(stage_id, None)) is None:
             return
         if error is not None:
+            self._unconnected.pop(stage_id, None)
             self._stages.remove(stage_id)
             done(None, PayloadRefused(f"{self._context.here!r} cannot run it: {error}"))
         else:

@@ -39,7 +39,7 @@ def placement(channel: Channel, derivations: list[Derivation]) -> RenderableType
     table = Table.grid(padding=(0, 2))
     at = [each for each in derivations if each.channel == channel.name]
     runs = ", ".join(f"{each.node!r}" for each in at) or "nowhere now"
-    table.add_row("derived from", Text(channel.parent or ""))
+    table.add_row("derived from", Text(", ".join(channel.branches) or channel.parent or ""))
     table.add_row("predicate", Text(channel.predicate or "", style="bold green"))
     table.add_row("exact", "yes" if channel.exact else "no")
     table.add_row("asked for", Text(channel.asked))
@@ -55,15 +55,15 @@ def placement(channel: Channel, derivations: list[Derivation]) -> RenderableType
 def hops(channel: Channel, channels: list[Channel]) -> Table:
     """What is asked of each hop from the suppliers to a derived channel, and why no less."""
     named = {each.name: each for each in channels if each.wants is not None}
-    way, hop = [], named.pop(channel.name, None)
-    while hop is not None:
-        way.append(hop)
-        hop = named.pop(hop.parent or "", None)
+    way = [named.pop(channel.name)] if channel.name in named else []
+    for hop in way:
+        above = reversed(hop.branches or [hop.parent or ""])
+        way += [named.pop(name) for name in above if name in named]
     table = Table(box=box.SIMPLE_HEAD)
     for heading in ("from", "to", "at", "is sent", "why no less"):
         table.add_column(heading, overflow="fold")
     for each in reversed(way):
-        cells = each.parent, each.name, each.at, each.wants, each.why
+        cells = ", ".join(each.branches) or each.parent, each.name, each.at, each.wants, each.why
         table.add_row(*(Text(cell or "") for cell in cells))
     return table
 

@@ -63,6 +63,7 @@ class Channel(msgspec.Struct, frozen=True):
     ended: str = ""
     wants: str | None = None
     why: str = ""
+    branches: list[str] = []  # of a filter with several parents; `parent` is the first
 
 
 class Derivation(msgspec.Struct, frozen=True):

@@ -12,6 +12,7 @@ import msgspec
 
 from activebroker.events import TypeDescription
 from activebroker.filters import Failure
+from activebroker.filters.shared import Update
 from activebroker.protocol.blocks import Block, BlocksHeld, FetchBlock, HoldBlocks
 from activebroker.protocol.flows import (
     Acknowledged,
@@ -48,8 +49,10 @@ from activebroker.protocol.requests import (
     Join,
     OpenChannel,
     Question,
+    ReadShared,
     ReportStatus,
 )
+from activebroker.protocol.sharing import FromHome, JoinHome, ToHome
 from activebroker.protocol.specs import (
     ChannelInfo,
     Checkpoint,
@@ -108,6 +111,7 @@ ANSWERS: dict[type[Message], Any] = {
     OpenGate: Offsets | None,
     ReportStatus: Status,
     ReportNode: NodeStatus,
+    ReadShared: tuple[bytes | None, list[bytes]],
     ReportStory: dict[str, Any],
 }
 
@@ -150,6 +154,7 @@ class CheckpointTaken(Message, frozen=True):
     stage: int
     checkpoint: Checkpoint
     change: int = 0  # the last `ChangeStage` before the checkpoint; 0: none
+    updates: tuple[Update, ...] = ()  # of shared objects: they count if the checkpoint does
 
 
 class CheckpointStored(Message, frozen=True):
@@ -249,6 +254,9 @@ Body = (
     | Acknowledged
     | CheckpointTaken
     | CheckpointStored
+    | JoinHome
+    | ToHome
+    | FromHome
     | HoldBlocks
     | BlocksHeld
     | FetchBlock

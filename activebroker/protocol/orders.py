@@ -178,6 +178,13 @@ class Deploy(Message, frozen=True):
     stage: StageSpec
 
 
+class StartStage(Message, frozen=True):
+    """The subscribers of a recovered filter are connected: it may send the output that its
+    checkpoint has. A stage whose checkpoint has none does not wait for this."""
+
+    stage: int
+
+
 class CopyAhead(Message, frozen=True):
     """A filter is about to move here: fetch this state of it, and read it. Answer after that."""
 
@@ -256,6 +263,7 @@ Order = (
     | AbandonInlet
     | ReleaseInlet
     | Deploy
+    | StartStage
     | CopyAhead
     | Undeploy
 )

@@ -109,6 +109,8 @@ class Derive(Message, frozen=True):
     lease: float | None = None
     log: LogSpec | None = None  # keep the channel's events in a log at the broker `at`
     gated: bool = False  # the filter begins where a subscription switches to its channel
+    # Of a filter with several parents, of which `channel` is the first: each with its branch.
+    branches: tuple[tuple[str, Envelope], ...] = ()
 
 
 class Move(Message, frozen=True):
@@ -160,8 +162,14 @@ class TellStory(Message, frozen=True):
     channel: str
 
 
+class ReadShared(Message, frozen=True):
+    """Answer with the base and the entries of a filter's shared objects."""
+
+    channel: str
+
+
 # Requests that the directory answers at once: they change nothing in the picture.
-Question = ClaimName | Dismiss | ReportStatus | TellStory
+Question = ClaimName | Dismiss | ReportStatus | TellStory | ReadShared
 
 # Requests that the directory carries out one after another.
 ChangeRequest = (

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 import msgspec
 
 from activebroker.events import TypeDescription
@@ -89,12 +87,22 @@ class FlowSpec(msgspec.Struct, frozen=True):
     log: Since | None = None  # begin with what a log has; None: with what comes next
 
 
+class SavedOutput(msgspec.Struct, frozen=True, array_like=True):
+    """A batch that a filter has forwarded; without a type, the end of a stream."""
+
+    supplier: str
+    upto: Offset
+    type: TypeDescription | None = None
+    buffers: tuple[bytes, ...] = ()
+
+
 class Checkpoint(msgspec.Struct, frozen=True):
     """A filter's state between two events."""
 
     state: dict[str, State]  # by supplier; by "" if the filter is shared
     inputs: Offsets  # of the last events that the state has seen
-    outputs: Offsets  # of the last events that it made of them
+    outputs: Offsets  # of the last events that it made of them, and are acknowledged
+    saved: tuple[SavedOutput, ...] = ()  # what it made after those, if it commits its output
 
 
 def later(one: Offsets, other: Offsets) -> Offsets:
@@ -102,14 +110,20 @@ def later(one: Offsets, other: Offsets) -> Offsets:
     return {**one, **{name: max(at, one.get(name, at)) for name, at in other.items()}}
 
 
-def merged(parts: Iterable[Checkpoint]) -> Checkpoint:
-    """One checkpoint of several; for the same supplier the last one counts."""
-    whole = Checkpoint({}, {}, {})
-    for part in parts:
-        whole.state.update(part.state)
-        whole.inputs.update(part.inputs)
-        whole.outputs.update(part.outputs)
-    return whole
+def merged(before: Checkpoint | None, new: Checkpoint, partial: bool = False) -> Checkpoint:
+    """A checkpoint, with the saved output of the one before that is not acknowledged yet. One that
+    is `partial` replaces only the suppliers that it has."""
+    if before is None:
+        return new
+    kept = before if partial else Checkpoint({}, {}, {})
+    outputs = kept.outputs | new.outputs
+    saved = {(each.supplier, each.upto): each for each in (*before.saved, *new.saved)}
+    return Checkpoint(
+        kept.state | new.state,
+        kept.inputs | new.inputs,
+        outputs,
+        tuple(each for each in saved.values() if each.upto > outputs.get(each.supplier, NOWHERE)),
+    )
 
 
 class Horizon(msgspec.Struct, frozen=True):
@@ -143,6 +157,7 @@ class StageSpec(msgspec.Struct, frozen=True):
     sequenced: bool = False
     gated: bool = False  # it drops the events before the marks of a switch
     horizon: Horizon = Horizon()  # its intercept hooks are not called before that
+    prefix: str = ""  # of a branch: it passes all on, with this before the names of its streams
 
     @property
     def makes(self) -> str:

@@ -96,7 +96,8 @@ class ChannelStatus(msgspec.Struct, frozen=True):
 
     name: str
     type: str
-    parent: str | None = None
+    parent: str | None = None  # of a filter with several parents: its first branch
+    branches: list[str] = []  # all of them
     at: str = ""
     asked: str = ""
     instead: str = ""

@@ -43,6 +43,9 @@ def vary(scenario: Scenario) -> Scenario:
     rng = random.Random(f"tree {scenario.seed}")
     if rng.random() < 0.06:
         scenario = with_a_tree(rng, scenario)
+    rng = random.Random(f"committing {scenario.seed}")
+    if rng.random() < 0.16:
+        scenario = committing(rng, scenario)
     rng = random.Random(f"large {scenario.seed}")
     if rng.random() < 0.1 and not scenario.options.rejoining:
         scenario = large(rng, scenario)
@@ -75,6 +78,39 @@ def adapting(rng: random.Random, scenario: Scenario) -> Scenario:
     steps = _sorted(*found, *(step for step in scenario.steps if step.do != "derive"))
     others = [each for each in scenario.faults if not deaths or each.do != "crash"]
     return Scenario(scenario.seed, options, steps, (*others, *deaths))
+
+
+def committing(rng: random.Random, scenario: Scenario) -> Scenario:
+    """A filter has several parents, or shared objects; it moves, and its broker may die."""
+    options, pick = scenario.options, rng.choice
+    if options.rejoining or options.supervised or options.lease:
+        return scenario
+
+    def number() -> int:
+        return rng.randrange(64)
+
+    turn, place = 12 * options.slowest + options.work + 0.02, number()
+    begin = rng.uniform(0.05, 0.2) + turn
+    over = pick((2, 6)) * turn + pick((0.0, 0.3, 1.2))
+    found = [
+        Step(0.0, "open supplier", number(), number()),
+        Step(begin, "derive committing", number(), number(), number(), place, pick((1, 1, 2, 3))),
+    ]
+    for _ in range(pick((2, 3, 4)) if options.blob < HEAVY else 1):
+        found.append(Step(begin + turn, "publish", 0, number(), pick((1, 1, 2)), 0, 5, over))
+    for _ in range(pick((0, 1, 1, 2))):
+        at = begin + turn + rng.random() * over
+        found.append(Step(at, "move committing", number(), 0, pick((0, 0, 0, 1)), number()))
+    if rng.random() < 0.1:
+        found.append(Step(begin + turn + rng.random() * over, "close committing", number()))
+    faults = [each for each in scenario.faults if each.do not in ("garble", "fail")]
+    if rng.random() < 0.4 and not any(each.do == "crash" for each in faults):
+        at, broker = begin + turn + rng.random() * over, 1 + rng.randrange(options.brokers)
+        found[1] = replace(found[1], place=pick((broker, broker, place)))
+        faults.append(Fault(at, "crash", broker, seconds=pick((0.0, 0.05))))
+        if rng.random() < 0.5:  # what it has sent last does not arrive everywhere
+            faults.append(Fault(max(0.0, at - turn), "cut", broker, number(), 2.0, False))
+    return Scenario(scenario.seed, options, _sorted(*scenario.steps, *found), tuple(faults))
 
 
 def large(rng: random.Random, scenario: Scenario) -> Scenario:

@@ -331,6 +331,8 @@ def _can_go_on(stage: Stage) -> bool:
         return not waits and (stage.state is not StageState.ENDED or stage.backlog > 0)
     if stage.state is not StageState.IDLE or not stage.outlet.ready or stage.saving.holds:
         return False
+    if stage.replica is not None:
+        return False  # it may wait for its home
     return stage.backlog > 0 or stage.inlet.complete or stage.inlet.error is not None
 
 

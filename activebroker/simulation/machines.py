@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
-from activebroker.directory.parts import inputs_of
+from activebroker.directory.homes import Home
+from activebroker.directory.parts import Derived, inputs_of
 from activebroker.directory.planning import PlannedMove
+from activebroker.filters.shared import Replicas
+from activebroker.node.dataplane.states import StageState
+from activebroker.node.executor import Executor
 from activebroker.node.links.peers import LOST_AFTER
 from activebroker.node.node import TICK, Node
 from activebroker.protocol.specs import Member, Offsets
@@ -94,6 +98,22 @@ def checkpointed(hub: Node, node: Node) -> Iterator[tuple[str, Offsets]]:
             yield name, inputs_of(made)
 
 
+def home_of(hub: Node, channel: str) -> Home:
+    """The home of a filter's shared objects."""
+    assert hub.directory is not None
+    made = hub.directory.graph.made(channel)
+    assert isinstance(made, Derived) and made.shared is not None
+    return made.shared
+
+
+def replicas_at(node: Node, executors: Mapping[int, Executor], channel: str) -> Iterator[Replicas]:
+    """The shared objects of a channel's filter, where that runs at a node."""
+    for id, stage in node.plane.stages.items():
+        runs = stage.state is StageState.IDLE and not stage.inlet.closing
+        if stage.spec.channel == channel and runs and (replicas := executors[id]._replicas):
+            yield replicas
+
+
 def is_orphan(node: Node) -> bool:
     """Whether the node has lost the directory, and with it everything."""
     return bool(node.orphaned)
@@ -126,6 +146,7 @@ def leftovers(node: Node) -> dict[str, object]:
         left["checkpoints that wait"] = node.directory._checkpoints.waiting
         left["recoveries that wait"] = node.directory._recoveries._waiting
         left["recoveries remembered"] = node.directory._recoveries._records
+        left["replicas"] = node.directory._sharing.homes
         left["flows in the picture"] = graph.flows
         left["relays in the picture"] = graph.relays
         for channel in graph.channels.values():

@@ -12,6 +12,7 @@ from activebroker.node.dataplane.blocks import SWEEP
 from activebroker.node.dataplane.keeping import AHEAD
 from activebroker.simulation import checkers
 from activebroker.simulation.allowance import Allowance
+from activebroker.simulation.committed import STEPS, Committed
 from activebroker.simulation.faults import Faults
 from activebroker.simulation.losses import losses
 from activebroker.simulation.outcome import Outcome
@@ -80,6 +81,7 @@ def _play(world: World, scenario: Scenario) -> None:
     world.begin()
     options = scenario.options
     users = Users(world, options)
+    committed = Committed(users)
     faults = Faults(world)
     world.rejoin = Rejoining(users).departed
     allowance = Allowance(world, scenario)
@@ -93,7 +95,8 @@ def _play(world: World, scenario: Scenario) -> None:
     if options.refusing:
         world.refusing.add(BROKER_NAMES[options.brokers - 1])
     for step in scenario.steps:
-        world.soon(step.at, partial(Switches(users).do if step.do == "switch" else users.do, step))
+        who = Switches(users) if step.do == "switch" else committed if step.do in STEPS else users
+        world.soon(step.at, partial(who.do, step))
     faults.plan(scenario.faults)
     world.run_for(scenario.length)
     faults.heal()
@@ -102,19 +105,26 @@ def _play(world: World, scenario: Scenario) -> None:
         world.run_for(DEEPEST * (options.lease + 1.0) + LONGEST_WAIT)
         _calm(world, users)
         world.violations += checkers.leases(users)
+    world.violations += committed.converged()
     asker = next(host for host in world.alive() if host.joined)
     for channel in users.channels:
         if channel.parent is None and not channel.ended:
             users.close_root(asker, channel)
     _calm(world, users)
     world.violations += checkers.endings(users, allowance)
+    world.violations += committed.checked(allowance)
     world.violations += checkers.deliveries(users, allowance)
     world.violations += losses(users)
+    committed.leave()
     for consumer in users.consumers:
         if consumer.there:
             users.leave(consumer)
     _calm(world, users)
-    if options.block:  # what was copied ahead waits a while, and so do blocks that nobody holds
+    # What was copied ahead waits a while, and so do blocks that nobody holds.
+    if any(
+        host.store.blocks or host.node.plane.blocks.holds or host.store.ahead
+        for host in world.alive()
+    ):
         world.run_for(AHEAD + 2 * SWEEP)
         _calm(world, users)
     for host in (*world.alive(), *world.ended):

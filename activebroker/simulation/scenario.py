@@ -42,6 +42,9 @@ Do = Literal[
     "close supplier",
     "close derived",
     "close root",
+    "derive committing",
+    "move committing",
+    "close committing",
 ]
 FaultKind = Literal["crash", "pause", "cut", "slow", "claim", "garble", "fail", "leave"]
 FRAME_FAULTS = ("drop", "repeat", "delay", "overtake")  # what happens to single frames
@@ -96,7 +99,8 @@ class Step:
     consumer, with the bit `FROM_ITS_BEGIN` for one that takes all that a log has; 1 for a supplier
     that ended before, to open again; how many processes an offload is for, 0 for all; the fan-out
     of a tree; the filter that a consumer switches to, 0 for a channel that is there.
-    `place`: of a derivation. `times`: batches published, in `over` seconds.
+    `place`: of a derivation. `times`: batches published, in `over` seconds. For the steps of
+    filters that commit their output, see `committed.py`.
     """
 
     at: float

@@ -163,6 +163,7 @@ class Users:
         self.suppliers: list[Supplier] = []
         self.consumers: list[Consumer] = []
         self.requests: list[tuple[str, Host, Answered]] = []
+        self.on_close: Callable[[Channel], None] = lambda channel: None
         self._last_inlet = 1_000_000
 
     def open_roots(self) -> None:
@@ -414,7 +415,7 @@ class Users:
         if filter is Deadly and (at not in BROKER_NAMES or host.name == HUB):
             return
         name = f"{parent.name}.{filter.__name__}{self.new_inlet() % 1000}"
-        child = Channel(name, Content(filter, parent.content, since=self._reached(parent)), parent)
+        child = Channel(name, Content(filter, parent.content, since=self.reached(parent)), parent)
         child.owner = host
         lease = self.options.lease or None
         log = LogSpec(name, 0) if filter is All else None
@@ -443,7 +444,7 @@ class Users:
         if len(content.changes) >= MOST_CHANGES or any(each.may_fail for each in content.changes):
             return
         groups = GROUPS[step.choice % len(GROUPS)]
-        change = Change(groups, self._reached(parent))
+        change = Change(groups, self.reached(parent))
         content.changes.append(change)
 
         def changed(_: object) -> None:
@@ -463,7 +464,7 @@ class Users:
             f"reconfigures {channel.name} to {groups}", host, request, changed, refused
         )
 
-    def _reached(self, channel: Channel) -> dict[str, int]:
+    def reached(self, channel: Channel) -> dict[str, int]:
         """How far, at the least, a channel's events have got by now."""
         direct = channel.parent is None and not channel.relayed
         return channel.content.lengths() if direct or self.world.quiet() else {}
@@ -471,7 +472,7 @@ class Users:
     def close_derived(self, host: Host, channel: Channel) -> None:
         assert channel.parent is not None
         content = channel.content
-        content.closed_since = self._reached(channel.parent)
+        content.closed_since = self.reached(channel.parent)
         self._close(channel)
 
         def closed(_: object) -> None:
@@ -492,6 +493,7 @@ class Users:
         self.ask(f"closes {channel.name}", host, CloseChannel(channel.name), ended)
 
     def _close(self, channel: Channel) -> None:
+        self.on_close(channel)
         channel.closed = True
         for each in self.channels:
             if each.parent is channel:

@@ -35,10 +35,17 @@ class Content:
 
     Without a schema and a class, every attribute and item is taken for plain data. With a schema
     only its fields are; with a class, its properties, methods and constants are known as well.
-    With `header`, the event's header counts as fields, too.
+    With `header`, the event's header counts as fields, too. `channel` is that of all events.
     """
 
-    def __init__(self, schema: pa.Schema | None, cls: type | None, header: bool = False) -> None:
+    def __init__(
+        self,
+        schema: pa.Schema | None,
+        cls: type | None,
+        header: bool = False,
+        channel: str | None = None,
+    ) -> None:
+        self.channel = channel
         self.names: list[str] = [] if schema is None else schema.names
         self.schema = _with_header(schema) if header and schema is not None else schema
         self.cls = cls

@@ -224,6 +224,8 @@ class Analysis(Statements):
         return Leaf(Got(found, state))
 
     def _header(self, name: str) -> Value:
+        if name == "channel" and self.content.channel is not None:
+            return Const(self.content.channel)
         if name not in _HEADER:
             raise Weaken("header", f"event.{name} is not part of the content")
         if self.content.header:

@@ -329,7 +329,7 @@ class Outlet:
         supplier = chunk.batch.supplier
         self.emitted_events += rows
         if self.numbers:
-            chunk = renumbered(chunk, self._next(supplier, chunk.upto[0], rows))
+            chunk = renumbered(chunk, advanced(self.offsets, supplier, chunk.upto[0], rows))
         self.offsets[supplier] = chunk.upto
         selection = Selection(chunk)
         for subscriber in self._open():
@@ -350,9 +350,9 @@ class Outlet:
         """Tell all subscribers that a supplier's stream is complete. `upto`: the offset of that
         end in the input, at a stage."""
         if upto is None:
-            upto = self._next(supplier, self.stream, 1)
+            upto = advanced(self.offsets, supplier, self.stream, 1)
         elif self.numbers:
-            upto = self._next(supplier, upto[0], 1)
+            upto = advanced(self.offsets, supplier, upto[0], 1)
         self.offsets[supplier] = upto
         for subscriber in self._open():
             self._give(subscriber, supplier, StreamEnded(0, 0, supplier, upto))
@@ -447,11 +447,6 @@ class Outlet:
             return None
         return self.offsets.get(self.supplier, (self.stream, 0))
 
-    def _next(self, supplier: str, stream: int, count: int) -> Offset:
-        """The offset `count` further on; in a new stream, it counts from the begin."""
-        last, so_far = self.offsets.get(supplier, (0, 0))
-        return (stream, count) if stream > last else (last, so_far + count)
-
     def _finish(self) -> None:
         for flow_id, after in list(self._finishing.items()):
             if all(self.offsets.get(name, NOWHERE) >= at for name, at in after.items()):
@@ -524,6 +519,12 @@ class Outlet:
         elif isinstance(item, FlowEnded):
             del self.flows[flow.spec.id]
         self._carry(flow, item)
+
+
+def advanced(offsets: Offsets, supplier: str, stream: int, count: int) -> Offset:
+    """A supplier's offset `count` further on; in a new stream, it counts from the begin."""
+    last, so_far = offsets.get(supplier, (0, 0))
+    return (stream, count) if stream > last else (last, so_far + count)
 
 
 def _size(item: Chunk | StreamEnded) -> int:

@@ -15,7 +15,7 @@ from enum import Enum, auto
 from activebroker.node.dataplane.inlet import Inlet
 from activebroker.node.dataplane.outlet import WINDOW, Outlet
 from activebroker.protocol.blocks import blocks_of
-from activebroker.protocol.specs import NOWHERE, Checkpoint, Offsets, StageSpec
+from activebroker.protocol.specs import NOWHERE, Checkpoint, Offsets, SavedOutput, StageSpec
 from derivation.protocol import State
 
 CHECKPOINT_BYTES = WINDOW // 4  # of input since the last checkpoint
@@ -99,9 +99,14 @@ class Saving:
 
     @property
     def holds(self) -> bool:
-        """Whether the filter has to wait for a checkpoint. In a channel that is being closed, no
-        filter is recovered, and no checkpoint stored."""
-        return self._owed > 0 and not self._inlet.closing
+        """Whether the filter has to wait for a checkpoint."""
+        return self._owed > 0 and self.in_use
+
+    @property
+    def in_use(self) -> bool:
+        """Whether checkpoints are stored. In a channel that is being closed, no filter is
+        recovered."""
+        return self.recovers and not self._inlet.closing
 
     @property
     def covers(self) -> bool:
@@ -141,14 +146,22 @@ class Saving:
     def begin(self) -> None:
         self.state = SavingState.TAKING
 
-    def taken(self, state: dict[str, State], change: int = 0, seconds: float = 0.0) -> None:
-        """The driver has taken the filter's state, between two pieces of work, in `seconds`."""
+    def taken(
+        self,
+        state: dict[str, State],
+        change: int = 0,
+        seconds: float = 0.0,
+        output: tuple[Offsets, tuple[SavedOutput, ...]] | None = None,
+    ) -> None:
+        """The driver has taken the filter's state, between two pieces of work, in `seconds`.
+        `output`: see `Committing.to_save`."""
         if not self.recovers:
             self.state = SavingState.IDLE
             return
         self.change = change
         self.state = SavingState.ACKNOWLEDGING
-        self._checkpoint = Checkpoint(state, dict(self.inputs), dict(self._outlet.offsets))
+        outputs, saved = output or (dict(self._outlet.offsets), ())
+        self._checkpoint = Checkpoint(state, dict(self.inputs), outputs, saved)
         self.blocks = blocks_of(state)
         self._rarity = min(max(1.0, seconds / CHEAP), RAREST)
         self._uncovered = self._ticks = 0

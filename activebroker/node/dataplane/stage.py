@@ -12,20 +12,23 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 from msgspec import structs
 
 from activebroker.core.errors import FilterStopped, flatten
 from activebroker.events import Batch
 from activebroker.filters import Envelope, RunResult
+from activebroker.filters.shared import Update
 from activebroker.matching import Chunk, split
 from activebroker.node.dataplane.changing import Changing
+from activebroker.node.dataplane.committing import Committing
 from activebroker.node.dataplane.inlet import InFlow, Inlet, offsets_after, supplier_of
 from activebroker.node.dataplane.intercepting import Intercepting
 from activebroker.node.dataplane.logged import LogOutlet
 from activebroker.node.dataplane.marking import Marking
 from activebroker.node.dataplane.outlet import Outlet
+from activebroker.node.dataplane.replica import Replica
 from activebroker.node.dataplane.saving import Saving
 from activebroker.node.dataplane.states import BUSY, NEXT, StageState, Then
 from activebroker.node.effects import (
@@ -77,6 +80,11 @@ class Stage:
         self.saving = Saving(spec, inlet, outlet)
         hooks = () if spec.envelope is None else spec.envelope.intercepts
         self.intercepting = Intercepting(hooks, spec.horizon, outlet) if hooks else None
+        shares = spec.envelope is not None and spec.envelope.shares
+        self.replica = Replica(spec.id, shares == "by lease") if shares else None
+        commits = spec.envelope is not None and spec.envelope.commits
+        self.committing = Committing(self.saving, outlet, self.replica) if commits else None
+        self.updates: tuple[Update, ...] = ()  # that go with the checkpoint under way
         if spec.checkpoint is not None:
             self.take_over(spec.checkpoint.inputs, spec.checkpoint.outputs)
 
@@ -90,7 +98,12 @@ class Stage:
     @property
     def busy(self) -> bool:
         """Whether something that has arrived has not gone through the filter yet."""
-        return self.state in BUSY or bool(self._inbox)
+        return self.state in BUSY or bool(self._inbox) or not (self.settled or self.outlet.ended)
+
+    @property
+    def settled(self) -> bool:
+        """Whether nothing that the filter has made is held back."""
+        return self.committing is None or self.committing.settled
 
     @property
     def intercepted(self) -> bool:
@@ -170,6 +183,8 @@ class Stage:
         """The filter is loaded, and may begin."""
         if self.state is StageState.LOADING:
             self._enter(StageState.IDLE)
+            if self.replica is not None:
+                self.replica.start()
 
     def take_consumed(self) -> Collection[InFlow]:
         """The flows of which something was consumed since the last call."""
@@ -188,7 +203,9 @@ class Stage:
             self._inbox.append((None, last))
         if self.state is StageState.LOADING or self.state in BUSY:
             return None
-        if self._captures and (self.outlet.ended or not self.saving.holds):
+        if self.committing is not None and (merge := self._release(self.committing)):
+            return merge
+        if self._captures and (self.outlet.ended or (self.settled and not self.saving.holds)):
             self._enter(StageState.CAPTURING)
             return SnapshotStage(self.spec.id, self.saving.blocks, last=True)
         if self.outlet.ended:
@@ -206,16 +223,39 @@ class Stage:
             if not self.exact and not self.saving.fails:
                 self._enter(StageState.SNAPSHOTTING)
                 return SnapshotStage(self.spec.id, self.saving.blocks)
-            self.saving.taken({})
-        if self.saving.holds:
+            self._save({})
+        if self.saving.holds or (self.committing is not None and self.committing.holds):
             return None
         while (change := self._change(beside)) is None and self._next() and self.outlet.ready:
             flow, item = self._inbox[0]
             if not self._passes(item):
-                return self._work()
+                return self._work() if self.replica is None or self.replica.may_run() else None
             self._inbox.popleft()
             self._pass_on(flow, item)
         return change or self._finish()
+
+    def _release(self, committing: Committing) -> RunStage | None:
+        """Emit the output that may leave; then have news of shared objects merged."""
+        if self.outlet.ended or self.state is StageState.HOLDING:
+            return None
+        self._emit(committing.release())
+        if self.replica is None or (news := self.replica.take_news()) is None:
+            return None
+        self._enter(StageState.MERGING)
+        return RunStage(self.spec.id, news=news)
+
+    def _emit(self, items: Iterable[Item]) -> None:
+        for item in items:
+            if isinstance(item, Chunk):
+                self.outlet.emit(item)
+            else:
+                self.outlet.end_stream(item.supplier, item.upto)
+                self.saving.urge()  # so that the supplier's process, which waits for it, can end
+
+    def _save(self, state: dict[str, State], change: int = 0, seconds: float = 0.0) -> None:
+        output = None if self.committing is None else self.committing.to_save()
+        self.saving.taken(state, change, seconds, output)
+        self.updates = () if self.replica is None else tuple(self.replica.unconfirmed)
 
     def _intercept(self, intercepting: Intercepting) -> RunStage | None:
         """Call the intercept hooks, if they have news and a checkpoint could follow at once. That
@@ -233,19 +273,19 @@ class Stage:
         if isinstance(item, Mark):
             self.outlet.mark(item)
             return
+        self._emit([_renamed(item, self.spec.prefix) if self.spec.prefix else item])
         if isinstance(item, Chunk):
             self.taken_events += item.batch.num_rows
-            self.outlet.emit(item)
             self._give_back(flow, item)
-        else:
-            self._end_stream(item)
         self.saving.covered({supplier_of(item): item.upto}, _size(item))
 
     def _finish(self) -> Effect | None:
         """End the stage, if nothing is left to filter and nothing will come."""
-        if self._inbox:
+        if self._inbox or not self.settled:
             return None
-        if self._then is Then.LEAVE:
+        if self._then is Then.END:
+            self._end(finished=True, error=self.inlet.failure)
+        elif self._then is Then.LEAVE:
             # If the supplier was lost, the directory may still count on these flows.
             self._end(finished=True, error=self.inlet.error, retains=True)
         elif self._then is Then.WIND_UP and self.inlet.quiet:
@@ -253,6 +293,8 @@ class Stage:
         elif self.outlet.ready and (self.inlet.complete or self.inlet.error):
             # After a failure no end hook runs: the filter has not seen all events.
             if self.inlet.failure is None and not self.exact:
+                if self.replica is not None and not self.replica.may_run():
+                    return None
                 self._enter(StageState.ENDING)
                 return RunStage(self.spec.id, end=True)
             self._end(finished=True, error=self.inlet.failure)
@@ -264,6 +306,7 @@ class Stage:
         self.lost_events += len(result.failures) + result.late
         self.late_events += result.late
         self.keys = result.keys
+        made: list[Item] = []
         for batch in result.batches:
             if self.state is StageState.ENDING and self.outlet.repeats([batch.supplier]):
                 # The supplier died with the events after the checkpoint. What the end hook makes
@@ -272,10 +315,14 @@ class Stage:
                 continue
             stream, _ = {**self.saving.inputs, **self._in_hand}.get(batch.supplier, (0, 0))
             count = batch.last_seq + 1 if self.spec.sequenced else 0  # else the outlet counts
-            self.outlet.emit(Chunk(batch, upto=(stream, count)))
+            made.append(Chunk(batch, upto=(stream, count)))
         if self._stream_ended is not None:
-            self._end_stream(self._stream_ended)
+            made.append(self._stream_ended)
             self._stream_ended = None
+        if self.committing is None:
+            self._emit(made)
+        else:
+            self.committing.made(made, result.update)
         self.saving.covered(self._in_hand, self._bytes_in_hand)
         self._in_hand, self._bytes_in_hand = {}, 0
         if self.state is StageState.IDLING:
@@ -283,11 +330,15 @@ class Stage:
             self.saving.urge()
         if result.changed:
             self.saving.commit()
+        if self.replica is not None and self.state is StageState.MERGING:
+            self.replica.merged(result.base)
         if result.stopped:
             self._end(finished=True, error=flatten(FilterStopped(result.failures[-1].error)))
-        elif self.state is StageState.ENDING:
+        elif self.state is StageState.ENDING and self.settled:
             self._end(finished=True, error=self.inlet.failure)
         else:
+            if self.state is StageState.ENDING:
+                self._then = Then.END
             self._enter(StageState.IDLE)
 
     def appended(self, first: int, error: Error | None = None) -> None:
@@ -297,11 +348,7 @@ class Stage:
         assert isinstance(self.outlet, LogOutlet)
         if error is None:
             self.outlet.first = first
-            for item in items:
-                if isinstance(item, Chunk):
-                    self.outlet.emit(item)
-                else:
-                    self._end_stream(item)
+            self._emit(items)
             self.saving.covered(self._in_hand, self._bytes_in_hand)
             self.saving.urge()  # suppliers may wait for the acknowledgement
         self._in_hand, self._bytes_in_hand = {}, 0
@@ -319,12 +366,16 @@ class Stage:
         filter."""
         if self._then is Then.GO_ON:
             self._then = Then.WIND_UP
+        if self.committing is not None and not self.saving.recovers:
+            self.committing.give_up_home()
 
     def idle(self) -> Effect | None:
         """It is time for the idle hook, unless something has arrived since the timer was set."""
         quiet, self._quiet = self._quiet, True
         waits = self.state is not StageState.IDLE or self.outlet.ended or self.saving.holds
-        if not quiet or waits or self._inbox or not self.outlet.ready:
+        if not quiet or waits or self._inbox or not self.outlet.ready or not self.settled:
+            return None
+        if self._then is Then.END or (self.replica is not None and not self.replica.may_run()):
             return None
         self._enter(StageState.IDLING)
         return RunStage(self.spec.id, idle=True)
@@ -346,7 +397,7 @@ class Stage:
     def _change(self, beside: Collection[str]) -> Effect | None:
         """What the driver has to do for a change of the filter, if it is time for that."""
         changing = self.changing
-        if changing is None:
+        if changing is None or not self.settled:
             return None
         if changing.envelope is None:
             if changing.due(self.saving.inputs, self.inlet.flows, self._inbox):
@@ -378,7 +429,7 @@ class Stage:
         if self.saving.recovers:
             self._enter(StageState.HOLDING)
             self.saving.begin()
-            self.saving.taken(state, self.changing.id)
+            self._save(state, self.changing.id)
         else:
             self._enter(StageState.IDLE)
             self.changing.outcome = True
@@ -409,14 +460,14 @@ class Stage:
         return taken
 
     def _passes(self, item: Item | Mark) -> bool:
-        """Whether an item goes on untouched. At a relay every item does: where a predicate raises,
-        the subscribers' filters report it."""
+        """Whether an item goes on untouched. At a relay or a branch every item does: where a
+        predicate raises, the subscribers' filters report it."""
         if isinstance(item, Mark):
             return True
         certain = isinstance(item, StreamEnded) or item.certain
         if self.logs:
             return False
-        return self.spec.envelope is None or (self.exact and certain)
+        return self.spec.envelope is None or bool(self.spec.prefix) or (self.exact and certain)
 
     def _work(self) -> RunStage | AppendLog:
         """The next items that need the filter, up to a bound, as one piece of work."""
@@ -504,7 +555,7 @@ class Stage:
     def snapshot_taken(self, state: dict[str, State], seconds: float = 0.0) -> None:
         """The driver has taken a snapshot for a checkpoint."""
         self._enter(StageState.IDLE)
-        self.saving.taken(state, seconds=seconds)
+        self._save(state, seconds=seconds)
 
     def _next(self) -> bool:
         """Whether there is something new in the inbox; then it is the first item.
@@ -550,12 +601,10 @@ class Stage:
     def _end(
         self, finished: bool = False, error: Error | None = None, retains: bool = False
     ) -> None:
+        if self.committing is not None and not self.outlet.ended:  # it was stopped
+            self._emit(self.committing.unsent)
         self.outlet.end(finished=finished, error=error, retains=retains)
         self._enter(StageState.ENDED)
-
-    def _end_stream(self, ended: StreamEnded) -> None:
-        self.outlet.end_stream(ended.supplier, ended.upto)
-        self.saving.urge()  # so that the supplier's process, which waits for it, can end
 
     def _discard(self) -> None:
         """The filter was stopped: drop what still arrives, and give back its credit."""
@@ -566,6 +615,12 @@ class Stage:
         if flow is not None and isinstance(item, Chunk):
             flow.consumed += item.nbytes
             self._consumed[flow.id] = flow
+
+
+def _renamed(item: Item, prefix: str) -> Item:
+    if isinstance(item, StreamEnded):
+        return structs.replace(item, supplier=prefix + item.supplier)
+    return Chunk(item.batch.of_supplier(prefix + item.batch.supplier), upto=item.upto)
 
 
 def _size(item: Item) -> int:

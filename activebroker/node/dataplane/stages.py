@@ -19,10 +19,12 @@ from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import FilterChanged, FilterSaved, InputEnded, Plane
 from activebroker.node.dataplane.saving import SavingState
 from activebroker.node.dataplane.stage import Stage
+from activebroker.node.dataplane.states import BUSY
 from activebroker.node.effects import CancelTimer, Effect, RunStage, SetTimer, UnloadStage
 from activebroker.node.links.link import Link
 from activebroker.protocol.flows import Acknowledged, FlowEnded, StreamEnded
 from activebroker.protocol.messages import CheckpointTaken, OutletDrained
+from activebroker.protocol.sharing import FromHome, JoinHome, ToHome
 from activebroker.protocol.specs import Offsets, StageSpec
 from derivation.protocol import Ties
 
@@ -50,6 +52,8 @@ class Stages:
         self._plane.inlets[spec.id] = inlet
         stage = Stage(spec, inlet, outlet)
         self._plane.stages[spec.id] = stage
+        if stage.replica is not None:
+            self._tell_home(JoinHome(spec.id, spec.channel))
         return stage
 
     def start(self, stage: Stage) -> None:
@@ -69,6 +73,9 @@ class Stages:
         self._plane.stopped.pop(id, None)
         if (stage := self._plane.stages.pop(id, None)) is None:
             return
+        if stage.replica is not None:
+            last = () if stage.saving.in_use else tuple(stage.replica.unconfirmed)
+            self._tell_home(ToHome(id, updates=last, leaves=True))
         self.keeping.forget(id)
         self.keeping.restored(id)
         if stage.changing is not None:
@@ -141,11 +148,18 @@ class Stages:
             if isinstance(item, FlowEnded):
                 self._plane.facts.append(InputEnded(stage.spec.id, flow.id, flow.lost))
 
+    def news(self, body: FromHome) -> None:
+        """The home of a filter's shared objects has news."""
+        if (stage := self._plane.stages.get(body.stage)) is not None and stage.replica is not None:
+            stage.replica.arrived(body)
+            self._plane.touch(body.stage)
+
     def idle(self, stage_id: int) -> None:
         """No event has come to a stage for the time that its filter names."""
         if (stage := self._plane.stages.get(stage_id)) is not None:
             if (work := stage.idle()) is not None:
                 self._ask_driver(work)
+            self._plane.touch(stage_id)  # it may have asked for the lease
             self._set_idle_timer(stage)
 
     @property
@@ -185,14 +199,24 @@ class Stages:
             self._inlets.give_back(flow)
         if (checkpoint := stage.saving.to_send()) is not None:
             change = stage.saving.change
-            taken = CheckpointTaken(stage.spec.makes, stage.spec.id, checkpoint, change)
+            taken = CheckpointTaken(
+                stage.spec.makes, stage.spec.id, checkpoint, change, stage.updates
+            )
             self._context.send(self._context.directory, taken, ())
+        if (replica := stage.replica) is not None:
+            if stage.state not in BUSY:  # it has nothing to do, or cannot go on
+                replica.give_way()
+            while replica.outgoing:
+                self._tell_home(replica.outgoing.pop(0))
         if (outcome := stage.take_change()) is not None:
             self._plane.facts.append(FilterChanged(stage.spec.id, outcome))
             self._plane.touch(stage.spec.id)
         if stage.outlet.ended and stage.saving.wanted:  # nothing is left to save
             stage.saving.recover_no_more()
             self._plane.facts.append(FilterSaved(stage.spec.id, stage.outlet.error))
+
+    def _tell_home(self, body: JoinHome | ToHome) -> None:
+        self._context.send(self._context.directory, body, ())
 
     def _ask_driver(self, work: Effect) -> None:
         if isinstance(work, RunStage):

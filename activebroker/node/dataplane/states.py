@@ -11,6 +11,7 @@ class StageState(Enum):
     WORKING = auto()  # the filter is run on events
     IDLING = auto()  # its idle hook is run
     INTERCEPTING = auto()  # its intercept hooks are run
+    MERGING = auto()  # news of its shared objects are merged
     SNAPSHOTTING = auto()  # its state is taken, for a checkpoint
     CHANGING = auto()  # it is given other parameters
     HOLDING = auto()  # it makes nothing before the directory has its state after a change
@@ -26,6 +27,7 @@ NEXT: dict[StageState, tuple[StageState, ...]] = {
         StageState.WORKING,
         StageState.IDLING,
         StageState.INTERCEPTING,
+        StageState.MERGING,
         StageState.SNAPSHOTTING,
         StageState.CHANGING,
         StageState.CAPTURING,
@@ -35,11 +37,12 @@ NEXT: dict[StageState, tuple[StageState, ...]] = {
     StageState.WORKING: (StageState.IDLE, StageState.ENDED),
     StageState.IDLING: (StageState.IDLE, StageState.ENDED),
     StageState.INTERCEPTING: (StageState.IDLE, StageState.ENDED),
+    StageState.MERGING: (StageState.IDLE, StageState.ENDED),
     StageState.SNAPSHOTTING: (StageState.IDLE, StageState.ENDED),
     StageState.CHANGING: (StageState.IDLE, StageState.HOLDING, StageState.ENDED),
     StageState.HOLDING: (StageState.IDLE, StageState.CAPTURING, StageState.ENDED),
     StageState.CAPTURING: (StageState.ENDED,),
-    StageState.ENDING: (StageState.ENDED,),
+    StageState.ENDING: (StageState.IDLE, StageState.ENDED),  # IDLE: its last output has to wait
     StageState.ENDED: (StageState.CAPTURING,),  # if it was stopped, a move takes the reason along
 }
 
@@ -49,6 +52,7 @@ BUSY = frozenset(
         StageState.WORKING,
         StageState.IDLING,
         StageState.INTERCEPTING,
+        StageState.MERGING,
         StageState.SNAPSHOTTING,
         StageState.CHANGING,
         StageState.CAPTURING,
@@ -63,3 +67,4 @@ class Then(Enum):
     GO_ON = auto()
     WIND_UP = auto()  # end all flows, but not the channel, if nothing is on its way here
     LEAVE = auto()  # end all flows, but not the channel: nothing feeds the stage any more
+    END = auto()  # end the channel: the end hook has run

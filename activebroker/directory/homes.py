@@ -1,0 +1,114 @@
+"""The home of a filter's shared objects: one order for their updates, and one lease.
+
+The home runs no code of users. It keeps entries until a replica has made a base of them. Each
+replica has one message of news on its way at most; one that is slow is sent a base later.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from itertools import islice
+
+from activebroker.filters.shared import Update
+from activebroker.protocol.sharing import FromHome, ToHome
+
+KEPT = 64 << 10  # bytes of entries before a base is asked for; more, if the last base is larger
+
+Tell = Callable[[str, FromHome], None]
+
+
+@dataclass(slots=True)
+class _Replica:
+    node: str
+    ready: bool = False
+    version: int = 0  # that it has been sent
+    confirmed: int = 0  # the number of its last update
+    told: tuple[int, int, bool] | None = None  # version, lease, and whether that is contested
+
+
+class Home:
+    """The home for one channel's filter; `tell(node, news)` sends."""
+
+    def __init__(self, tell: Tell, kept: int = KEPT) -> None:
+        self._tell = tell
+        self._kept = kept
+        self.replicas: dict[int, _Replica] = {}  # by stage
+        self.base: bytes | None = None  # None: the initial values
+        self.entries: deque[tuple[int, bytes]] = deque()  # after the base, each with its stage
+        self._version = 0  # after the last entry
+        self._bytes = 0  # of the entries
+        self._ask_at = kept
+        self._queue: dict[int, None] = {}  # the stage that has the lease, then those that wait
+        self._lease = 1  # its number
+
+    def join(self, stage: int, node: str) -> None:
+        self.replicas[stage] = _Replica(node)
+
+    def take(self, body: ToHome) -> None:
+        """Take a message of a replica. An update that has come before is dropped."""
+        if (replica := self.replicas.get(body.stage)) is None:
+            return
+        if body.base is not None:
+            self._compact(body.base, replica.version)
+        self._append(body.stage, body.updates)
+        replica.ready |= body.ready
+        if body.releases == self._lease or body.leaves:
+            self._release(body.stage)
+        if body.leaves:
+            del self.replicas[body.stage]
+        elif body.wants:
+            self._queue[body.stage] = None
+        self._spread()
+
+    def remove(self, stages: Iterable[int]) -> None:
+        """These stages are lost, or replaced: nothing of them counts from now on."""
+        for stage in list(stages):
+            self._release(stage)
+            self.replicas.pop(stage, None)
+        self._spread()
+
+    def _append(self, stage: int, updates: Iterable[Update]) -> None:
+        replica = self.replicas[stage]
+        for number, entry in updates:
+            if number > replica.confirmed:
+                replica.confirmed = number
+                self.entries.append((stage, entry))
+                self._version += 1
+                self._bytes += len(entry)
+
+    def _release(self, stage: int) -> None:
+        if next(iter(self._queue), None) == stage:
+            self._lease += 1
+        self._queue.pop(stage, None)
+
+    def _compact(self, base: bytes, version: int) -> None:
+        if (covered := len(self.entries) - (self._version - version)) > 0:
+            for _ in range(covered):
+                self._bytes -= len(self.entries.popleft()[1])
+            self.base, self._ask_at = base, max(self._kept, len(base))
+
+    def _spread(self) -> None:
+        holder = next(iter(self._queue), None)
+        for stage, replica in self.replicas.items():
+            lease = self._lease if stage == holder else 0
+            now = self._version, lease, bool(lease) and len(self._queue) > 1
+            if replica.ready and replica.told != now:
+                self._tell(replica.node, self._news(stage, replica, *now[1:]))
+                replica.ready, replica.version, replica.told = False, self._version, now
+
+    def _news(self, stage: int, replica: _Replica, lease: int, contested: bool) -> FromHome:
+        lacking = self._version - replica.version
+        latest = list(islice(reversed(self.entries), lacking))[::-1]
+        if asks := self._bytes > self._ask_at:
+            self._ask_at = 2 * self._bytes  # then another is asked: this one may never answer
+        return FromHome(
+            stage,
+            self.base if lacking > len(self.entries) else None,
+            tuple((maker == stage, entry) for maker, entry in latest),
+            replica.confirmed,
+            asks,
+            lease,
+            contested,
+        )

@@ -1,0 +1,232 @@
+"""Objects that the replicas of a filter share, wherever they run.
+
+Each stage has a replica. What a piece of work has updated goes to the objects' home as one entry;
+the home puts the entries of all replicas in one order, and each replica merges them in that order.
+"""
+
+from __future__ import annotations
+
+import copy
+import operator
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from contextvars import ContextVar
+from typing import Any, Generic, Literal, NoReturn, TypeVar, get_args, overload
+
+from activebroker.core.errors import InvalidFilter
+from activebroker.filters.shipping import dumps, loads
+
+V = TypeVar("V")
+Consistency = Literal["eventual", "sequential", "lease"]
+Update = tuple[int, bytes]  # its number at its stage, and its changes by object
+
+_REPLICAS: ContextVar[Mapping[str, Replica[Any]]] = ContextVar("replicas")
+_DECLARED = (
+    "A shared object is an attribute of the filter's class, `total = ab.Shared(0)`, and is used as "
+    "self.total in the methods of a filter that runs in a derived channel."
+)
+
+
+class Shared(Generic[V]):
+    """An object that all instances of a filter share. Declare it in the filter's class:
+
+    >>> import activebroker as ab
+    >>> class Tally(ab.FIFOFilter):
+    ...     total = ab.Shared(0)
+    ...     def enqueue(self, event):
+    ...         self.total.update(1)
+    ...         super().enqueue(event.replace(self.total.value))
+
+    `merge(value, change)` returns the value after a change, and may change `value` in place. By
+    default numbers and Counters are added, and sets united. `consistency` is one of:
+
+    - "eventual": a replica sees its own updates at once, and those of others soon. `merge` has to
+      be commutative and associative, with changes of the value's own type.
+    - "sequential": all replicas see all updates in one order, each its own only in their turn,
+      some events later. `merge` may be any function of its arguments.
+    - "lease": one replica runs at a time, and sees all updates so far. So it may decide by the
+      value, and then update it.
+
+    Raises InvalidFilter.
+    """
+
+    def __init__(
+        self,
+        initial: V,
+        consistency: Consistency = "eventual",
+        merge: Callable[[V, Any], V] | None = None,
+    ) -> None:
+        if consistency not in get_args(Consistency):
+            known = ", ".join(map(repr, get_args(Consistency)))
+            raise InvalidFilter(f"The consistency is one of {known}; got {consistency!r}.")
+        chosen = _MERGES.get(type(initial)) if merge is None else merge
+        if not callable(chosen):
+            raise InvalidFilter(
+                f"A shared {type(initial).__name__} needs a function merge(value, change) that "
+                f"returns the new value, as merge=max does; got {merge!r}."
+            )
+        self.initial = initial
+        self.consistency = consistency
+        self.merge: Callable[[V, Any], V] = chosen
+        self.name = ""
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self.name = name
+
+    @overload
+    def __get__(self, instance: None, owner: type) -> Shared[V]: ...
+    @overload
+    def __get__(self, instance: object, owner: type) -> Replica[V]: ...
+    def __get__(self, instance: object, owner: type) -> Shared[V] | Replica[V]:
+        try:
+            return self if instance is None else _REPLICAS.get()[self.name]
+        except LookupError:
+            raise InvalidFilter(_DECLARED) from None
+
+    def __set__(self, instance: object, value: object) -> NoReturn:
+        raise InvalidFilter(f"self.{self.name} is shared: change it with update(change).")
+
+    def update(self, change: object) -> NoReturn:
+        raise InvalidFilter(_DECLARED)
+
+
+class Replica(Generic[V]):
+    """A shared object at one place. Read `value`, and do not change it in place."""
+
+    __slots__ = ("_agreed", "_changes", "_merge", "_shared", "value")
+
+    value: V
+
+    def __init__(self, shared: Shared[V]) -> None:
+        self._shared = shared
+        self._merge = None if shared.consistency == "sequential" else shared.merge
+        self._changes: list[Any] = []
+        self._begin(copy.deepcopy(shared.initial))
+
+    def update(self, change: Any) -> None:
+        """Merge a change, which is not to be changed afterwards, into the object.
+
+        Raises what `merge` raises; with "sequential" that is reported when the change has its turn.
+        """
+        if self._merge is not None:
+            self.value = self._merge(self.value, change)
+        self._changes.append(change)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _replica, (self._shared.name,)  # a filter may keep it in an attribute
+
+    def _begin(self, agreed: V) -> None:
+        self._agreed = agreed  # after the entries that have come from the home, and no others
+        self.value = agreed if self._merge is None else copy.deepcopy(agreed)
+
+    def _take(self) -> list[Any]:
+        changes, self._changes = self._changes, []
+        if self._shared.consistency != "eventual" or len(changes) < 2:
+            return changes
+        merge, whole = self._shared.merge, copy.deepcopy(changes[0])
+        for change in changes[1:]:
+            whole = merge(whole, change)
+        return [whole]
+
+    def _agree(self, changes: list[Any], errors: list[BaseException]) -> None:
+        self._agreed = self._merged(self._agreed, changes, errors)
+        if self._merge is None:
+            self.value = self._agreed
+
+    def _see(self, changes: list[Any]) -> None:
+        if self._merge is not None:
+            self.value = self._merged(self.value, changes, [])
+
+    def _merged(self, value: V, changes: list[Any], errors: list[BaseException]) -> V:
+        merge = self._shared.merge
+        for change in changes:
+            try:
+                value = merge(value, change)
+            except Exception as error:  # noqa: BLE001 - user code; all replicas leave it out
+                errors.append(error)
+        return value
+
+
+class Replicas:
+    """The shared objects of a filter class at one place. Its methods raise what pickling does."""
+
+    def __init__(self, cls: type) -> None:
+        self._all = {name: Replica(each) for name, each in shared_objects(cls).items()}
+        self._made = 0
+        self._unconfirmed: list[Update] = []
+
+    @property
+    def values(self) -> dict[str, Any]:
+        return {name: each.value for name, each in self._all.items()}
+
+    def during(self, action: Callable[[], V]) -> V:
+        """Run user code, whose shared objects these are."""
+        token = _REPLICAS.set(self._all)
+        try:
+            return action()
+        finally:
+            _REPLICAS.reset(token)
+
+    def take(self) -> Update | None:
+        """The changes since the last call, if there were any."""
+        changes = {name: taken for name, each in self._all.items() if (taken := each._take())}
+        if not changes:
+            return None
+        self._made += 1
+        self._unconfirmed.append(update := (self._made, dumps(changes)))
+        return update
+
+    def hear(
+        self, base: bytes | None, entries: Sequence[tuple[bool, bytes]], confirmed: int = 0
+    ) -> list[BaseException]:
+        """Merge entries of the home, each with whether it was made here; with a `base`, begin anew
+        from that. The updates made here are in them up to the number `confirmed`.
+
+        Returns what `merge` has raised for changes that were made here.
+        """
+        self._unconfirmed = [each for each in self._unconfirmed if each[0] > confirmed]
+        if base is not None:
+            for name, agreed in loads(base).items():
+                self._all[name]._begin(agreed)
+        errors: list[BaseException] = []
+        for own, entry in entries:
+            for name, changes in loads(entry).items():
+                self._all[name]._agree(changes, errors if own else [])
+        unseen = [entry for own, entry in entries if base is not None or not own]
+        if base is not None:
+            unseen += [entry for _, entry in self._unconfirmed]
+        for entry in unseen:
+            for name, changes in loads(entry).items():
+                self._all[name]._see(changes)
+        return errors
+
+    def base(self) -> bytes:
+        """The values after all entries that have come, to be kept in place of these."""
+        return dumps({name: each._agreed for name, each in self._all.items()})
+
+
+def shared_objects(cls: type) -> dict[str, Shared[Any]]:
+    """The shared objects of a filter class, by name."""
+    members = {name: each for owner in reversed(cls.__mro__) for name, each in vars(owner).items()}
+    return {name: each for name, each in members.items() if isinstance(each, Shared)}
+
+
+def _replica(name: str) -> Replica[Any]:
+    return _REPLICAS.get()[name]
+
+
+def _count(counter: Counter[Any], change: Mapping[Any, int]) -> Counter[Any]:
+    if not isinstance(counter, Counter):  # two changes that are merged
+        counter = Counter(counter)
+    for key, count in change.items():
+        counter[key] += count
+    return counter
+
+
+_MERGES: dict[type, Callable[[Any, Any], Any]] = {
+    int: operator.add,
+    float: operator.add,
+    Counter: _count,
+    set: operator.ior,
+    frozenset: operator.or_,
+}

@@ -1,0 +1,116 @@
+"""The output of a filter that would make something else of the same events a second time.
+
+What it forwards goes into its next checkpoint, and leaves when the directory has that. A place that
+recovers it sends that output again, instead of making it again. These are the strong productions of
+Akidau et al., "MillWheel: fault-tolerant stream processing at Internet scale" (2013), section
+6.1.2. Updates of shared objects go the same way, so that each counts once.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+
+from activebroker.events import TypeRegistry, describe, load
+from activebroker.filters.shared import Update
+from activebroker.matching import Chunk
+from activebroker.node.dataplane.outlet import Outlet, advanced
+from activebroker.node.dataplane.replica import Replica
+from activebroker.node.dataplane.saving import Saving
+from activebroker.protocol.flows import StreamEnded
+from activebroker.protocol.specs import Offsets, SavedOutput
+
+Item = Chunk | StreamEnded
+
+
+class Committing:
+    """Holds back the output of one stage."""
+
+    def __init__(self, saving: Saving, outlet: Outlet, replica: Replica | None) -> None:
+        self.replica = replica
+        self.unsent: list[Item] = []
+        self._saving = saving
+        self._outlet = outlet
+        self._new = False  # something was made for which no checkpoint has been asked
+        self._saved = False  # what is unsent is in a checkpoint
+        # Output that has left, and that the directory has to keep until it is acknowledged: the
+        # offsets before and after each round of it.
+        self._rounds: deque[tuple[Offsets, Offsets]] = deque()
+
+    def made(self, items: list[Item], update: Update | None) -> None:
+        self.unsent += items
+        if update is not None and self.replica is not None:
+            self.replica.unconfirmed.append(update)
+        if items or update:
+            self._new, self._saved = True, False
+
+    def resume(self, saved: Iterable[SavedOutput], registry: TypeRegistry) -> None:
+        """Take the output of a checkpoint. Raises ProtocolError if it is malformed."""
+        self._saved = True
+        for each in saved:
+            if each.type is None:
+                self.unsent.append(StreamEnded(0, 0, each.supplier, each.upto))
+            else:
+                batch = load(registry.resolve(each.type), each.supplier, each.buffers)
+                self.unsent.append(Chunk(batch, upto=each.upto))
+
+    def release(self) -> list[Item]:
+        """The output that may leave now; the caller emits it."""
+        saving = self._saving
+        if saving.in_use and self._new:
+            if not saving.covers:
+                return []  # the filter has to go on before there can be a checkpoint
+            saving.commit()
+        self._new = False
+        if not saving.in_use and self.replica is not None:
+            self.replica.send_updates()
+        if self.holds or not self.unsent:
+            return []
+        if saving.in_use and self._saved:
+            after = dict(self._outlet.offsets)
+            after |= {each.supplier: each.upto for each in self._numbered(buffers=False)}
+            self._rounds.append((dict(self._outlet.offsets), after))
+        else:
+            self._rounds.clear()
+        items, self.unsent = self.unsent, []
+        return items
+
+    def give_up_home(self) -> None:
+        """The fabric is lost. Events still go to their subscribers; updates go nowhere."""
+        if self.replica is not None:
+            self.replica.give_up()
+            self.replica = None
+
+    @property
+    def holds(self) -> bool:
+        """Whether the filter waits. What was decided under a lease waits for its updates, too."""
+        replica = self.replica
+        leased = replica is not None and replica.leased and bool(replica.unconfirmed)
+        return self._saving.holds or (leased and not self._new)
+
+    @property
+    def settled(self) -> bool:
+        """Whether all that the filter has made has left, and the home has its updates."""
+        return not (self.unsent or self._new or (self.replica and self.replica.unconfirmed))
+
+    def to_save(self) -> tuple[Offsets, tuple[SavedOutput, ...]]:
+        """For a checkpoint: the offsets after which the directory keeps output, and what is new."""
+        while self._rounds and self._outlet.all_acknowledged(self._rounds[0][1]):
+            self._rounds.popleft()
+        since = self._rounds[0][0] if self._rounds else dict(self._outlet.offsets)
+        self._saved = True
+        return since, tuple(self._numbered(buffers=True))
+
+    def _numbered(self, buffers: bool) -> Iterable[SavedOutput]:
+        """What is unsent, with the offsets that the outlet will give it."""
+        offsets = dict(self._outlet.offsets)
+        for item in self.unsent:
+            if isinstance(item, StreamEnded):
+                name = item.supplier
+                offsets[name] = advanced(offsets, name, item.upto[0], 1)
+                yield SavedOutput(name, offsets[name])
+            else:
+                name = item.batch.supplier
+                offsets[name] = advanced(offsets, name, item.upto[0], item.batch.num_rows)
+                data = tuple(map(bytes, item.buffers)) if buffers else ()
+                yield SavedOutput(name, offsets[name], describe(item.batch.type), data)

@@ -1,0 +1,80 @@
+"""A stage's dealings with the home of its filter's shared objects: updates, news and the lease."""
+
+from __future__ import annotations
+
+import sys
+
+from activebroker.filters.shared import Update
+from activebroker.protocol.sharing import FromHome, ToHome
+
+UNCONFIRMED = 1 << 20  # bytes of updates before the filter waits for the home
+
+
+class Replica:
+    """`leased`: the filter runs only while it has the lease. Messages collect in `outgoing`."""
+
+    def __init__(self, stage: int, leased: bool) -> None:
+        self.leased = leased
+        self.outgoing: list[ToHome] = []
+        self.unconfirmed: list[Update] = []
+        self._stage = stage
+        self._sent = 0  # the number of the last update that was sent by itself
+        self._news: FromHome | None = None  # not given to the driver yet
+        self._heard: FromHome | None = None  # the last that was
+        self._released = 0  # the number of the last lease that was
+        self._wants = self._used = False
+
+    def start(self) -> None:
+        """Ask for news only now: those of an earlier time would lack what the filter has seen at
+        its place before."""
+        self.outgoing.append(ToHome(self._stage, ready=True))
+
+    def arrived(self, news: FromHome) -> None:
+        self._news = news
+
+    def take_news(self) -> FromHome | None:
+        """News for the driver to merge; call `merged` after that."""
+        news, self._news = self._news, None
+        if news is not None:
+            self._heard = news
+            self.unconfirmed = [each for each in self.unconfirmed if each[0] > news.confirmed]
+        return news
+
+    def merged(self, base: bytes | None) -> None:
+        self.outgoing.append(ToHome(self._stage, ready=True, base=base))
+
+    def send_updates(self) -> None:
+        """Send what is new, once all before it is confirmed."""
+        if self.unconfirmed and self.unconfirmed[0][0] > self._sent:
+            self._sent = self.unconfirmed[-1][0]
+            self.outgoing.append(ToHome(self._stage, updates=tuple(self.unconfirmed)))
+
+    def may_run(self) -> bool:
+        """Whether the filter may run now. If it lacks the lease, that is asked for."""
+        if self._heard is None or sum(len(each) for _, each in self.unconfirmed) > UNCONFIRMED:
+            return False
+        if not self.leased:
+            return True
+        if self._used:
+            self.give_way()
+        if self._lease:
+            self._used = True
+        elif not self._wants:
+            self._wants = True
+            self.outgoing.append(ToHome(self._stage, wants=True))
+        return bool(self._lease)
+
+    def give_way(self) -> None:
+        """Between two pieces of work: release the lease, if another stage waits for it."""
+        if self._lease and self._heard and self._heard.contested and not self.unconfirmed:
+            self._released, self._wants, self._used = self._lease, False, False
+            self.outgoing.append(ToHome(self._stage, releases=self._released))
+
+    def give_up(self) -> None:
+        """The home is out of reach for good: it will confirm nothing, and the lease is void."""
+        self.unconfirmed.clear()
+        self._released = sys.maxsize
+
+    @property
+    def _lease(self) -> int:
+        return self._heard.lease if self._heard and self._heard.lease > self._released else 0

@@ -1,0 +1,39 @@
+"""What the replicas of a filter's shared objects and their home say to each other.
+
+The home has a row of *entries*, each the update of one piece of work. A *version* counts them. A
+*base* stands for all entries up to a version.
+"""
+
+from __future__ import annotations
+
+from activebroker.filters.shared import Update
+from derivation.protocol import Count, Message
+
+
+class JoinHome(Message, frozen=True):
+    """A stage has been opened. It is sent nothing yet."""
+
+    stage: int
+    channel: str
+
+
+class ToHome(Message, frozen=True):
+    stage: int
+    ready: bool = False  # it has merged all news so far, and takes more
+    updates: tuple[Update, ...] = ()  # unless they come with its checkpoints
+    base: bytes | None = None  # at the version of the last news, which asked for it
+    wants: bool = False  # the lease
+    releases: Count = 0  # the lease of this number
+    leaves: bool = False
+
+
+class FromHome(Message, frozen=True):
+    """News for a stage that is ready: all that it lacks."""
+
+    stage: int
+    base: bytes | None = None  # if some entries that it lacks are not kept any more
+    entries: tuple[tuple[bool, bytes], ...] = ()  # each with whether it is the stage's own
+    confirmed: Count = 0  # the number of its last update that the home has
+    asks: bool = False  # for a base
+    lease: Count = 0  # the number of the lease, if the stage has it
+    contested: bool = False  # another stage waits for the lease
