@@ -12,6 +12,7 @@ replaced.
 from __future__ import annotations
 
 import argparse
+import functools
 import hashlib
 import itertools
 import json
@@ -33,13 +34,19 @@ from steady import RATE, Counted, Reading, broker, consume, supply
 import activebroker as ab
 
 ENTRY = 1000  # bytes
+NOISE = 1 << 24  # bytes, of which entries are cut
 WATCHED = 8  # spans without a move, in which checkpoints and gaps are measured
 SETTLED = 180.0  # seconds within which the first checkpoint is stored
 STRIDE = 7919  # a prime: changes go all over the state
 
 
+@functools.cache
+def noise() -> bytes:
+    return hashlib.shake_128().digest(NOISE + ENTRY)
+
+
 def entry(number: int) -> bytes:
-    return hashlib.shake_128(b"%d" % number).digest(ENTRY)
+    return noise()[(first := number * STRIDE % NOISE) : first + ENTRY]
 
 
 class Remembering(ab.FIFOFilter):

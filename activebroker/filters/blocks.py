@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from itertools import count
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from activebroker.filters.journal import Journal
 from derivation.protocol import InBlocks, State
@@ -104,6 +104,14 @@ def of_stream(stream: str, snapshot: Callable[[], bytes]) -> bytes:
     return snapshot()
 
 
+class Taken(NamedTuple):
+    """A snapshot: the states by stream, and those of their blocks that are new."""
+
+    state: dict[str, State]
+    blocks: dict[str, bytes]
+    divisible: bool = False  # it is large, and taken twice as often it would be half as large
+
+
 class States:
     """Turns the snapshots of one stage into states, and back. Its blocks are named after it."""
 
@@ -111,11 +119,12 @@ class States:
         self._names = (f"{stage}.{number}" for number in count())
         self._size = size
         self._cut: dict[str, dict[str, bytes]] = {}  # the last snapshots that were, by stream
+        self._journals: list[Journal] = []  # of the last snapshot
 
     def take(
         self, snapshot: Callable[[], dict[str, bytes]], known: Collection[str], last: bool = False
-    ) -> tuple[dict[str, State], dict[str, bytes]]:
-        """The states by stream, and those of their blocks that are not `known`. The `last` snapshot
+    ) -> Taken:
+        """Take a snapshot that may refer to the blocks that are `known`. The `last` one
         before a move is in a hurry. Raises what `snapshot` raises."""
         writing = Writing(known, self._names, self._size, cleans=not last)
         with set_to(WRITING, writing):
@@ -129,7 +138,15 @@ class States:
                 states[stream] = InBlocks(b"", tuple(self._cut[stream]), journals)
             else:
                 states[stream] = InBlocks(data, (), journals) if journals else data
-        return states, writing.made
+        self._journals = [each for some in writing.journals.values() for each in some]
+        whole = self._cut or any(each.hot for each in self._journals)
+        large = sum(map(len, writing.made.values())) >= self._size
+        return Taken(states, writing.made, large and not whole)
+
+    def close(self) -> None:
+        """The filter has ended here."""
+        for journal in self._journals:
+            journal.dismantle()
 
     def give(
         self,

@@ -39,6 +39,8 @@ class Journal:
         self._next_rank = 0
         self._entries = 16  # that fill a block, going by the last one
         self._credit = 0  # bytes to retire
+        self._latest: list[str] = []  # the blocks with the changes of the last write
+        self.hot = False  # many entries that the last write had were in the one before, too
 
     def forget(self, key: Any) -> None:
         self.changed.pop(key, None)
@@ -59,7 +61,10 @@ class Journal:
         ranks.update(zip(new, count(self._next_rank)))
         self._next_rank += len(new)
         freed = len(gone) * size // self._entries
+        sample = kept[:: len(kept) // 32 + 1]
+        self.hot = 4 * sum(self._homes[key] in self._latest for key in sample) > len(sample)
         written = self._append(gone, kept + new, put, size)
+        self._latest = list(self.blocks)[len(old) :] if old else []
         # A small block counts for more than its bytes, or there would be ever more of them.
         least = size // 4
         if written and old:
@@ -96,6 +101,12 @@ class Journal:
     def _note(self, name: str, keys: tuple[Any, ...], nbytes: int) -> None:
         self.blocks[name] = _Block(keys, nbytes)
         self._homes.update(dict.fromkeys(keys, name))
+
+    def dismantle(self) -> None:
+        """Empty the dict one entry at a time: to free it at once holds up all other threads."""
+        for table in (self.data, self._ranks, self._homes, self.blocks):
+            while table:
+                table.popitem()
 
     def leads_to(self, names: Sequence[str]) -> bool:
         """Whether these are the blocks of the same journal, now or at a later time."""

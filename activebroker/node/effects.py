@@ -158,6 +158,7 @@ class StateSnapshotted(Struct, frozen=True):
     stage: int
     state: dict[str, State]
     blocks: dict[str, bytes] = field(default_factory=dict)  # those that are new
+    divisible: bool = False  # see `Taken`
     cpu_seconds: float = 0.0  # that it took
 
 

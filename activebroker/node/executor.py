@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from activebroker.core.errors import ActiveBrokerError, LogUnavailable, flatten
 from activebroker.filters import Envelope, Failure, Payload, Runner, RunResult, make_runner
-from activebroker.filters.blocks import Ahead, States
+from activebroker.filters.blocks import Ahead, States, Taken
 from activebroker.filters.shared import Replicas
 from activebroker.node.effects import (
     AppendLog,
@@ -126,15 +126,15 @@ class Executor:
             case RestoreStage(_, state):
                 return self._restore(runner, state)
             case SnapshotStage(_, known, last):
-                state, blocks, told = self._snapshot(runner, known, last)
-                return [*told, StateSnapshotted(stage, state, blocks)]
+                taken, told = self._snapshot(runner, known, last)
+                return [*told, StateSnapshotted(stage, *taken)]
             case ChangeFilter(_, envelope, known):
                 try:
                     runner.reconfigure(self._unpack(envelope), envelope)
                 except BaseException as error:  # noqa: BLE001 - a payload can raise anything
                     return [StageChanged(stage, {}, _text(error))]
-                state, blocks, told = self._snapshot(runner, known)
-                return [*told, StageChanged(stage, state, None, blocks)]
+                taken, told = self._snapshot(runner, known)
+                return [*told, StageChanged(stage, taken.state, None, taken.blocks)]
         return []  # for a log, and this is none
 
     def _share(self, replicas: Replicas, news: FromHome | None, result: RunResult) -> None:
@@ -163,10 +163,10 @@ class Executor:
 
     def _snapshot(
         self, runner: Runner, known: tuple[str, ...], last: bool = False
-    ) -> tuple[dict[str, State], dict[str, bytes], list[Answer]]:
-        """The state and its new blocks; or none, and why."""
+    ) -> tuple[Taken, list[Answer]]:
+        """A snapshot; or an empty one, and why."""
         taken, failed = self._attempt(lambda: self._states.take(runner.snapshot, set(known), last))
-        return *(taken or ({}, {})), self._state_failed(failed)
+        return taken or Taken({}, {}), self._state_failed(failed)
 
     def _restore(self, runner: Runner, state: dict[str, State]) -> list[Answer]:
         store = self._store
@@ -195,6 +195,7 @@ class Executor:
     def close(self) -> None:
         if self._runner is not None:
             self._runner.close()
+        self._states.close()
 
     def _attempt(self, action: Callable[[], T]) -> tuple[T | None, list[Failure]]:
         """Call the runner, which handles itself what a filter raises; catch everything else."""

@@ -16,7 +16,7 @@ from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.stage import Stage
 from activebroker.node.dataplane.stages import Stages
-from activebroker.node.effects import LoadStage
+from activebroker.node.effects import LoadStage, UnloadStage
 from activebroker.node.handover import Item, pack, unpack
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.messages import Body, ChunkHead, PrepareMove, SwapFlows
@@ -48,6 +48,9 @@ STORIES = 32  # moves whose stories are kept after their end
 class _AtOrigin:
     machine: Origin
     stage: Stage
+    # The state that it has handed over has blocks. To free it takes long, and the destination has
+    # yet to fetch some: the filter stays loaded until the move ends.
+    large: bool = False
 
 
 @dataclass(slots=True)
@@ -132,7 +135,8 @@ class Moves:
         """The filter of a stage has stopped running, and this is its state."""
         for move, at in self._origins_of(stage_id, OriginState.CAPTURING):
             stage = at.stage
-            self._plane.blocks.hold(("origin", move), blocks_of(state))
+            self._plane.blocks.hold(("origin", move), names := blocks_of(state))
+            at.large = bool(names)
             buffer, error = stage.take_buffer(), stage.outlet.error or stage.inlet.error
             captured = origin.StateCaptured(
                 state,
@@ -290,7 +294,8 @@ class Moves:
             self._stories[move] = story
             if len(self._stories) > STORIES:
                 del self._stories[next(iter(self._stories))]
-        self._origins.pop(move, None)
+        if (old := self._origins.pop(move, None)) is not None and old.large:
+            self._context.effects.append(UnloadStage(old.stage.spec.id))
         self._plane.blocks.release(("origin", move))
         if (at := self._destinations.pop(move, None)) is not None:
             for origin_ in at.machine.plan.origins:
@@ -313,7 +318,7 @@ class Moves:
                 case protocol.EndFlow(flow):
                     self._outlets.end_flow(at.stage.outlet.id, flow)
                 case protocol.RemoveFilter():
-                    self._stages.remove(at.stage.spec.id)
+                    self._stages.remove(at.stage.spec.id, unloads=not at.large)
                 case protocol.Send(to, message):
                     self._tell(to, message)
 

@@ -132,10 +132,11 @@ class Orders:
                     stage.done(result, cpu_seconds)
             case StateRestored(stage_id):
                 self._stages.keeping.restored(stage_id)
-            case StateSnapshotted(stage_id, state, blocks, cpu_seconds):
+            case StateSnapshotted(stage_id, state, blocks, divisible, cpu_seconds):
                 self._plane.blocks.put(blocks)
                 if stage is not None and stage.state is StageState.SNAPSHOTTING:
-                    stage.snapshot_taken(state, cpu_seconds)
+                    stage.snapshot_taken(state)
+                    stage.saving.pace(cpu_seconds, divisible)
                     self._stages.keeping.taken(stage)
                 else:
                     self._moves.captured(stage_id, state)

@@ -20,9 +20,8 @@ from derivation.protocol import State
 
 CHECKPOINT_BYTES = WINDOW // 4  # of input since the last checkpoint
 CHECKPOINT_TICKS = 10  # ticks of the node without a checkpoint, if there was any input
-# A snapshot that takes long is taken less often, so that it costs the filter a twentieth of its
-# time; but at least as often as this many times the two bounds above.
-CHEAP, RAREST = 0.05, 4
+CHEAP = 0.05  # seconds; a snapshot that takes n times as long is taken n times as rarely
+RAREST, OFTENEST = 4.0, 0.2  # times the bounds above
 
 
 class SavingState(Enum):
@@ -133,7 +132,7 @@ class Saving:
             return False
         if self._urged or self._ticks >= self._rarity * CHECKPOINT_TICKS:
             return True
-        return self._uncovered >= self._rarity * CHECKPOINT_BYTES
+        return self._uncovered >= max(1.0, self._rarity) * CHECKPOINT_BYTES
 
     @property
     def possible(self) -> bool:
@@ -150,11 +149,10 @@ class Saving:
         self,
         state: dict[str, State],
         change: int = 0,
-        seconds: float = 0.0,
         output: tuple[Offsets, tuple[SavedOutput, ...]] | None = None,
     ) -> None:
-        """The driver has taken the filter's state, between two pieces of work, in `seconds`.
-        `output`: see `Committing.to_save`."""
+        """The driver has taken the filter's state, between two pieces of work. `output`: see
+        `Committing.to_save`."""
         if not self.recovers:
             self.state = SavingState.IDLE
             return
@@ -163,9 +161,13 @@ class Saving:
         outputs, saved = output or (dict(self._outlet.offsets), ())
         self._checkpoint = Checkpoint(state, dict(self.inputs), outputs, saved)
         self.blocks = blocks_of(state)
-        self._rarity = min(max(1.0, seconds / CHEAP), RAREST)
         self._uncovered = self._ticks = 0
         self._urged = False
+
+    def pace(self, seconds: float, divisible: bool) -> None:
+        """Set the time to the next checkpoint by what the last snapshot took. One that is
+        `divisible` is taken more often: that costs no more, and makes shorter pauses."""
+        self._rarity = OFTENEST if divisible else min(max(1.0, seconds / CHEAP), RAREST)
 
     def to_send(self) -> Checkpoint | None:
         """The checkpoint, once, when all that the filter made before it is acknowledged."""

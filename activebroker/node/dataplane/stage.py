@@ -252,9 +252,9 @@ class Stage:
                 self.outlet.end_stream(item.supplier, item.upto)
                 self.saving.urge()  # so that the supplier's process, which waits for it, can end
 
-    def _save(self, state: dict[str, State], change: int = 0, seconds: float = 0.0) -> None:
+    def _save(self, state: dict[str, State], change: int = 0) -> None:
         output = None if self.committing is None else self.committing.to_save()
-        self.saving.taken(state, change, seconds, output)
+        self.saving.taken(state, change, output)
         self.updates = () if self.replica is None else tuple(self.replica.unconfirmed)
 
     def _intercept(self, intercepting: Intercepting) -> RunStage | None:
@@ -552,10 +552,10 @@ class Stage:
         self._inbox.appendleft((flow, rest))
         return first
 
-    def snapshot_taken(self, state: dict[str, State], seconds: float = 0.0) -> None:
+    def snapshot_taken(self, state: dict[str, State]) -> None:
         """The driver has taken a snapshot for a checkpoint."""
         self._enter(StageState.IDLE)
-        self._save(state, seconds=seconds)
+        self._save(state)
 
     def _next(self) -> bool:
         """Whether there is something new in the inbox; then it is the first item.

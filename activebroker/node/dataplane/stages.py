@@ -67,9 +67,9 @@ class Stages:
             outlet.abandon()
         self.remove(id, goes_on=True)
 
-    def remove(self, id: int, goes_on: bool = False) -> None:
+    def remove(self, id: int, goes_on: bool = False, unloads: bool = True) -> None:
         """Drop a stage; its outlet still sends what it has for its flows. `goes_on`: the filter
-        goes on elsewhere."""
+        goes on elsewhere. Without `unloads`, the caller has the driver drop the filter."""
         self._plane.stopped.pop(id, None)
         if (stage := self._plane.stages.pop(id, None)) is None:
             return
@@ -86,7 +86,9 @@ class Stages:
         if not stage.outlet.ended:
             stage.outlet.end()
         self._plane.touch(id)
-        self._context.effects += [UnloadStage(id), CancelTimer(f"idle {id}")]
+        if unloads:
+            self._context.effects.append(UnloadStage(id))
+        self._context.effects.append(CancelTimer(f"idle {id}"))
 
     def owe(self, stage: Stage, ties: Ties) -> None:
         """A filter has moved here, and still owes acknowledgements to some outlets."""
