@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import islice
 from multiprocessing.connection import Connection
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import numpy as np
 import pyarrow as pa
@@ -96,6 +96,7 @@ class Distribute:
 
     fan_out: int
     max_brokers: int | None = None
+    by: Literal["links", "equal"] = "links"
 
 
 @dataclass(frozen=True)
@@ -149,7 +150,9 @@ def obey(pipe: Connection, fabric: ab.Fabric, channel: ab.Channel, supplier: ab.
         elif isinstance(order, Distribute):
             brokers = [each["name"] for each in fabric.status()["members"] if each["broker"]]
             brokers.remove(DIRECTORY)
-            supplier.distribute(brokers, fan_out=order.fan_out, max_brokers=order.max_brokers)
+            supplier.distribute(
+                brokers, fan_out=order.fan_out, max_brokers=order.max_brokers, by=order.by
+            )
             pipe.send("ready")
         elif isinstance(order, Look):
             nodes = fabric.status()["nodes"].items()

@@ -2,8 +2,8 @@
 
 Every process is on a host of its own (a network namespace) with a link of 40 Mbit/s; events are
 published as fast as they are accepted. *Two brokers*: the supplier serves six consumers, and has
-two brokers for more. *Tree*: no process sends to more than three. What the links allow follows from
-the fullest uplink of the tree that has grown.
+two brokers for more; *equal*: then all three serve as many consumers each. *Tree*: no process sends
+to more than three. What the links allow follows from the fullest uplink of the tree that has grown.
 
 Then a broker in the middle of the tree is killed, at half of that rate. Each consumer checks that
 it gets every event from its first one on, once and in order.
@@ -28,7 +28,7 @@ from scene import EVENT_BYTES, SUPPLIER, Distribute, Flow, Look, Scene, scene, s
 CONSUMERS = (1, 3, 6, 12, 24)
 MBIT = 40.0
 BROKERS = 12  # eleven for the tree, and one to spare
-KINDS = {"two brokers": Distribute(6, 2), "tree": Distribute(3)}
+KINDS = {"equal": Distribute(6, 2, "equal"), "two brokers": Distribute(6, 2), "tree": Distribute(3)}
 SPAN = 4.0  # seconds
 
 Feeders = dict[str, str]  # by process: the one that sends it events
@@ -135,7 +135,9 @@ def show(found: tuple[dict[str, list[Point]], dict[str, float]]) -> dict[str, An
 def plot(found: tuple[dict[str, list[Point]], object], path: Path) -> None:
     lines = [
         Line(kind, CONSUMERS, [p.slowest for p in points], [p.allowed for p in points], colour)
-        for (kind, points), colour in zip(found[0].items(), ("tab:blue", "tab:purple"), strict=True)
+        for (kind, points), colour in zip(
+            found[0].items(), ("tab:orange", "tab:blue", "tab:purple"), strict=True
+        )
     ]
     draw(path, lines, "consumers", "events/s of the slowest consumer")
 

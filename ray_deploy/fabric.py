@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from functools import partial
 
 from activebroker.core.errors import InvalidFilter, MissingExtra, UnknownPlace, with_extra
 from activebroker.fabric import Fabric
 from ray_deploy.placement import Placement, host_of
+from ray_deploy.scaling import Scaling
 
 # Under `uv run` Ray would by default start each worker by `uv run` in a copy of the working
 # directory. Brokers need only what is installed; set it to 1 where the nodes have nothing.
@@ -67,6 +69,24 @@ class RayFabric(Fabric):
             host = host_of(placement.near, self.status())
             placement = replace(placement, near=None, node=host)
         self._ray.start(name, placement)
+
+    def scale(
+        self,
+        placement: Placement | None = None,
+        *,
+        max_brokers: int = 8,
+        idle: float = 60.0,
+        period: float = 1.0,
+    ) -> Scaling:
+        """Until the `with` block ends, start a broker by `placement` whenever a tree of relays
+        lacks one (see `Supplier.distribute`), up to `max_brokers` of them. One of these that has
+        had no relay and no filter for `idle` seconds is stopped again.
+
+        Raises InvalidOption.
+        """
+        start = partial(self.start_broker, placement=placement)
+        self._policies.append(scaling := Scaling(self, start, max_brokers, idle, period))
+        return scaling
 
     def stop_broker(self, name: str) -> None:
         """End a broker; its filters go on at others. Raises UnknownPlace."""

@@ -105,7 +105,7 @@ class Directory:
         """
         match body:
             case ReportStatus():
-                report(self._context, self._stories, done)
+                report(self._context, self._stories, done, self._trees.lack_broker())
             case TellStory(channel):
                 self._stories.tell(channel, done)
             case ReadShared(channel):

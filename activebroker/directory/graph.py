@@ -162,7 +162,8 @@ class Graph:
             if inlet.subscriber in relay.subscribers:
                 return relay.outlet or own
         if own.tree is not None and inlet.makes is None:
-            return attach(self.branches(channel, own), inlet.node, own.tree.fan_out).outlet
+            branches = self.branches(channel, own)
+            return attach(branches, inlet.node, own.tree.fan_out, own.tree.equal).outlet
         newcomers = (relay.outlet for relay in relays if relay.newcomers)
         return next(newcomers, None) or own
 

@@ -24,7 +24,7 @@ from activebroker.protocol.status import (
 PATIENCE = 2.0  # seconds for a node to answer; one that does not is shown without counters
 
 
-def report(context: Context, stories: Stories, done: Done) -> None:
+def report(context: Context, stories: Stories, done: Done, lacks_broker: bool = False) -> None:
     """Ask all nodes for their counters, and give `done` the status."""
     members, graph, now = context.members, context.graph, context.now
     nodes: dict[str, NodeStatus] = {}
@@ -34,6 +34,7 @@ def report(context: Context, stories: Stories, done: Done) -> None:
         stories.under_way(),
         stories.last_ended(),
         nodes,
+        lacks_broker,
     )
     names = tuple(members)
 

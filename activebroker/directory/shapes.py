@@ -35,16 +35,19 @@ class Branch:
         return node == self.outlet.node or node in self.fixed or node in self.movable
 
 
-def attach(branches: Sequence[Branch], node: str, fan_out: int) -> Branch:
+def attach(branches: Sequence[Branch], node: str, fan_out: int, equal: bool = False) -> Branch:
     """The branch for a subscription at a node; `branches` are given from the top down.
 
     That is one that reaches the node already, or the highest one with room. If all are full, it is
-    one of the least full, which can be split if there is another broker.
+    one of the least full, which can be split if there is another broker. In an `equal` spread it
+    is the one with the fewest consumers.
     """
 
     def cost(branch: Branch) -> tuple[int, bool]:
         if branch.reaches(node):
-            return 0, False
+            return -1, False
+        if equal:
+            return len(branch.movable), False
         return max(branch.links + 1, fan_out), branch.links >= fan_out and not branch.movable
 
     return min(branches, key=cost)
@@ -62,3 +65,13 @@ def excess(branch: Branch, fan_out: int) -> tuple[str, ...]:
         return ()
     share = math.ceil(len(movable) / max(1, fan_out - len(branch.fixed)))
     return movable[-max(share, min(branch.links - fan_out + 1, fan_out)) :]
+
+
+def equal_share(branches: Sequence[Branch], fan_out: int, spare: int) -> tuple[str, ...]:
+    """The links of the supplier, the first branch, that a new relay takes in an equal spread: once
+    the supplier has too many, it shares them with all brokers, of which `spare` are left."""
+    top, *relays = branches
+    if not spare or (not relays and len(top.movable) <= fan_out):
+        return ()
+    stay = len(top.movable) - max(1, len(top.movable) // (spare + 1))
+    return top.movable[stay:] if stay > 0 else ()

@@ -15,7 +15,7 @@ from activebroker.directory.moves import Moves
 from activebroker.directory.names import broker_named, brokers, channel_named, supplier_named
 from activebroker.directory.parts import Outlet, Root
 from activebroker.directory.requests import Change, RequestQueue
-from activebroker.directory.shapes import excess
+from activebroker.directory.shapes import equal_share, excess
 from activebroker.protocol.requests import Distribute, Offload
 
 log = logging.getLogger(__name__)
@@ -68,6 +68,17 @@ class Trees:
                 self._growing.add(id)
                 yield own.tree, self._grow_unasked(root, own)
 
+    def lack_broker(self) -> bool:
+        """Whether a tree would grow if one more broker joined, and cannot now."""
+        for root, own in self._trees.values():
+            tree, relays = own.tree, self._graph.relays_of(root, own.supplier)
+            if tree is None or tree.brokers is not None or own.id not in root.outlets:
+                continue
+            may_grow = tree.most is None or len(relays) < tree.most
+            if may_grow and not self._spare(root, own, tree) and self._too_full(root, own, tree, 1):
+                return True
+        return False
+
     def rested(self) -> bool:
         """Whether a broker may be asked again, since the last call."""
         before, now = len(self._rests), self._context.now
@@ -94,23 +105,28 @@ class Trees:
     def _lacks(self, root: Root, own: Outlet) -> Growth | None:
         if own.tree is None or own.id not in root.outlets:
             return None
-        for branch in self._graph.branches(root, own):
-            if takes := excess(branch, own.tree.fan_out):
-                broker = self._spare(root, own, own.tree)
-                return None if broker is None else Growth(branch.outlet, broker, takes)
-        return None
+        spare = self._spare(root, own, own.tree)
+        found = self._too_full(root, own, own.tree, len(spare)) if spare else None
+        return found and Growth(found[0], spare[0], found[1])
 
-    def _spare(self, root: Root, own: Outlet, tree: Distribute) -> str | None:
-        """The broker for another relay: one that has none of this tree, and the fewest of others.
-        The directory's comes last."""
+    def _too_full(
+        self, root: Root, own: Outlet, tree: Distribute, spare: int
+    ) -> tuple[Outlet, tuple[str, ...]] | None:
+        """An outlet, and the nodes that a new relay is to take over from it."""
+        branches = self._graph.branches(root, own)
+        if tree.equal:
+            shares = [(own, equal_share(branches, tree.fan_out, spare))]
+        else:
+            shares = [(each.outlet, excess(each, tree.fan_out)) for each in branches]
+        return next((each for each in shares if each[1]), None)
+
+    def _spare(self, root: Root, own: Outlet, tree: Distribute) -> list[str]:
+        """The brokers for further relays: those that have none of this tree, first those with the
+        fewest of others. The directory's comes last."""
         used = [each.at for each in self._graph.relays_of(root, own.supplier)]
-        if tree.most is not None and len(used) >= tree.most:
-            return None
         taken = {own.node, *used, *self._rests}
         free = [each for each in brokers(self._context.members) if each not in taken]
         load = Counter(each.at for each in self._graph.relays.values())
-        return min(
-            (each for each in free if tree.brokers is None or each in tree.brokers),
-            key=lambda each: (each == self._context.me, load[each]),
-            default=None,
-        )
+        named = (each for each in free if tree.brokers is None or each in tree.brokers)
+        spare = sorted(named, key=lambda each: (each == self._context.me, load[each]))
+        return spare if tree.most is None else spare[: max(0, tree.most - len(used))]

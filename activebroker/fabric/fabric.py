@@ -53,7 +53,7 @@ class Fabric(Closing, Bound):
         reconnect: bool = False,
     ) -> None:
         self._membership = Membership(host or EmbeddedHost(brokers), lease, reconnect)
-        self._balancings: list[Balancing] = []
+        self._policies: list[Closing] = []  # threads that change the fabric by themselves
         atexit.register(self.close)
 
     @property
@@ -179,7 +179,7 @@ class Fabric(Closing, Bound):
         Raises ValueError, TypeError.
         """
         balancing = Balancing(self._membership, policy or Balance(), period, timeout)
-        self._balancings.append(balancing)
+        self._policies.append(balancing)
         return balancing
 
     def close(self) -> None:
@@ -190,7 +190,7 @@ class Fabric(Closing, Bound):
         events were lost.
         """
         try:
-            self._membership.close(self._balancings)
+            self._membership.close(self._policies)
         finally:
             atexit.unregister(self.close)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, Literal
 
 from activebroker.core.errors import (
     ActiveBrokerError,
@@ -94,6 +94,7 @@ class Supplier(Publishing, Bound):
         *,
         fan_out: int = 4,
         max_brokers: int | None = None,
+        by: Literal["links", "equal"] = "links",
         timeout: float = 30.0,
     ) -> None:
         """Serve this supplier's subscriptions, now and later, by a tree of relays in which no
@@ -104,6 +105,9 @@ class Supplier(Publishing, Bound):
         Filters stay with the outlet that feeds them. Returns when the tree has grown; a later call
         sets other bounds for its further growth.
 
+        With `by="equal"` there is one level: once more than `fan_out` processes subscribe, the
+        supplier and all those brokers serve equal shares of them.
+
         Raises InvalidOption, UnknownPlace, and MoveFailed if a broker could not take its part
         within `timeout` seconds: then the tree grows later.
         """
@@ -113,6 +117,8 @@ class Supplier(Publishing, Bound):
                 raise InvalidOption(f"{name} is a whole number from {least} on, got {value!r}.")
         if not (isinstance(timeout, int | float) and 0 < timeout < math.inf):
             raise InvalidOption(f"timeout is in seconds, above 0, not {timeout!r}.")
+        if by not in ("links", "equal"):
+            raise InvalidOption(f"by is 'links' or 'equal', got {by!r}.")
         if isinstance(brokers, str):
             brokers = (brokers,)
         if not isinstance(brokers, Iterable | None):
@@ -120,7 +126,9 @@ class Supplier(Publishing, Bound):
         named = None if brokers is None else tuple(brokers)
         for each in named or ():
             check_text(each, "broker")
-        body = Distribute(self.channel, self.name, fan_out, timeout, named, max_brokers)
+        body = Distribute(
+            self.channel, self.name, fan_out, timeout, named, max_brokers, equal=by == "equal"
+        )
         self._membership.distribute(self._buffer, body)
 
     def flush(self, timeout: float = PUBLISHING, *, acknowledged: bool = False) -> None:

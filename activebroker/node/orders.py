@@ -9,6 +9,7 @@ from activebroker.core.errors import PayloadRefused
 from activebroker.directory.context import Done
 from activebroker.filters import Failure
 from activebroker.node.counters import counters
+from activebroker.node.dataplane.appending import LogStage
 from activebroker.node.dataplane.inlets import Inlets
 from activebroker.node.dataplane.logged import LogOutlet
 from activebroker.node.dataplane.outlets import Outlets
@@ -116,13 +117,13 @@ class Orders:
         stage = self._plane.stages.get(answer.stage)
         match answer:
             case StageLoaded(stage_id, error, log):
-                if stage is not None and log is not None:
+                if isinstance(stage, LogStage) and log is not None:
                     error = self._begin_log(stage, log)
                 if not self._moves.loaded(stage_id, error):
                     self._loaded(stage_id, error)
-            case LogAppended(_, first, failure) if stage is not None:
+            case LogAppended(_, first, failure) if isinstance(stage, LogStage):
                 stage.appended(first, failure)
-            case LogRead() if stage is not None and isinstance(stage.outlet, LogOutlet):
+            case LogRead() if isinstance(stage, LogStage):
                 stage.outlet.read(answer)
             case WorkDone(_, result, cpu_seconds):
                 self._stages.cpu_seconds += cpu_seconds
@@ -250,7 +251,7 @@ class Orders:
             stage = self._plane.stages.get(stage_id)  # None if it was taken down
             done(stage is not None and bool(stage.outlet.awaited), None)
 
-    def _begin_log(self, stage: Stage, log: LogState) -> str | None:
+    def _begin_log(self, stage: LogStage, log: LogState) -> str | None:
         """Let a log's stage go on after what is on disk. Returns why it cannot: the numbers of
         streams have to go up, or events would be taken for some that are there already."""
         newest = max((stream for stream, _ in log.offsets.values()), default=0)

@@ -150,6 +150,7 @@ class Distribute(Message, frozen=True):
     brokers: tuple[str, ...] | None = None  # that may have a relay; None: all
     most: int | None = None  # relays; None: any number
     again: bool = False  # its process has joined again: brokers may not be back yet
+    equal: bool = False  # one level, and as many consumers at each relay as at the supplier
 
 
 class ReportStatus(Message, frozen=True):

@@ -150,3 +150,4 @@ class Status(msgspec.Struct, frozen=True):
     moves: list[MoveStatus]
     ended_moves: list[EndedMove]  # in the order in which they ended
     nodes: dict[str, NodeStatus]  # by name
+    lacks_broker: bool = False  # a tree of relays would take one more

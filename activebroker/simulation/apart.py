@@ -11,6 +11,7 @@ from activebroker.simulation.chains import chained
 from activebroker.simulation.scenario import (
     ADAPTING,
     DEADLY,
+    EQUAL,
     FROM_ITS_BEGIN,
     HEAVY,
     JOURNALED,
@@ -43,6 +44,9 @@ def vary(scenario: Scenario) -> Scenario:
     rng = random.Random(f"tree {scenario.seed}")
     if rng.random() < 0.06:
         scenario = with_a_tree(rng, scenario)
+        if rng.random() < 0.2:
+            equal = (replace(s, place=EQUAL) if s.do == "distribute" else s for s in scenario.steps)
+            scenario = replace(scenario, steps=tuple(equal))
     rng = random.Random(f"committing {scenario.seed}")
     if rng.random() < 0.16:
         scenario = committing(rng, scenario)

@@ -154,6 +154,7 @@ CHAINED = 6000
 ADAPTING = 9000
 JOURNALED = 10_000
 TOUCHY = 100
+EQUAL = 100  # as the place of a tree: its spread is equal
 HEAVY = 100_000  # bytes of events with which flows use up their credit
 SHORT = 6.0  # seconds of silence after which nobody is taken for lost
 

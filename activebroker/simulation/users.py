@@ -55,6 +55,7 @@ from activebroker.simulation.scenario import (
     BROKER_NAMES,
     CHAINED,
     DEADLY,
+    EQUAL,
     FROM_ITS_BEGIN,
     HUB,
     JOURNALED,
@@ -301,7 +302,9 @@ class Users:
             return
         supplier.channel.relayed = True
         name, patience = supplier.channel.name, self.options.patience
-        supplier.tree = Distribute(name, supplier.name, max(2, step.choice), patience)
+        supplier.tree = Distribute(
+            name, supplier.name, max(2, step.choice), patience, equal=step.place == EQUAL
+        )
         self.ask(f"{supplier.name} distributes", supplier.host, supplier.tree)
 
     def _close_supplier(self, step: Step) -> None:

@@ -4,6 +4,7 @@ import asyncio
 import importlib.util
 import json
 import sys
+from collections import Counter
 from collections.abc import Callable
 from itertools import pairwise
 from pathlib import Path
@@ -90,6 +91,16 @@ def leased_line(module: ModuleType, got: Any) -> None:
     assert got == (ewr + jfk, jfk)
 
 
+def shared_total(module: ModuleType, got: Any) -> None:
+    tickets, sold = got
+    assert sorted(ticket.seat for ticket in tickets) == list(range(1, module.SEATS + 1))
+    assert sold == Counter(ticket.office for ticket in tickets)
+
+
+def join(module: ModuleType, got: Any) -> None:
+    assert got == [module.Priced("IBM", 1650.0), module.Priced("IBM", 2550.0)]
+
+
 CHECKS = [
     paper_example,
     stateful,
@@ -102,6 +113,8 @@ CHECKS = [
     video,
     adaptive,
     leased_line,
+    shared_total,
+    join,
 ]
 each_example = pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
 HOT = [108.0, 108.5, 109.0, 109.5]

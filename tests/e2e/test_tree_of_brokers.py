@@ -42,12 +42,41 @@ def test_a_broker_in_the_middle_dies(brokers: Any, joined: ab.Fabric) -> None:
     brokers.pid("dallas")  # it is back, for other tests
 
 
+@pytest.mark.ray
+@pytest.mark.timeout(180)
+def test_ray_starts_the_broker_that_a_tree_lacks_and_stops_it_later(ray_cluster: Any) -> None:
+    from ray_deploy import Placement, RayFabric
+
+    with ExitStack() as stack:
+        fabric = stack.enter_context(RayFabric(brokers=["first"]))
+        with pytest.raises(InvalidOption, match="max_brokers is a whole number"):
+            fabric.scale(max_brokers=0)
+        scaling = fabric.scale(Placement(resources={"east": 0.1}), idle=1.0, period=0.1)
+        numbers = fabric.channel("numbers", object)
+        supplier = numbers.supplier("S")
+        supplier.distribute(fan_out=2)
+        others = [stack.enter_context(ab.connect(fabric.address, fabric.key)) for _ in range(4)]
+        events = [each.channel("numbers", object).subscribe(timeout=60) for each in others]
+
+        def relays() -> list[str]:
+            return [each["node"] for each in fabric.status()["channels"][0]["relays"]]
+
+        until(lambda: relays() == ["first", "spare-1"], "the tree has grown", 120)
+        assert not fabric.status()["lacks_broker"]
+        supplier.publish_batch(list(range(10)))
+        numbers.close()
+        assert [[event.content for event in each] for each in events] == [list(range(10))] * 4
+        until(lambda: "spare-1" not in fabric.status()["nodes"], "the broker has left")
+        assert scaling.brokers == []
+
+
 @pytest.mark.parametrize(
     ("given", "error", "text"),
     [
         ({"fan_out": 1}, InvalidOption, "from 2 on, got 1"),
         ({"fan_out": 2.5}, InvalidOption, "fan_out is a whole number"),
         *(({"max_brokers": each}, InvalidOption, "max_brokers") for each in (-1, "", 0.0, [])),
+        ({"by": "bandwidth"}, InvalidOption, "by is 'links' or 'equal'"),
         ({"timeout": 0}, InvalidOption, "timeout is in seconds"),
         ({"brokers": 3}, InvalidOption, "Did you mean max_brokers"),
         ({"brokers": [None]}, InvalidName, "broker: expected a text"),

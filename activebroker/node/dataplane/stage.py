@@ -25,27 +25,23 @@ from activebroker.node.dataplane.changing import Changing
 from activebroker.node.dataplane.committing import Committing
 from activebroker.node.dataplane.inlet import InFlow, Inlet, offsets_after, supplier_of
 from activebroker.node.dataplane.intercepting import Intercepting
-from activebroker.node.dataplane.logged import LogOutlet
 from activebroker.node.dataplane.marking import Marking
 from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.dataplane.replica import Replica
 from activebroker.node.dataplane.saving import Saving
 from activebroker.node.dataplane.states import BUSY, NEXT, StageState, Then
 from activebroker.node.effects import (
-    AppendLog,
     ChangeFilter,
     Effect,
-    LogState,
     RunStage,
     SnapshotStage,
 )
 from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
-from activebroker.protocol.specs import LOG, Offset, Offsets, StageSpec, later
+from activebroker.protocol.specs import Offset, Offsets, StageSpec, later
 from derivation.protocol import Error, State
 
 WORK_BYTES = 1 << 20  # that one piece of work may hold
 WORK_SECONDS = 0.25  # of CPU time that one may take, estimated by what the filter has used so far
-LOG_BYTES = 4 << 20  # that come to disk together
 FIRST_EVENTS = 256  # that the first one may hold, when nothing is known of the filter
 
 Item = Chunk | StreamEnded
@@ -72,7 +68,6 @@ class Stage:
         self._stream_ended: StreamEnded | None = None  # at the end of the work in hand
         self._in_hand: Offsets = {}  # how far the filter has come after the work in hand
         self._bytes_in_hand = 0
-        self._appending: tuple[Item, ...] = ()  # on their way to the log
         self._had: Offsets = {}  # how far the old place had come, until something comes after that
         self.changing: Changing | None = None
         self._last_change = 0
@@ -133,9 +128,8 @@ class Stage:
 
     @property
     def exact(self) -> bool:
-        """Whether the predicate alone decides, so that the filter need not run. A log is exact, and
-        has to write."""
-        return self.logs or self.spec.envelope is None or self.spec.envelope.exact
+        """Whether the predicate alone decides, so that the filter need not run."""
+        return self.spec.envelope is None or self.spec.envelope.exact
 
     def put(self, free: list[tuple[InFlow, Item | Mark | FlowEnded]]) -> None:
         """Take what the inlet lets through."""
@@ -149,7 +143,7 @@ class Stage:
                 continue
             elif self.marking.gated and self.marking.drops(supplier_of(item)):
                 self._give_back(flow, item)
-                self.saving.covered(offsets_after([item]), _size(item))
+                self.saving.covered(offsets_after([item]), size_of(item))
                 self.saving.urge()
             else:
                 self._inbox.append((flow, item))
@@ -167,17 +161,6 @@ class Stage:
         and so may those from sources that have ended."""
         waiting = offsets_after(item for _, item in self._inbox)
         self.saving.begin_to_recover(later(sent, waiting))
-
-    @property
-    def logs(self) -> bool:
-        """Whether it is the stage of a log."""
-        return self.spec.engine == LOG
-
-    def begin_log(self, log: LogState) -> None:
-        """Go on after what the log has, even if that is beyond the checkpoint."""
-        assert isinstance(self.outlet, LogOutlet)
-        self.take_over(log.offsets, log.offsets)
-        self.outlet.begin(log)
 
     def start(self) -> None:
         """The filter is loaded, and may begin."""
@@ -277,7 +260,7 @@ class Stage:
         if isinstance(item, Chunk):
             self.taken_events += item.batch.num_rows
             self._give_back(flow, item)
-        self.saving.covered({supplier_of(item): item.upto}, _size(item))
+        self.saving.covered({supplier_of(item): item.upto}, size_of(item))
 
     def _finish(self) -> Effect | None:
         """End the stage, if nothing is left to filter and nothing will come."""
@@ -339,22 +322,6 @@ class Stage:
         else:
             if self.state is StageState.ENDING:
                 self._then = Then.END
-            self._enter(StageState.IDLE)
-
-    def appended(self, first: int, error: Error | None = None) -> None:
-        """The items in hand are in the log, which keeps what comes from a position on; they may
-        leave. Or the log is broken."""
-        items, self._appending = self._appending, ()
-        assert isinstance(self.outlet, LogOutlet)
-        if error is None:
-            self.outlet.first = first
-            self._emit(items)
-            self.saving.covered(self._in_hand, self._bytes_in_hand)
-            self.saving.urge()  # suppliers may wait for the acknowledgement
-        self._in_hand, self._bytes_in_hand = {}, 0
-        if error is not None:
-            self._end(finished=True, error=error)
-        else:
             self._enter(StageState.IDLE)
 
     def leave_when_empty(self) -> None:
@@ -465,15 +432,11 @@ class Stage:
         if isinstance(item, Mark):
             return True
         certain = isinstance(item, StreamEnded) or item.certain
-        if self.logs:
-            return False
         return self.spec.envelope is None or bool(self.spec.prefix) or (self.exact and certain)
 
-    def _work(self) -> RunStage | AppendLog:
+    def _work(self) -> Effect:
         """The next items that need the filter, up to a bound, as one piece of work."""
         self._enter(StageState.WORKING)  # first of all, so that the stage is `busy` throughout
-        if self.logs:
-            return self._append()
         items: list[Batch | str] = []
         taken, events = 0, 0
         # A Spark job has a high fixed cost: it gets all there is.
@@ -508,28 +471,6 @@ class Stage:
         self._bytes_in_hand = taken
         return RunStage(self.spec.id, tuple(items))
 
-    def _append(self) -> AppendLog:
-        """What has arrived, up to a bound: it comes to disk together."""
-        items: list[Item] = []
-        taken = 0
-        while self._next() and taken < LOG_BYTES:
-            flow, item = self._inbox.popleft()
-            if isinstance(item, Mark):
-                continue  # no switch leads through a log
-            taken += _size(item)
-            items.append(item)
-            if isinstance(item, Chunk):
-                self.taken_events += item.batch.num_rows
-                self._give_back(flow, item)
-            self._in_hand[supplier_of(item)] = item.upto
-        self._bytes_in_hand = taken
-        self._appending = tuple(items)
-        return AppendLog(self.spec.id, self._appending)
-
-    def _has(self, supplier: str) -> Offset | None:
-        """How far a log has a supplier's events, with those in hand."""
-        return self._in_hand.get(supplier, self.saving.inputs.get(supplier))
-
     def _most_events(self) -> float:
         """How many events a piece of work may hold. A long one holds up hand-overs and checkpoints,
         and its CPU time is known only at its end."""
@@ -562,21 +503,20 @@ class Stage:
 
         Items that the hand-over has covered are dropped. They come if a source is replaced during a
         move: its successor sends from where the new place has come to, and the old one had come
-        further. A log drops whatever it has.
+        further.
         """
         while self._inbox:
             flow, item = self._inbox[0]
             if isinstance(item, Mark):
                 return True
             supplier = supplier_of(item)
-            had = self._has(supplier) if self.logs else self._had.get(supplier)
+            had = self._has(supplier)
             if had is None or flow is None:
                 return True
             if item.upto > had:
                 self._had.pop(supplier, None)
-                by_seq = flow.supplier is not None or self.spec.sequenced_input
-                if isinstance(item, Chunk) and (by_seq or self.logs):
-                    known, rest = split(item, had, by_seq)
+                if isinstance(item, Chunk) and self._can_split(flow):
+                    known, rest = split(item, had, self._by_seq(flow))
                     assert rest is not None
                     if known is not None:
                         self._give_back(flow, known)
@@ -584,6 +524,17 @@ class Stage:
                 return True
             self._give_back(*self._inbox.popleft())
         return False
+
+    def _has(self, supplier: str) -> Offset | None:
+        """How far a supplier's events are not to be taken again."""
+        return self._had.get(supplier)
+
+    def _by_seq(self, flow: InFlow) -> bool:
+        return flow.supplier is not None or self.spec.sequenced_input
+
+    def _can_split(self, flow: InFlow) -> bool:
+        """Whether the offsets of the rows that a flow brings are known here."""
+        return self._by_seq(flow)
 
     def _enter(self, state: StageState) -> None:
         if state is not self.state:
@@ -623,5 +574,5 @@ def _renamed(item: Item, prefix: str) -> Item:
     return Chunk(item.batch.of_supplier(prefix + item.batch.supplier), upto=item.upto)
 
 
-def _size(item: Item) -> int:
+def size_of(item: Item) -> int:
     return item.nbytes if isinstance(item, Chunk) else 0

@@ -11,9 +11,11 @@ from msgspec.structs import replace
 
 from activebroker.core.errors import ProtocolError
 from activebroker.matching import Chunk
+from activebroker.node.dataplane.appending import LogStage
 from activebroker.node.dataplane.inlet import Inlet
 from activebroker.node.dataplane.inlets import Inlets
 from activebroker.node.dataplane.keeping import Keeping
+from activebroker.node.dataplane.logged import LogOutlet
 from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import FilterChanged, FilterSaved, InputEnded, Plane
@@ -50,7 +52,11 @@ class Stages:
             inlet.came = dict(self.filtered.get(spec.channel, {}))
         outlet = self._outlets.open_for(spec)
         self._plane.inlets[spec.id] = inlet
-        stage = Stage(spec, inlet, outlet)
+        stage = (
+            LogStage(spec, inlet, outlet)
+            if isinstance(outlet, LogOutlet)
+            else Stage(spec, inlet, outlet)
+        )
         self._plane.stages[spec.id] = stage
         if stage.replica is not None:
             self._tell_home(JoinHome(spec.id, spec.channel))

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from activebroker.directory.parts import Outlet
-from activebroker.directory.shapes import Branch, attach, excess
+from activebroker.directory.shapes import Branch, attach, equal_share, excess
 
 
 class Tree:
@@ -81,3 +82,16 @@ def test_with_too_few_brokers_the_load_is_spread(tree: Tree, served: list[int]) 
 def test_a_process_that_is_reached_needs_no_other_link() -> None:
     full, free = Branch(Outlet(1, "top"), ("b",), ("c",)), Branch(Outlet(2, "b"), (), ())
     assert [attach([full, free], node, 2) for node in ("c", "top", "d")] == [full, full, free]
+
+
+def test_an_equal_spread_begins_after_the_bound_and_stays_equal() -> None:
+    branches, seen = [Branch(Outlet(0, "top"), (), ())], {}
+    for number in range(1, 25):
+        at = branches.index(attach(branches, node := f"consumer {number}", 6, equal=True))
+        branches[at] = replace(branches[at], movable=(*branches[at].movable, node))
+        while takes := equal_share(branches, 6, spare=3 - len(branches)):
+            top, new = branches[0], f"broker {len(branches)}"
+            branches[0] = Branch(top.outlet, (*top.fixed, new), top.movable[: -len(takes)])
+            branches.append(Branch(Outlet(len(branches), new), (), takes))
+        seen[number] = [len(each.movable) for each in branches]
+    assert [seen[n] for n in (6, 7, 12, 24)] == [[6], [3, 2, 2], [4, 4, 4], [8, 8, 8]]

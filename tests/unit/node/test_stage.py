@@ -9,6 +9,7 @@ from chunks_for_tests import Note, chunk, envelope, groups
 
 from activebroker.filters import Failure, RunResult
 from activebroker.matching import Chunk
+from activebroker.node.dataplane.appending import LogStage
 from activebroker.node.dataplane.inlet import LOST, Inlet
 from activebroker.node.dataplane.logged import LogOutlet
 from activebroker.node.dataplane.outlet import WINDOW, OutFlow, Outlet
@@ -31,7 +32,8 @@ class Bench:
             if spec.engine == LOG
             else Outlet(1, "late", None, self._carry, numbers=spec.envelope is not None)
         )
-        self.stage = Stage(spec, self.inlet, self.outlet)
+        kind: Any = LogStage if spec.engine == LOG else Stage
+        self.stage = kind(spec, self.inlet, self.outlet)
         if started:
             self.stage.start()
         self.outlet.open(FlowSpec(20, 1, "here", 9, "there", subscriber="inlet 9"))

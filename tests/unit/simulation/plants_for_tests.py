@@ -6,7 +6,9 @@
 from __future__ import annotations
 
 import plants_between_nodes_for_tests as between_nodes
+import plants_in_blocks_for_tests as in_blocks
 import plants_in_chains_for_tests as in_chains
+import plants_in_commits_for_tests as in_commits
 import plants_in_intercepts_for_tests as in_intercepts
 import plants_in_logs_for_tests as in_logs
 import plants_in_moves_for_tests as in_moves
@@ -27,6 +29,8 @@ PLANTS: dict[str, Plant] = (
     | in_chains.PLANTS
     | in_intercepts.PLANTS
     | in_trees.PLANTS
+    | in_blocks.PLANTS
+    | in_commits.PLANTS
 )
 SEEDS = 2000  # in which each is to be found
 

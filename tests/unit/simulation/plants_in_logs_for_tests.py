@@ -10,8 +10,8 @@ from planting_for_tests import Original, Plants
 from activebroker.directory.parts import Flow, Made
 from activebroker.directory.recovery import Recovery
 from activebroker.matching import Chunk
+from activebroker.node.dataplane.appending import LogStage
 from activebroker.node.dataplane.logged import LogOutlet
-from activebroker.node.dataplane.stage import Stage
 from activebroker.node.effects import LogRead, LogState, ReadLog
 from activebroker.node.logwriter import LogWriter
 from activebroker.protocol.flows import StreamEnded
@@ -26,9 +26,9 @@ def _(original: Original) -> Original:
     return lambda self: None
 
 
-@PLANTS.add("a log takes again what came after its checkpoint", Stage, "begin_log")
+@PLANTS.add("a log takes again what came after its checkpoint", LogStage, "begin_log")
 def _(original: Original) -> Original:
-    def begin(self: Stage, log: LogState) -> None:
+    def begin(self: LogStage, log: LogState) -> None:
         assert isinstance(self.outlet, LogOutlet)
         self.outlet.begin(log)
 
