@@ -50,24 +50,26 @@ class Home:
         """Take a message of a replica. An update that has come before is dropped."""
         if (replica := self.replicas.get(body.stage)) is None:
             return
+        before = self._state()
         if body.base is not None:
             self._compact(body.base, replica.version)
         self._append(body.stage, body.updates)
         replica.ready |= body.ready
-        if body.releases == self._lease or body.leaves:
+        if body.releases == self._lease:
             self._release(body.stage)
-        if body.leaves:
-            del self.replicas[body.stage]
-        elif body.wants:
+        if body.wants:
             self._queue[body.stage] = None
-        self._spread()
+        if body.leaves:
+            self.remove([body.stage])
+        else:
+            self._spread([body.stage] if self._state() == before else self.replicas)
 
     def remove(self, stages: Iterable[int]) -> None:
         """These stages are lost, or replaced: nothing of them counts from now on."""
         for stage in list(stages):
             self._release(stage)
             self.replicas.pop(stage, None)
-        self._spread()
+        self._spread(self.replicas)
 
     def _append(self, stage: int, updates: Iterable[Update]) -> None:
         replica = self.replicas[stage]
@@ -89,11 +91,15 @@ class Home:
                 self._bytes -= len(self.entries.popleft()[1])
             self.base, self._ask_at = base, max(self._kept, len(base))
 
-    def _spread(self) -> None:
-        holder = next(iter(self._queue), None)
-        for stage, replica in self.replicas.items():
-            lease = self._lease if stage == holder else 0
-            now = self._version, lease, bool(lease) and len(self._queue) > 1
+    def _state(self) -> tuple[int, int | None, int, bool]:
+        """What news depend on: the version; who has the lease, its number, and if it is wanted."""
+        return self._version, next(iter(self._queue), None), self._lease, len(self._queue) > 1
+
+    def _spread(self, stages: Iterable[int]) -> None:
+        version, holder, lease, contested = self._state()
+        for stage in stages:
+            replica = self.replicas[stage]
+            now = (version, lease, contested) if stage == holder else (version, 0, False)
             if replica.ready and replica.told != now:
                 self._tell(replica.node, self._news(stage, replica, *now[1:]))
                 replica.ready, replica.version, replica.told = False, self._version, now

@@ -11,6 +11,7 @@ import operator
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
+from functools import reduce
 from typing import Any, Generic, Literal, NoReturn, TypeVar, get_args, overload
 
 from activebroker.core.errors import InvalidFilter
@@ -123,10 +124,7 @@ class Replica(Generic[V]):
         changes, self._changes = self._changes, []
         if self._shared.consistency != "eventual" or len(changes) < 2:
             return changes
-        merge, whole = self._shared.merge, copy.deepcopy(changes[0])
-        for change in changes[1:]:
-            whole = merge(whole, change)
-        return [whole]
+        return [reduce(self._shared.merge, changes[1:], copy.deepcopy(changes[0]))]
 
     def _agree(self, changes: list[Any], errors: list[BaseException]) -> None:
         self._agreed = self._merged(self._agreed, changes, errors)

@@ -212,9 +212,12 @@ def nothing_left(host: Host) -> Iterator[str]:
     left = leftovers(host.node)
     if host.world.deaths:
         left.pop("stopped", None)
+    if not host.alive:  # it ended before the time was over for which these are kept
+        left.pop("blocks", None)
+        left.pop("holds on blocks", None)
     if host.executors:
         left["executors"] = host.executors
-    if host.store.blocks or host.store.ahead:
+    if host.alive and (host.store.blocks or host.store.ahead):
         left["store"] = [*host.store.blocks, *host.store.ahead]
     if timers := [key for key in host.timers if key != "tick" and not host.world.deaths]:
         left["timers"] = timers

@@ -22,7 +22,7 @@ from activebroker.simulation.allowance import Allowance
 from activebroker.simulation.contents import Content
 from activebroker.simulation.histories import Eventual, Join, Leased, Read, Sequential, Unmarked
 from activebroker.simulation.host import Host, Intake
-from activebroker.simulation.machines import home_of, replicas_at
+from activebroker.simulation.machines import holds_back, home_of, replicas_at
 from activebroker.simulation.reference import ITEM, KEY, Grouped, Twice, envelope_of
 from activebroker.simulation.scenario import HUB, Step
 from activebroker.simulation.users import Channel, Consumer, Users, pick
@@ -142,7 +142,15 @@ class Committed:
     # --- checks -------------------------------------------------------------------------------
 
     def converged(self) -> Iterator[str]:
-        """Whether all replicas have the value of their home, when nothing is under way."""
+        """Whether all replicas have the value of their home, when nothing is under way.
+
+        Raises Stuck if a filter does not get so far while its channel is open.
+        """
+        world = self._users.world
+        if self._all:
+            world.run_until(
+                lambda: world.quiet() and not any(holds_back(h.node) for h in world.alive())
+            )
         for one in self._all:
             if one.filter is not Join and one.names:
                 final = self._final(one)

@@ -114,6 +114,11 @@ def replicas_at(node: Node, executors: Mapping[int, Executor], channel: str) -> 
             yield replicas
 
 
+def holds_back(node: Node) -> bool:
+    """Whether a filter that commits its output has something left to do."""
+    return any(stage.committing and stage.busy for stage in node.plane.stages.values())
+
+
 def is_orphan(node: Node) -> bool:
     """Whether the node has lost the directory, and with it everything."""
     return bool(node.orphaned)

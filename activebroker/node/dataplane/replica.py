@@ -7,7 +7,7 @@ import sys
 from activebroker.filters.shared import Update
 from activebroker.protocol.sharing import FromHome, ToHome
 
-UNCONFIRMED = 1 << 20  # bytes of updates before the filter waits for the home
+MOST_UPDATES, MOST_BYTES = 256, 1 << 20  # that are unconfirmed before the filter waits
 
 
 class Replica:
@@ -51,7 +51,8 @@ class Replica:
 
     def may_run(self) -> bool:
         """Whether the filter may run now. If it lacks the lease, that is asked for."""
-        if self._heard is None or sum(len(each) for _, each in self.unconfirmed) > UNCONFIRMED:
+        nbytes = sum(len(each) for _, each in self.unconfirmed)
+        if self._heard is None or len(self.unconfirmed) >= MOST_UPDATES or nbytes >= MOST_BYTES:
             return False
         if not self.leased:
             return True
