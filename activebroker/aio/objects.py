@@ -288,13 +288,23 @@ class Fabric(ClosingWrapper[blocking.Fabric]):
     stop_broker = awaited(blocking.Fabric.stop_broker)
     balance = opening(blocking.Fabric.balance, Balancing)
 
-    async def derive(self, parents: Sequence[Channel], filter: object, **options: Any) -> Channel:
+    async def derive(
+        self,
+        parents: Sequence[Channel],
+        filter: object,
+        *,
+        at: str | SparkPlace = "consumer",
+        name: str | None = None,
+        keep: bool = False,
+        lease: float | None = None,
+    ) -> Channel:
         """Derive a channel from several parents, as `activebroker.Fabric.derive` does."""
         given: Any = parents
         if isinstance(parents, list | tuple):
             given = [each.sync if isinstance(each, Channel) else each for each in parents]
         made = await self._calls.run(
-            lambda: self.sync.derive(given, filter, **options), blocking.Channel.close
+            lambda: self.sync.derive(given, filter, at=at, name=name, keep=keep, lease=lease),
+            blocking.Channel.close,
         )
         return Channel(made, self._calls)
 

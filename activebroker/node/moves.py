@@ -271,9 +271,11 @@ class Moves:
                 refused = Refused(move, self._context.here, why)
                 self._context.send(self._context.directory, refused, ())
 
-        if move in self._destinations:  # the machine sees a hand-over when its state is here
-            key, sources = ("destination", move, there), (there, self._context.directory)
-            self._plane.blocks.fetch(key, blocks_of(body.state), sources, arrived)
+        # The machine sees a hand-over when its state is here.
+        at = self._destinations.get(move)
+        names = blocks_of(body.state) if at and there in at.machine.plan.origins else ()
+        sources = there, self._context.directory
+        self._plane.blocks.fetch(("destination", move, there), names, sources, arrived)
 
     def _end(self, end: Cancel | End) -> None:
         move, cancelled = end.move, isinstance(end, Cancel)

@@ -462,8 +462,12 @@ class Runtime:
         outlet = self._node.plane.outlets.get(outlet_id)
         buffer = self._buffers.get(outlet_id)
         if outlet is not None and buffer is not None and not self._node.orphaned:
+            published = buffer.published
             while outlet.ready and (batch := buffer.take()) is not None:
                 self._handle(BatchPublished(outlet_id, batch))
+                if buffer.taken > published:  # a publisher may never pause: all else has a turn
+                    self._filled.append(outlet_id)
+                    break
         if outlet_id in self._draining and (buffer is None or buffer.empty):
             self._handle(SupplierDrained(outlet_id, self._draining.pop(outlet_id)))
 

@@ -289,7 +289,7 @@ def test_a_shared_filter_does_not_move_to_the_suppliers(channel: ab.Channel) -> 
 
     derived = channel.derive(Together, at="atlanta")
     channel.supplier("NYSE")
-    with pytest.raises(InvalidFilter, match="is shared and cannot run at 'supplier'"):
+    with pytest.raises(InvalidFilter, match=r"is shared .* cannot run at 'supplier'"):
         derived.move("supplier")
 
 

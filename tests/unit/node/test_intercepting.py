@@ -142,7 +142,7 @@ def test_it_does_not_move_before_that_and_ends_without() -> None:
     bench.it.snapshot_taken({})
     assert bench.work() is None
     bench.it.inlet.close([10])
-    assert bench.work() == SnapshotStage(7) and bench.it.state.name == "CAPTURING"
+    assert bench.work() == SnapshotStage(7, last=True) and bench.it.state.name == "CAPTURING"
 
 
 @pytest.mark.parametrize(

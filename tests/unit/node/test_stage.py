@@ -161,7 +161,7 @@ def test_a_hand_over_takes_what_was_not_filtered(python: Bench) -> None:
     python.stage.capture()
     assert python.stage.pump() is None, "the work in hand goes first"
     python.stage.done(result(1))
-    assert python.stage.pump() == SnapshotStage(1)
+    assert python.stage.pump() == SnapshotStage(1, last=True)
     buffer = python.stage.take_buffer()
     assert [(supplier, groups(item)) for supplier, item in buffer] == [
         ("A", [2]),

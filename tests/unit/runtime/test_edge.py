@@ -29,6 +29,7 @@ from activebroker.node.effects import (
     Deliver,
     Depart,
     DrainSupplier,
+    DropBlocks,
     Effect,
     EndSubscription,
     EndSupplier,
@@ -38,6 +39,8 @@ from activebroker.node.effects import (
     Knock,
     LeaveFabric,
     LoadStage,
+    ReadAhead,
+    ReadBlock,
     ReadLog,
     Reply,
     RestoreStage,
@@ -46,6 +49,7 @@ from activebroker.node.effects import (
     SetTimer,
     ShowFailures,
     SnapshotStage,
+    StoreBlock,
     SwitchSubscription,
     Transmit,
     UnloadStage,
@@ -252,6 +256,25 @@ def test_a_batch_that_cannot_be_delivered_costs_its_subscription(
         assert next(iter(good)).content == Tick(2)
 
 
+def test_a_publisher_that_never_pauses_does_not_keep_its_node_from_all_else(
+    fabric: ab.Fabric, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    supplier, enough = fabric.channel("ticks", Tick).supplier(), threading.Event()
+    take = supplier._buffer.take
+
+    def take_after_one_more() -> Any:
+        if not enough.is_set():
+            supplier.publish(Tick(1))
+        return take()
+
+    monkeypatch.setattr(supplier._buffer, "take", take_after_one_more)
+    supplier.publish(Tick(1))
+    try:
+        assert fabric.status(timeout=30)["channels"]
+    finally:
+        enough.set()
+
+
 def test_for_each_effect_it_is_settled_what_its_failure_costs() -> None:
     """Those of one stage cost that, a delivery its subscription, and all others the node."""
     stage: dict[type[Any], Any] = {
@@ -267,6 +290,7 @@ def test_for_each_effect_it_is_settled_what_its_failure_costs() -> None:
     node: set[type[Any]] = {
         Transmit, ForgetPeer, Knock, EndSubscription, DrainSupplier, EndSupplier, ResumeOutlet,
         UnloadStage, LeaveFabric, ShowFailures, Reply, SetTimer, CancelTimer, Depart,
+        StoreBlock, ReadBlock, DropBlocks, ReadAhead,
     }  # fmt: skip
     assert instead(SwitchSubscription(1, 2), {}, Planted()) == [InletClosed(2)]
     assert {*stage, LoadStage, Deliver, SwitchSubscription, *node} == set(Effect.__args__)

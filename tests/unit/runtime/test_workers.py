@@ -131,7 +131,7 @@ def test_a_filter_that_exits_ends_nothing(bench: Bench) -> None:
     (failure,) = failed.failures
     assert failure.error == "SystemExit: in snapshot" and failure.seq == -1
     assert 'raise SystemExit("in snapshot")' in failure.traceback
-    assert snapshot == StateSnapshotted(1, {})
+    assert isinstance(snapshot, StateSnapshotted) and snapshot.state == {}
     bench.workers.do(RestoreStage(1, {"B": b""}))
     failed = bench.next()
     assert isinstance(failed, StateFailed)

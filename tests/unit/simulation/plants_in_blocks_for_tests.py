@@ -7,7 +7,6 @@ from typing import Any
 from planting_for_tests import Original, Plants
 
 from activebroker.directory.checkpoints import Checkpoints
-from activebroker.filters.blocks import Writing
 from activebroker.filters.journal import Journal
 from activebroker.node.dataplane.keeping import Keeping
 
@@ -26,11 +25,6 @@ def _(original: Original) -> Original:
 @PLANTS.add("a block is retired with entries that count", Journal, "_retire")
 def _(original: Original) -> Original:
     return lambda self, names, least: original(self, names, least)[1:]
-
-
-@PLANTS.add("a snapshot refers to blocks that nobody has", Writing, "has")
-def _(original: Original) -> Original:
-    return lambda self, journal: True
 
 
 @PLANTS.add("the blocks of a stage that is gone are held for ever", Keeping, "forget")

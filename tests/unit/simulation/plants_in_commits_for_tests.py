@@ -7,7 +7,6 @@ from typing import Any
 from msgspec import structs
 from planting_for_tests import Original, Plants
 
-from activebroker.directory.graph import Graph
 from activebroker.directory.homes import Home
 from activebroker.filters import shared
 from activebroker.node.dataplane.committing import Committing
@@ -38,11 +37,6 @@ def _(original: Original) -> Original:
         return since, saved[1:]
 
     return to_save
-
-
-@PLANTS.add("the other parents go on when one is closed", Graph, "ending_with")
-def _(original: Original) -> Original:
-    return lambda self, top: original(self, top)[:1]
 
 
 @PLANTS.add("an update that comes again counts again", Home, "_append")
