@@ -24,22 +24,26 @@ def copy_ahead(
     nodes: list[str],
     streams: Mapping[str, str],
     until: float,
-    then: Callable[[], None],
+    then: Callable[[bool], None],
     rounds: int = ROUNDS,
 ) -> None:
-    """Copy to `nodes`, and `then` go on; at the time `until` at the latest. `streams` tells at
+    """Copy to `nodes`, and `then` go on; at the time `until` at the latest. It is told whether
+    the first round has succeeded, if there was one. `streams` tells at
     which node a supplier's stream goes on, by default at the first."""
     checkpoint, patience = channel.checkpoint, until - context.now
     if checkpoint is None or not rounds or patience <= 0 or not blocks_of(checkpoint.state):
-        then()
+        then(True)
         return
     errors: list[ActiveBrokerError | None] = []
 
     def answered(_: object, error: ActiveBrokerError | None) -> None:
         errors.append(error)
-        if len(errors) == len(nodes):
-            over = any(errors) or channel.checkpoint is checkpoint
-            copy_ahead(context, channel, nodes, streams, until, then, 0 if over else rounds - 1)
+        if len(errors) < len(nodes):
+            return
+        if any(errors) or channel.checkpoint is checkpoint:
+            then(not any(errors) or rounds < ROUNDS)
+        else:
+            copy_ahead(context, channel, nodes, streams, until, then, rounds - 1)
 
     for node in nodes:
         states = checkpoint.state.items()

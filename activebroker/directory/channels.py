@@ -6,7 +6,6 @@ import logging
 
 from activebroker.core.errors import (
     ActiveBrokerError,
-    Closed,
     InvalidFilter,
     InvalidSubscription,
     LogUnavailable,
@@ -92,8 +91,8 @@ class Channels:
                     "channel(name, object) for any picklable object."
                 )
             channel = self._graph.channels[body.name] = Root(body.name, body.type)
-        elif channel.closed:
-            raise Closed(f"Channel {body.name!r} was closed.{channel.ended}")
+        else:
+            channel = channel_named(self._graph, body.name)
         if body.type is not None:
             add_version(channel, body.type)
         return channel.info

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 
 from activebroker.directory.checkpoints import Checkpoints
 from activebroker.directory.context import Context
@@ -106,7 +107,7 @@ class Endings:
         flows = tuple(flow.id for flow in self._graph.into(inlet.id))
         return inlet.node, CloseInlet(inlet.id, flows)
 
-    def _forget(self, tops: list[Channel]) -> Change:
+    def _forget(self, tops: Sequence[Channel]) -> Change:
         """Take closed channels and all below them out of the picture."""
         for channel in self._graph.subtree(*tops):
             channel.closed = True
@@ -343,9 +344,8 @@ class Endings:
         it."""
         log.warning("channel %r ends: %s", top.name, reason)
         calls: Calls = []
-        tops = self._graph.ending_with(top)
-        for channel in self._graph.subtree(*tops):
-            assert isinstance(channel, Derived)
+        tops = [each for each in self._graph.ending_with(top) if isinstance(each, Derived)]
+        for channel in (*tops, *self._graph.below(*tops)):
             channel.ended = f" {reason}"
             stages = channel.stages.values()
             calls += [(stage.node, Undeploy(stage.id, True)) for stage in stages]
@@ -357,7 +357,6 @@ class Endings:
             calls += [(inlet.node, AbandonInlet(inlet.id, reason)) for inlet in consumers]
         # The channel may have no stage now, and `stop_feeding` has not been called for it then.
         for first in tops:
-            assert isinstance(first, Derived)
             outlets = first.parent.outlets.values()
             calls += [(each.node, ForgetSubscriber(each.id, first.name)) for each in outlets]
         yield from self._wiring.tidy(calls)

@@ -101,7 +101,9 @@ class Graph:
 
     def family(self, channel: Channel) -> list[Root]:
         """The root of a channel, and those that are tied to it by filters with several parents."""
-        ties = [(each.root, each.junction) for each in self.derived if each.junction]
+        ties = [
+            (each.root, each.junction) for each in self.derived if each.junction and not each.closed
+        ]
         roots = [channel.root]
         for root in roots:
             roots += {r: None for tie in ties if root in tie for r in tie if r not in roots}
@@ -111,7 +113,11 @@ class Graph:
         """The uppermost of the channels that end with one. A filter with several parents ends with
         any of them, and all its branches do."""
         below = self.subtree(top)
-        joins = [each for each in below if isinstance(each, Derived) and each.branches]
+        joins = [
+            each
+            for each in below
+            if isinstance(each, Derived) and each.branches and not each.closed
+        ]
         others = [branch for each in joins for branch in each.branches if branch not in below]
         return [*([] if top in joins else [top]), *others]
 

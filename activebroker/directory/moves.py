@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 
 from activebroker.core.errors import InvalidFilter, MoveFailed, UnknownPlace
 from activebroker.directory.ahead import copy_ahead
@@ -33,6 +32,7 @@ from derivation.protocol import Finish, Outcome, Prepared, Refused, Started
 from derivation.story import held_up_by
 
 PATIENCE = 2.0  # seconds for a party of an overdue move to say which parties it waits for
+NOT_COPIED = "its state was not copied ahead in time; try again, or with a longer timeout"
 
 
 class Moves:
@@ -55,40 +55,47 @@ class Moves:
 
     def before_its_turn(self, body: Move, then: Callable[[], None], done: Done) -> None:
         """Copy a large state ahead before a move is queued, since other changes wait for a move.
-        `done` is told if the destination is lost meanwhile."""
-        channel = self._graph.channels.get(body.channel)
-        node = body.node if body.to in (CONSUMER, SPARK) else body.to
+        `done` is told if that fails."""
+        channel, own = self._graph.channels.get(body.channel), body.to in (CONSUMER, SPARK)
+        node = body.node if own else body.to
         member = self._members.get(node)
-        if not isinstance(channel, Derived) or member is None or node in dict(channel.places):
+        fits = member is not None and (own or member.is_broker)
+        if not (fits and isinstance(channel, Derived)) or node in dict(channel.places):
             then()
             return
 
-        def copied() -> None:
-            if self._members.get(node) is member:
+        def copied(whole: bool) -> None:
+            if self._members.get(node) is member and whole:
                 then()
             else:
-                stays = f"Channel {channel.name!r} stays where it was"
-                done(None, MoveFailed(f"{stays}: {node!r} was lost."))
+                why = NOT_COPIED if self._members.get(node) is member else f"{node!r} was lost"
+                done(None, MoveFailed(f"Channel {body.channel!r} stays where it was: {why}."))
 
         copy_ahead(self._context, channel, [node], {}, self._context.now + body.patience, copied)
 
     def answered(self, body: Prepared | Refused | Started) -> None:
         """Give a move the answer of a party. The last one that is prepared waits until a large
         state has been copied ahead: only now a filter at its suppliers has a checkpoint."""
-        then = partial(self._queue.move_on, body.move, body)
         planned = self._queue.planned.get(body.move)
-        if (
+        if not (
             isinstance(body, Prepared)
             and planned is not None
             and isinstance(planned.channel, Derived)
             and planned.machine.state is InitiatorState.PREPARING
             and planned.machine.waiting_for == (body.party,)
         ):
-            nodes, streams = list(planned.plan.destinations), dict(planned.plan.suppliers)
-            until = (self._context.now + planned.deadline) / 2
-            copy_ahead(self._context, planned.channel, nodes, streams, until, then)
-        else:
-            then()
+            self._queue.move_on(body.move, body)
+            return
+        nodes, streams = list(planned.plan.destinations), dict(planned.plan.suppliers)
+
+        def copied(whole: bool) -> None:
+            self._queue.move_on(
+                body.move, body if whole else Refused(body.move, nodes[0], NOT_COPIED)
+            )
+
+        # Before the move's own deadline, which would blame the party that has answered.
+        until = planned.deadline - (planned.deadline - self._context.now) / 10
+        copy_ahead(self._context, planned.channel, nodes, streams, until, copied)
 
     def move(self, body: Move) -> Change:
         """Move a derived channel's filter, and then its branches, if it has several parents. Raises
@@ -114,10 +121,6 @@ class Moves:
         parent = channel.parent
         nodes, engine = place_named(self._members, parent, body.to, body.node)
         check_place(channel.envelope, parent, body.to)
-        if channel.junction and body.to in (SUPPLIER, SPARK):
-            raise InvalidFilter(
-                f"Channel {channel.name!r} is a branch, and goes with its filter: move that."
-            )
         if body.to == SUPPLIER:
             feeds = [outlet for outlet, _ in self._graph.feeds(channel)]
             nodes = list({outlet.node: None for outlet in feeds})

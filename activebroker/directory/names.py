@@ -10,6 +10,7 @@ from activebroker.directory.parts import (
     SPARK,
     SUPPLIER,
     Channel,
+    Derived,
     Junction,
     Outlet,
 )
@@ -24,6 +25,11 @@ def channel_named(graph: Graph, name: str) -> Channel:
         raise UnknownChannel(f"There is no channel {name!r}." + suggestion(name, open_names(graph)))
     if channel.closed:
         raise Closed(f"Channel {name!r} was closed.{channel.ended}")
+    if isinstance(channel, Derived) and channel.junction:
+        raise UnknownChannel(
+            f"{name!r} is a branch of a filter with several parents, and only that filter takes "
+            f"its events: derive a channel of your own from {channel.parent.name!r}."
+        )
     return channel
 
 

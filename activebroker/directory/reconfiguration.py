@@ -35,7 +35,7 @@ def reconfigure(context: Context, wiring: Wiring, body: Reconfigure) -> Change:
     channel = channel_named(graph, body.channel)
     if not isinstance(channel, Derived):
         raise InvalidFilter(f"Channel {channel.name!r} is not derived: it has no filter.")
-    if channel.branches or channel.junction:
+    if channel.branches:
         raise InvalidFilter(f"The filter of channel {channel.name!r} has several parents.")
     feeds = [(outlet, flows) for outlet, flows in graph.feeds(channel) if flows]
     relays = [relay for outlet, _ in feeds if (relay := graph.relay_at(outlet)) is not None]

@@ -29,6 +29,7 @@ class Journal:
 
     def __init__(self, data: dict[Any, Any]) -> None:
         self.data = data
+        self.owner: Callable[[], object] = lambda: None  # a weak reference to what has `data`
         self.changed: dict[Any, None] = {}
         self.blocks: dict[str, _Block] = {}  # by name, the oldest first
         self._gone: list[Any] = []
@@ -103,7 +104,10 @@ class Journal:
         self._homes.update(dict.fromkeys(keys, name))
 
     def dismantle(self) -> None:
-        """Empty the dict one entry at a time: to free it at once holds up all other threads."""
+        """If nothing has the dict any more, empty it one entry at a time: to free it at once holds
+        up all other threads."""
+        if self.owner() is not None:
+            return
         for table in (self.data, self._ranks, self._homes, self.blocks):
             while table:
                 table.popitem()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import weakref
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping
 from datetime import date, datetime, timedelta
 from decimal import Decimal
@@ -40,7 +41,7 @@ class StateDict(MutableMapping[K, V]):
     StateDict({'IBM': 1, 'SAP': 1})
     """
 
-    __slots__ = ("_data", "_journal")
+    __slots__ = ("__weakref__", "_data", "_journal")
 
     def __init__(self, entries: Mapping[K, V] | Iterable[tuple[K, V]] = (), /) -> None:
         self._data: dict[K, V] = dict(entries)
@@ -110,8 +111,11 @@ class StateDict(MutableMapping[K, V]):
         if journal is None or not writing.has(journal):
             journal = Journal(self._data)
         last = writing.write(journal)
-        self._journal = journal
+        self._keep(journal)
         return last
+
+    def _keep(self, journal: Journal) -> None:
+        self._data, self._journal, journal.owner = journal.data, journal, weakref.ref(self)
 
 
 def _read(last: str, length: int) -> StateDict[Any, Any]:
@@ -121,8 +125,7 @@ def _read(last: str, length: int) -> StateDict[Any, Any]:
             "other purposes, pickle dict(it)."
         )
     made: StateDict[Any, Any] = StateDict()
-    made._journal = journal_of(last)
-    made._data = made._journal.data
+    made._keep(journal_of(last))
     if len(made) != length:
         raise InvalidFilter(
             f"A StateDict of {length:,} entries has come back with {len(made):,}: its keys have to "

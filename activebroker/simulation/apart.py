@@ -29,11 +29,21 @@ from activebroker.simulation.scenario import (
 from activebroker.simulation.trees import with_a_tree
 
 STATELESS = (1, 5)  # of the filters that are derived: one that is exact, and one that is not
+# Seeds from 1, 2, 3 and 4 times this on all have one kind of filter: with several parents, and with
+# an eventual, a sequential and a leased object.
+AIMED = 1_000_000_000
 Drawn = tuple[tuple[Step, ...], tuple[Fault, ...]]
 
 
 def vary(scenario: Scenario) -> Scenario:
     """The scenario, or one of a rare kind that is made of it."""
+    if 1 <= (kind := scenario.seed // AIMED) <= 4:
+        rng = random.Random(f"committing {scenario.seed}")
+        return committing(
+            rng,
+            replace(scenario, options=replace(scenario.options, roots=2 if kind == 1 else 1)),
+            kind - 1,
+        )
     plain, scenario = scenario, _vary(scenario)
     rng = random.Random(f"chained {scenario.seed}")
     if (scenario.steps, scenario.faults) == (plain.steps, plain.faults) and rng.random() < 0.3:
@@ -84,7 +94,7 @@ def adapting(rng: random.Random, scenario: Scenario) -> Scenario:
     return Scenario(scenario.seed, options, steps, (*others, *deaths))
 
 
-def committing(rng: random.Random, scenario: Scenario) -> Scenario:
+def committing(rng: random.Random, scenario: Scenario, filter: int | None = None) -> Scenario:
     """A filter has several parents, or shared objects; it moves, and its broker may die."""
     options, pick = scenario.options, rng.choice
     if options.rejoining or options.supervised or options.lease:
@@ -100,6 +110,8 @@ def committing(rng: random.Random, scenario: Scenario) -> Scenario:
         Step(0.0, "open supplier", number(), number()),
         Step(begin, "derive committing", number(), number(), number(), place, pick((1, 1, 2, 3))),
     ]
+    if filter is not None:
+        found[1] = replace(found[1], choice=filter)
     for _ in range(pick((2, 3, 4)) if options.blob < HEAVY else 1):
         found.append(Step(begin + turn, "publish", 0, number(), pick((1, 1, 2)), 0, 5, over))
     for _ in range(pick((0, 1, 1, 2))):

@@ -169,6 +169,11 @@ def test_with_asyncio() -> None:
         (lambda f, p: f.derive(p, Both).reconfigure(a=1), errors.InvalidFilter, "further parent"),
         (lambda f, p: f.derive(p, Both, at=["atlanta"]), errors.InvalidName, "at: expected a text"),
         (lambda f, p: f.derive(p, Both, at="atlanto"), errors.UnknownPlace, "atlanta"),
+        (
+            lambda f, p: f.channel(f.derive(p, Both).name + "/orders"),
+            errors.UnknownChannel,
+            "is a branch",
+        ),
         (lambda f, p: p[0].derive(p), errors.InvalidFilter, "For several parents"),
         (lambda f, p: f.split(["atlanta"], to="dallas"), errors.InvalidName, "broker: expected"),
         (

@@ -206,3 +206,13 @@ def test_to_compare_two_snapshots_costs_what_has_changed() -> None:
         assert len(before) < 200 and place.filter.snapshot() == before
         place.filter.state[1] = b""
         assert place.filter.snapshot() != before
+
+
+@pytest.mark.parametrize("kept", [False, True])
+def test_the_end_of_a_filter_empties_only_a_dict_that_nothing_else_has(kept: bool) -> None:
+    place = Place(StateDict({1: 2}))
+    place.take()
+    elsewhere, data = place.filter.state if kept else None, place.filter.state._data
+    place.filter.state = None
+    place.states.close()
+    assert data == ({1: 2} if elsewhere is not None else {})
