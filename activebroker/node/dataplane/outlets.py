@@ -122,7 +122,11 @@ class Outlets:
         """Begin a flow; return how far its outlet had come before it.
 
         `retains`: retain what the subscriber has not acknowledged, even if it does not recover.
+
+        Raises ProtocolError if the flow closes a circle here, in which events would go for ever.
         """
+        if spec.target == self._context.here and self._leads_to(spec.inlet, spec.outlet):
+            raise ProtocolError(f"Flow {spec.id} would lead the events of a stage back to it.")
         outlet = self._plane.outlets.get(spec.outlet)
         if outlet is not None and outlet.spared.pop(spec.id, 0) is None:
             return {}
@@ -156,6 +160,18 @@ class Outlets:
             end = FlowEnded(spec.id, spec.inlet, finished, error)
             self._carry(OutFlow(spec), end)
         return before if spec.log is None else {}  # else the subscriber begins before
+
+    def _leads_to(self, first: int, last: int) -> bool:
+        """Whether events get from one stage to the outlet of another, within this node."""
+        reached, ahead = {first}, [first]
+        while ahead and last not in reached:
+            if (stage := self._plane.stages.get(ahead.pop())) is not None:
+                flows = (each.spec for each in stage.outlet.flows.values())
+                ahead += (
+                    new := {f.inlet for f in flows if f.target == self._context.here} - reached
+                )
+                reached |= new
+        return last in reached and first in self._plane.stages
 
     def _began(self, spec: FlowSpec, before: Offsets) -> Offset | None:
         """Where a supplier's stream was when a subscriber came, if that is known."""

@@ -20,6 +20,7 @@ from activebroker.protocol.flows import (
     FlowOpened,
     StreamEnded,
 )
+from activebroker.protocol.specs import StageSpec
 
 
 @pytest.fixture
@@ -149,3 +150,14 @@ def test_the_end_of_a_stream_is_behind_what_was_published(parts: Parts) -> None:
     parts.outlets.publish(1, chunk(1))
     parts.outlets.close(1, finished=True)
     assert [type(body) for _, body in parts.take()] == [StreamEnded, FlowEnded]
+
+
+@pytest.mark.parametrize("length", [1, 2, 5])
+def test_flows_in_a_circle_are_refused(length: int) -> None:
+    parts = Parts()
+    for id in range(length):
+        parts.stages.open(StageSpec(id, "notes", "python", None, "owner"))
+    for id in range(1, length):
+        parts.outlets.open_flow(flow(10 + id, "here", outlet=id - 1, inlet=id))
+    with pytest.raises(ProtocolError, match="back to it"):
+        parts.outlets.open_flow(flow(10, "here", outlet=length - 1, inlet=0))

@@ -52,6 +52,8 @@ def _(original: Original) -> Original:
         left = source not in self.members
         if left:
             self.members[source] = Member(source, source, True, 0)
+            for channel in self.graph.derived:
+                channel.fenced = 0  # which would keep it out, too
         original(self, source, body)
         if left:
             del self.members[source]
