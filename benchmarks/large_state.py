@@ -12,7 +12,6 @@ replaced.
 from __future__ import annotations
 
 import argparse
-import functools
 import hashlib
 import itertools
 import json
@@ -29,30 +28,24 @@ from processes import Worker, workers
 from rich.console import Console
 from rich.progress import track
 from rich.table import Table
-from steady import RATE, Counted, Reading, broker, consume, supply
+from steady import RATE, Reading, broker, consume, supply
 
 import activebroker as ab
 
 ENTRY = 1000  # bytes
-NOISE = 1 << 24  # bytes, of which entries are cut
 WATCHED = 8  # spans without a move, in which checkpoints and gaps are measured
 SETTLED = 180.0  # seconds within which the first checkpoint is stored
 STRIDE = 7919  # a prime: changes go all over the state
 
 
-@functools.cache
-def noise() -> bytes:
-    return hashlib.shake_128().digest(NOISE + ENTRY)
-
-
 def entry(number: int) -> bytes:
-    return noise()[(first := number * STRIDE % NOISE) : first + ENTRY]
+    return (label := b"%d " % number) + hashlib.shake_128(label).digest(ENTRY - len(label))
 
 
 class Remembering(ab.FIFOFilter):
-    """Counts, and replaces a hundredth of its entries each second; it checks those it replaces."""
+    """Counts, and replaces a hundredth of its entries each second; it checks the count, and the
+    entries that it replaces."""
 
-    output = Counted
     on_error = "stop"
 
     def __init__(self, entries: int) -> None:
@@ -66,13 +59,14 @@ class Remembering(ab.FIFOFilter):
         self.state.update((key, entry(firsts[key])) for key in range(self.entries))
 
     def enqueue(self, event: ab.Event) -> None:
+        assert event.content.number == self.count
         self.count += 1
         if self.changes < self.count * self.entries // (100 * RATE):
             key = self.changes * STRIDE % self.entries
-            assert self.state[key] == entry(self.changes - self.entries)
+            assert self.state[key].startswith(b"%d " % (self.changes - self.entries))
             self.state[key] = entry(self.changes)
             self.changes += 1
-        super().enqueue(event.replace(Counted(event.content.number, self.count)))
+        super().enqueue(event)
 
 
 class Run:
@@ -197,9 +191,9 @@ def main() -> None:
                 kills = options.kills if megabytes == options.megabytes[0] else 0
                 results[megabytes]["kills"] = [run.kill(number) for number in range(kills)]
                 run.end()
+                if options.json:  # after each, since a large one takes long
+                    options.json.write_text(json.dumps(results, indent=2))
     show(results, out)
-    if options.json:
-        options.json.write_text(json.dumps(results, indent=2))
 
 
 if __name__ == "__main__":

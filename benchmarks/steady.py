@@ -78,7 +78,8 @@ class Arrivals:
     def take(self, batch: Any, gaps: bool = False) -> None:
         now = time.monotonic()
         numbers = batch.columns["number"].to_numpy()
-        counts = batch.columns["count"].to_numpy()
+        counted = "count" in batch.columns.schema.names  # else the filter checks its count itself
+        counts = batch.columns["count"].to_numpy() if counted else numbers + 1
         first = int(numbers[0])
         if gaps and first > self.expected:
             self.missing += first - self.expected

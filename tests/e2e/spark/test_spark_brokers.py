@@ -84,6 +84,8 @@ trades = fabric.channel("trades", Trade)
 door.shutdown(socket.SHUT_RDWR)
 door.close()
 """
+# Seconds for a driver to answer: it may start a session, and then wait for a task.
+STARTING = PATIENCE + START
 OURS = "place = SparkPlace()"
 OWN = "place = SparkPlace(own({master!r}))"
 COUNTED = "counted = trades.derive(Count, at=place, name='counted')"
@@ -198,8 +200,7 @@ def until(true: Callable[[], object], patience: float = PATIENCE) -> None:
 
 def ask(program: Program, expression: str) -> Any:
     program.tell(expression)
-    # It may start a session, and then wait for a task, before it answers or gives up.
-    return json.loads(program.line(PATIENCE + START))
+    return json.loads(program.line(STARTING))
 
 
 def javas(program: Program) -> list[psutil.Process]:
@@ -248,7 +249,7 @@ def test_kills_cost_no_event(
     kill: Callable[[Stage, Program], None], place: str, stage: Stage, request: pytest.FixtureRequest
 ) -> None:
     driver = stage.driver(place, COUNTED, "say()")
-    driver.line()
+    driver.line(STARTING)
     subscription = stage.listen()
     pauses: list[float] = []
     returns: list[float] = []
@@ -258,7 +259,7 @@ def test_kills_cost_no_event(
             pauses.append(stage.pause_at(partial(kill, stage, driver)))
             if kill is kill_driver:
                 driver = stage.driver(place, "say()")
-                driver.line()
+                driver.line(STARTING)
             assert ask(driver, "fabric.channel('counted').move(place)") is None
             returns.append(time.monotonic() - began)
             assert stage.place() in stage.brokers()
@@ -271,7 +272,7 @@ def test_kills_cost_no_event(
 @pytest.mark.table
 def test_moves_to_and_from_spark(stage: Stage) -> None:
     driver = stage.driver("place = SparkPlace(tasks=2)", COUNTED, "say()")
-    driver.line()
+    driver.line(STARTING)
     first, second = sorted(stage.brokers())
     subscription = stage.listen()
     with stage.trades.supplier("NYSE") as supplier, Feeding(supplier) as feeding:
@@ -296,7 +297,7 @@ def test_moves_to_and_from_spark(stage: Stage) -> None:
 
 def test_what_is_to_run_again_and_what_is_not(stage: Stage) -> None:
     driver = stage.driver("place = SparkPlace()", COUNTED, "say()")
-    driver.line()
+    driver.line(STARTING)
     (name,) = stage.brokers()
     with pytest.raises(UnknownPlace, match="no broker 'here' to stop"):
         stage.fabric.stop_broker("here")
@@ -334,7 +335,7 @@ def test_what_is_to_run_again_and_what_is_not(stage: Stage) -> None:
 @pytest.mark.table
 def test_where_tasks_cannot_join_a_job_runs_for_each_micro_batch(stage: Stage) -> None:
     driver = stage.driver(FORWARDED, OURS, COUNTED, "say()")
-    driver.line()
+    driver.line(STARTING)
     assert re.search(r"since tasks cannot join the fabric: .*tcp://127\.0\.0\.1", stage.log())
     assert not stage.brokers() and stage.place() == "spark"
     subscription = stage.listen()
@@ -347,7 +348,7 @@ def test_where_tasks_cannot_join_a_job_runs_for_each_micro_batch(stage: Stage) -
 @pytest.mark.table
 def test_where_no_broker_can_be(stage: Stage) -> None:
     driver = stage.driver("say()")
-    driver.line()
+    driver.line(STARTING)
     said = ask(driver, "trades.derive(Count, at=SparkPlace(tasks=3))")
     assert said.startswith("SparkUnavailable: 3 brokers need as many slots, and Spark has 2 at")
     for wrong in ("0", "True", "'2'"):
