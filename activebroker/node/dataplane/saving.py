@@ -51,7 +51,7 @@ class Saving:
         self.blocks: tuple[str, ...] = ()  # of the last state, if that is large
         self.unheld = 0  # the `HoldBlocks` that the checkpoint under way waits for
         self._rarity = 1.0
-        self._urged = False
+        self._urged = self._outdated = False
         self._owed = 0  # checkpoints that have to be stored before the filter goes on
 
     def begin_to_recover(self, sent: Offsets) -> None:
@@ -66,7 +66,9 @@ class Saving:
         self.change = self._owed = self.unheld = 0
         self.blocks = ()
         self._first.clear()
-        if self.state is not SavingState.TAKING:  # else `taken` ends it
+        # A snapshot under way may refer to blocks that nobody keeps from now on: `taken` drops it.
+        self._outdated = self.state is SavingState.TAKING
+        if not self._outdated:
             self.state, self._checkpoint = SavingState.IDLE, None
 
     def first(self, upto: Offsets) -> None:
@@ -153,8 +155,8 @@ class Saving:
     ) -> None:
         """The driver has taken the filter's state, between two pieces of work. `output`: see
         `Committing.to_save`."""
-        if not self.recovers:
-            self.state = SavingState.IDLE
+        if self._outdated or not self.recovers:
+            self.state, self._outdated = SavingState.IDLE, False
             return
         self.change = change
         self.state = SavingState.ACKNOWLEDGING

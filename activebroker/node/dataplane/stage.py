@@ -364,7 +364,7 @@ class Stage:
     def _change(self, beside: Collection[str]) -> Effect | None:
         """What the driver has to do for a change of the filter, if it is time for that."""
         changing = self.changing
-        if changing is None or not self.settled:
+        if changing is None or (self.committing is not None and self.committing.unsent):
             return None
         if changing.envelope is None:
             if changing.due(self.saving.inputs, self.inlet.flows, self._inbox):

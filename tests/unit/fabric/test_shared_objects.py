@@ -75,6 +75,27 @@ def test_what_is_read_of_a_shared_object_is_no_constant(fabric: ab.Fabric) -> No
     assert got == [Sale(5), Sale(3)] and str(derived.extraction.predicate) == "TRUE"  # type: ignore[union-attr]
 
 
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("at", ["supplier", "atlanta"])
+def test_it_is_reconfigured_while_it_updates(fabric: ab.Fabric, mode: Any, at: str) -> None:
+    class Weighing(ab.FIFOFilter):
+        parameters, weight = ("weight",), 1
+        total = ab.Shared(0, mode)
+
+        def enqueue(self, event: ab.Event) -> None:
+            self.total.update(self.weight)
+
+    sales = fabric.channel("sales", Sale)
+    derived, supplier = sales.derive(Weighing, at=at), sales.supplier()
+    with derived.subscribe() as events:
+        supplier.publish_batch([Sale(1)] * 500)
+        derived.reconfigure(weight=1000)
+        supplier.publish_batch([Sale(1)] * 3)
+        sales.close()
+        assert not list(events)
+    assert derived.shared("total") == 3500
+
+
 def test_the_instances_of_a_keyed_filter_share_it(fabric: ab.Fabric) -> None:
     class Keys(ab.KeyedFilter):
         key = "amount"

@@ -16,6 +16,7 @@ from activebroker.node.dataplane.stage import Stage
 from activebroker.node.effects import RunStage, SnapshotStage
 from activebroker.protocol.flows import FlowEnded, StreamEnded
 from activebroker.protocol.specs import Checkpoint, FlowSpec, StageSpec
+from derivation.protocol import InBlocks
 
 STATE = {"A": b"state"}
 SOURCE = ("source", 90, "late")  # node, outlet, and whom it keeps events for
@@ -307,3 +308,12 @@ def test_a_checkpoint_that_is_no_longer_wanted_is_dropped(alone: Bench) -> None:
     assert alone.saving.state is SavingState.IDLE and alone.saving.to_send() is None
     alone.stage.begin_to_recover({})
     assert alone.stage.pump() == SnapshotStage(1), "and the next one is taken"
+
+
+def test_a_snapshot_from_before_the_directory_forgot_the_filter_is_taken_again() -> None:
+    saving = Bench().saving
+    saving.begin()
+    saving.recover_no_more()
+    saving.begin_to_recover({})
+    saving.taken({"A": InBlocks(b"", ("of an earlier snapshot",), ())})
+    assert saving.to_send() is None and saving.blocks == () and saving.due
