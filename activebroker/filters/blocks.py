@@ -140,7 +140,7 @@ class States:
                 states[stream] = InBlocks(data, (), journals) if journals else data
         self._journals = [each for some in writing.journals.values() for each in some]
         whole = self._cut or any(each.hot for each in self._journals)
-        large = sum(map(len, writing.made.values())) >= self._size
+        large = 4 * sum(each.written for each in self._journals) >= self._size
         return Taken(states, writing.made, large and not whole)
 
     def close(self) -> None:

@@ -41,6 +41,7 @@ class Journal:
         self._entries = 16  # that fill a block, going by the last one
         self._credit = 0  # bytes to retire
         self._latest: list[str] = []  # the blocks with the changes of the last write
+        self.written = 0  # bytes of changes, in the last write
         self.hot = False  # many entries that the last write had were in the one before, too
 
     def forget(self, key: Any) -> None:
@@ -64,7 +65,7 @@ class Journal:
         freed = len(gone) * size // self._entries
         sample = kept[:: len(kept) // 32 + 1]
         self.hot = 4 * sum(self._homes[key] in self._latest for key in sample) > len(sample)
-        written = self._append(gone, kept + new, put, size)
+        written = self.written = self._append(gone, kept + new, put, size)
         self._latest = list(self.blocks)[len(old) :] if old else []
         # A small block counts for more than its bytes, or there would be ever more of them.
         least = size // 4

@@ -137,6 +137,17 @@ def test_snapshots_are_divisible_unless_the_same_keys_change(hot: bool, divisibl
     assert place.taken.divisible is divisible
 
 
+@pytest.mark.parametrize(("changing", "divisible"), [(1, False), (8, True)])
+def test_whether_old_blocks_are_retired_does_not_set_the_pace(
+    changing: int, divisible: bool
+) -> None:
+    place = thousands()
+    place.take()
+    for first in range(0, 20 * changing, changing):
+        place.filter.state.update((first + n, bytes([n]) * 100) for n in range(changing))
+        assert place.take().divisible is divisible
+
+
 @pytest.mark.parametrize("shift", [0, 1, 700, -300])
 def test_of_any_other_large_state_only_what_differs_is_new(shift: int) -> None:
     model = random.Random(2).randbytes(100_000)
