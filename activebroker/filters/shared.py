@@ -15,6 +15,7 @@ from functools import reduce
 from typing import Any, Generic, Literal, NoReturn, TypeVar, get_args, overload
 
 from activebroker.core.errors import InvalidFilter
+from activebroker.filters.blocks import set_to
 from activebroker.filters.shipping import dumps, loads
 
 V = TypeVar("V")
@@ -159,11 +160,8 @@ class Replicas:
 
     def during(self, action: Callable[[], V]) -> V:
         """Run user code, whose shared objects these are."""
-        token = _REPLICAS.set(self._all)
-        try:
+        with set_to(_REPLICAS, self._all):
             return action()
-        finally:
-            _REPLICAS.reset(token)
 
     def take(self) -> Update | None:
         """The changes since the last call, if there were any."""
