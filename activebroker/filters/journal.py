@@ -2,7 +2,7 @@
 
 A write adds blocks for what has changed. It also retires old blocks, of twice as many bytes, and
 writes again those of their entries that still count. So the journal stays within about twice the
-size of the dict, and is never written whole again. This is the segment cleaning of Rosenblum and
+size of the dict, without being written whole again. This is the segment cleaning of Rosenblum and
 Ousterhout, "The design and implementation of a log-structured file system" (1992), section 3.3,
 with the oldest segment first.
 """

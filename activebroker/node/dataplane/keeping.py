@@ -126,7 +126,7 @@ class Keeping:
             done()
 
     def drop_ahead(self, channel: str) -> None:
-        """No move has come for what was copied ahead, or it has taken that."""
+        """The time is over for which a copy waits, whether or not a move has taken it."""
         self._blocks.release(("ahead", channel))
         self._context.effects.append(ReadAhead(channel))
 
