@@ -13,9 +13,9 @@ import builtins
 import enum
 import importlib
 import operator
-import sys
 import warnings
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
@@ -25,10 +25,9 @@ from predicate_extract.analysis.bindings import bound_name
 from predicate_extract.analysis.code import MAKERS
 from predicate_extract.analysis.nodes import FunctionNode
 from predicate_extract.analysis.source import SourceFile, parsed
+from predicate_extract.scan.places import is_standard, place_of
 
 _COLLECTIONS = (frozenset, set, tuple, list, dict)
-# Importing one of these does something.
-_UNWELCOME = {"antigravity", "this", "idlelib", "tkinter", "turtle", "turtledemo", "test", "site"}
 _STATIC = (staticmethod, classmethod, property)
 
 
@@ -43,10 +42,10 @@ class NotRun:
 
 
 class Tree:
-    """The modules under a folder. `known`: modules outside it that may be used as they are."""
+    """The modules under some folders. `known`: modules outside that may be used as they are."""
 
-    def __init__(self, root: Path, known: Mapping[str, ModuleType]) -> None:
-        self.root = root
+    def __init__(self, roots: Sequence[Path], known: Mapping[str, ModuleType]) -> None:
+        self._roots = roots
         self._known = known
         self._modules: dict[Path, ModuleType] = {}
 
@@ -57,7 +56,8 @@ class Tree:
         """
         if path not in self._modules:
             text = path.read_text(encoding="utf-8")
-            module = ModuleType(".".join(path.relative_to(self.root).with_suffix("").parts))
+            root = next(filter(path.is_relative_to, self._roots))
+            module = ModuleType(".".join(path.relative_to(root).with_suffix("").parts))
             module.__file__ = str(path)
             self._modules[path] = module  # before its imports, which may lead back to it
             _Reader(self, path, module, parsed(str(path), text)).read()
@@ -65,32 +65,18 @@ class Tree:
 
     def imported(self, name: str, level: int, path: Path) -> Any:
         """What `import name` in a file gives."""
-        if level:
-            folder = path.parent
-            for _ in range(level - 1):
-                folder = folder.parent
-            return self._in_tree(folder, name)
-        if name in self._known:
+        if not level and name in self._known:
             return self._known[name]
-        top = name.partition(".")[0]
-        if top in sys.stdlib_module_names and top not in _UNWELCOME:
+        if not level and is_standard(name):
             try:
                 return importlib.import_module(name)
             except ImportError:
                 return NotRun(name)
-        found = self._in_tree(path.parent, name)
-        return self._in_tree(self.root, name) if isinstance(found, NotRun) else found
-
-    def _in_tree(self, folder: Path, name: str) -> Any:
-        place = folder.joinpath(*name.split(".")) if name else folder
-        for candidate in (place.with_suffix(".py"), place / "__init__.py"):
-            inside = candidate.is_relative_to(self.root)
-            if inside and candidate.is_file():
-                try:
-                    return self.module(candidate)
-                except (SyntaxError, ValueError, OSError):
-                    return NotRun(name)
-        return NotRun(name or str(folder))
+        place = place_of(name, level, path, self._roots)
+        if place is not None and place.is_file():
+            with suppress(SyntaxError, ValueError, OSError):
+                return self.module(place)
+        return NotRun(name or "." * level)
 
 
 class _Reader:

@@ -17,6 +17,7 @@ from predicate_extract.scan.modules import Tree
 from predicate_extract.scan.rules import Hazards, Rule, names_found
 
 _SKIPPED = {"__pycache__", "node_modules", "site-packages"}
+UNREADABLE = (SyntaxError, ValueError, OSError, RecursionError)
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,14 +35,21 @@ class FileFound:
 
 
 def source_files(root: Path) -> list[Path]:
-    """The Python files under a folder; hidden folders and virtual environments are left out."""
+    """The Python files under a folder; hidden folders and virtual environments are left out.
+
+    A folder that cannot be listed is among them, so that whoever reads them tells of it.
+    """
     found: list[Path] = []
-    for folder, folders, names in os.walk(root):
+
+    def unlisted(error: OSError) -> None:
+        found.append(Path(error.filename))
+
+    for folder, folders, names in os.walk(root, onerror=unlisted):
         if "pyvenv.cfg" in names:
             folders.clear()
             continue
         folders[:] = sorted(n for n in folders if not n.startswith(".") and n not in _SKIPPED)
-        found += sorted(Path(folder, name) for name in names if name.endswith(".py"))
+        found.extend(sorted(Path(folder, name) for name in names if name.endswith(".py")))
     return found
 
 
@@ -49,19 +57,21 @@ class Search:
     """Looks through one file after another of a tree, and keeps what later ones need of it.
 
     `known` names modules that the tree may use as they are, and that are imported for it: the one
-    with the base class of filters among them.
+    with the base class of filters among them. `path` are more folders in which helper modules are.
     """
 
-    def __init__(self, root: Path, rules: Sequence[Rule], known: Sequence[str]) -> None:
+    def __init__(
+        self, root: Path, rules: Sequence[Rule], known: Sequence[str], path: Sequence[Path] = ()
+    ) -> None:
         self._rules = rules
-        self._tree = Tree(root, {name: import_module(name) for name in known})
+        self._tree = Tree([root, *path], {name: import_module(name) for name in known})
         self._hazards = Hazards(rules)
 
     def __call__(self, path: Path) -> FileFound:
         try:
             names = names_found(self._rules, path.read_text(encoding="utf-8"))
             module = self._tree.module(path) if names else None
-        except (SyntaxError, ValueError, OSError, RecursionError) as error:
+        except UNREADABLE as error:
             return FileFound(path, error=f"{type(error).__name__}: {error}")
         if module is None:
             return FileFound(path)
