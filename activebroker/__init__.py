@@ -22,6 +22,7 @@ from activebroker.core.errors import ActiveBrokerError
 from activebroker.events import Batch, Event, Precision, Shape, Zone
 from activebroker.fabric import Channel, Fabric, Subscription, Supplier, connect
 from activebroker.filters import Failure, FIFOFilter, KeyedFilter, predicate_of
+from activebroker.filters.folders import NotLoaded, Rules, load_rules
 from activebroker.filters.intercepts import Flow, Load, Subscribers
 from activebroker.filters.shared import Shared
 from activebroker.filters.statedict import StateDict
@@ -44,7 +45,9 @@ __all__ = [
     "Gap",
     "KeyedFilter",
     "Load",
+    "NotLoaded",
     "Precision",
+    "Rules",
     "Shape",
     "Shared",
     "StateDict",
@@ -55,5 +58,6 @@ __all__ = [
     "connect",
     "errors",
     "generate_key",
+    "load_rules",
     "predicate_of",
 ]

@@ -7,6 +7,7 @@ import gc
 import json
 import os
 import secrets
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -31,6 +32,7 @@ from activebroker.core.errors import (
 from activebroker.events import ANY, EventType
 from activebroker.fabric import connect
 from activebroker.filters import FilterSpec, analyse
+from activebroker.filters.folders import search_rules, source_roots
 from activebroker.observe import explanation, hops, placement, report, survey
 from predicate_extract import Extraction
 
@@ -51,6 +53,14 @@ def explain(
             "--type",
             metavar="module:DATACLASS",
             help="The events' type (also FILE.py:DATACLASS): fields that it lacks are errors.",
+        ),
+    ] = None,
+    path: Annotated[
+        list[Path] | None,
+        typer.Option(
+            "--path",
+            metavar="ROOT",
+            help="A folder in which the helper modules of the filters are; may be repeated.",
         ),
     ] = None,
     rules: Annotated[
@@ -94,10 +104,11 @@ def explain(
         return
     if not target:
         raise InvalidFilter("Name a file, a module or a folder; . is this one.")
+    roots = source_roots(path or [])
     if Path(target).is_dir():
         if as_sql:
             raise InvalidFilter("--sql is for filters of a known type, not for a folder.")
-        _explain_folder(Path(target), rules or [], jobs or os.cpu_count() or 1, as_json)
+        _explain_folder(Path(target), roots, rules or [], jobs or os.cpu_count() or 1, as_json)
         return
     if target.endswith(("/", os.sep)):
         raise InvalidFilter(f"There is no folder {target}.")
@@ -105,6 +116,7 @@ def explain(
         raise InvalidFilter("--sql needs the events' type, which tells the columns: --type.")
     if rules:
         raise InvalidFilter("--rules are for a folder; a file is imported, and analysed without.")
+    sys.path[:0] = map(str, roots)
     input_type = ANY if event_type is None else _type(event_type)
     found = load(target)
     filters = filters_in(found) if isinstance(found, ModuleType) else [found]
@@ -154,18 +166,15 @@ def _where(extraction: Extraction, input_type: EventType, dialect: str) -> str:
     return f"-- {extraction.name}: {kept}\nWHERE {text or 'TRUE'}"
 
 
-def _explain_folder(folder: Path, rule_files: list[Path], jobs: int, as_json: bool) -> None:
+def _explain_folder(
+    folder: Path, roots: list[Path], rule_files: list[Path], jobs: int, as_json: bool
+) -> None:
     from activebroker.cli.searching import look_through
-    from predicate_extract.scan.rules import RuleError, load_rules
     from predicate_extract.scan.search import source_files
 
     root = folder.resolve()
     files = source_files(root)
-    try:
-        rules = load_rules(rule_files)
-    except RuleError as error:
-        raise InvalidFilter(str(error)) from error
-    looked = look_through(root, rules, files, jobs)
+    looked = look_through(root, search_rules(rule_files), files, jobs, roots)
     shown = Console(stderr=True)
     progress = Progress(console=shown, transient=True, disable=not shown.is_terminal)
     with progress, _no_collection():

@@ -23,10 +23,10 @@ CHUNK = 5  # files: some hundredths of a second
 
 
 def look_through(
-    root: Path, rules: Sequence[Rule], files: Sequence[Path], jobs: int
+    root: Path, rules: Sequence[Rule], files: Sequence[Path], jobs: int, path: Sequence[Path] = ()
 ) -> Iterator[dict[str, Any]]:
     """Yield what each of `files` holds, in order, in the form of `FileFound.to_dict`; all are under
-    the folder `root`.
+    the folder `root`. `path` are the source roots of their helpers.
 
     Many files are divided among up to `jobs` processes.
 
@@ -34,10 +34,10 @@ def look_through(
     """
     jobs = min(jobs, len(files) // FILES_A_PROCESS)
     if jobs < 2:
-        yield from map(FileFound.to_dict, map(Search(root, rules, KNOWN), files))
+        yield from map(FileFound.to_dict, map(Search(root, rules, KNOWN, path), files))
         return
     spawn = get_context("spawn")  # the caller may have threads
-    with ProcessPoolExecutor(jobs, spawn, _begin, (root, rules, KNOWN)) as pool:
+    with ProcessPoolExecutor(jobs, spawn, _begin, (root, rules, KNOWN, path)) as pool:
         # Ctrl-C goes to all processes of a terminal; only this one is to act on it.
         before = pthread_sigmask(SIG_BLOCK, {SIGINT})
         try:
@@ -63,12 +63,12 @@ def look_through(
 _search: Search  # of a process that `_begin` began
 
 
-def _begin(root: Path, rules: Sequence[Rule], known: Sequence[str]) -> None:
+def _begin(root: Path, rules: Sequence[Rule], known: Sequence[str], path: Sequence[Path]) -> None:
     """Begin the life of a process that looks through files."""
     global _search
     gc.disable()  # as the command does
     Thread(target=_end_with_owner, daemon=True).start()
-    _search = Search(root, rules, known)
+    _search = Search(root, rules, known, path)
 
 
 def _end_with_owner() -> None:

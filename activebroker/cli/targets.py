@@ -7,7 +7,6 @@ import importlib
 import importlib.util
 import re
 import sys
-import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -16,6 +15,7 @@ from typing import Any
 
 from activebroker.core.errors import InvalidFilter, suggestion
 from activebroker.filters import FIFOFilter
+from activebroker.filters.folders import what_was_raised
 
 _TARGET = re.compile(r"(?P<where>.+?\.py|[\w.]+)(:(?P<name>[\w.]+))?")
 
@@ -107,13 +107,5 @@ def _running(what: str, neighbours: Path) -> Iterator[None]:
     try:
         yield
     except (Exception, SystemExit) as error:
-        frames = [
-            frame
-            for frame in traceback.extract_tb(error.__traceback__)
-            if frame.filename not in (__file__, importlib.__file__)
-            and not frame.filename.startswith("<frozen")
-        ]
-        where = f" ({frames[-1].filename}, line {frames[-1].lineno})" if frames else ""
-        raise InvalidFilter(
-            f"{what} cannot be imported: {type(error).__name__}: {error}{where}."
-        ) from error
+        raised = what_was_raised(error, __file__, importlib.__file__)
+        raise InvalidFilter(f"{what} cannot be imported: {raised}.") from error

@@ -35,7 +35,7 @@ def check_class(
     are called, or that surely does nothing; warn of one that seems to."""
     _check_attributes(cls)
     if instance is None:
-        _check_constructor(cls, args)
+        check_constructor(cls, args)
     elif "_forwarded" not in vars(instance):
         raise InvalidFilter(
             f"This {cls.__qualname__} was made past FIFOFilter.__new__: let the __new__ of the "
@@ -87,7 +87,8 @@ def _check_attributes(cls: type[FIFOFilter]) -> None:
             )
 
 
-def _check_constructor(cls: type[FIFOFilter], args: tuple[Any, ...]) -> None:
+def check_constructor(cls: type[FIFOFilter], args: tuple[Any, ...]) -> None:
+    """Raise InvalidFilter for a class that cannot be made with these arguments."""
     name = cls.__qualname__
     if inspect.isabstract(cls):
         missing = ", ".join(sorted(cls.__abstractmethods__))  # type: ignore[attr-defined]

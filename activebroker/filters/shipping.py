@@ -54,6 +54,11 @@ def classes_in(value: Any, module: str = "") -> dict[type, None]:
     return _pickled(_Finder, value, also)[1].classes
 
 
+def functions_in(value: Any) -> list[FunctionType]:
+    """The functions to which a value refers, by its code too. Raises whatever pickling raises."""
+    return _pickled(_Finder, value)[1].functions
+
+
 def _pickled(pickler: type[P], value: Any, also: Iterable[ModuleType] = ()) -> tuple[bytes, P]:
     with _lock:
         known = cloudpickle.list_registry_pickle_by_value()  # by the user, who keeps them
@@ -96,10 +101,13 @@ class _Finder(_Pickler):
     def __init__(self, file: io.BytesIO, protocol: int) -> None:
         super().__init__(file, protocol=protocol)
         self.classes: dict[type, None] = {}
+        self.functions: list[FunctionType] = []
 
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, type):
             self.classes[value] = None
+        elif isinstance(value, FunctionType):
+            self.functions.append(value)
         reduced = super().reducer_override(value)
         if isinstance(value, FunctionType) and isinstance(reduced, tuple) and len(reduced) == 6:
             _, slots = reduced[2] if isinstance(reduced[2], tuple) else ({}, {})
