@@ -17,6 +17,8 @@ from activebroker.events.columns.sizes import size
 from activebroker.events.event import Event
 from activebroker.events.types import EventType
 
+_INT64 = pa.int64()
+
 
 @dataclass(frozen=True, slots=True)
 class Unreadable:
@@ -171,11 +173,11 @@ class Batch:
             return self.slice(0, 0)
         return Batch(self.supplier, self.type, self.columns.filter(pa.array(mask)))
 
-    def take(self, rows: list[int]) -> Batch:
+    def take(self, rows: Sequence[int] | npt.NDArray[np.int64]) -> Batch:
         """Return these rows, which are given in order and once each."""
         if len(rows) == self.num_rows:
             return self
-        return Batch(self.supplier, self.type, self.columns.take(pa.array(rows, pa.int64())))
+        return Batch(self.supplier, self.type, self.columns.take(int_column(rows)))
 
     def as_type(self, type: EventType) -> Batch:
         """Return the same events as instances of another class with the same fields."""
@@ -208,6 +210,12 @@ class Batch:
 
 
 Reading = tuple[Batch, list[Event], list[Unreadable]]
+
+
+def int_column(numbers: Sequence[int] | npt.NDArray[np.int64]) -> pa.Array:
+    """What `pa.array` makes of integers, which takes longer to find that out."""
+    data = pa.py_buffer(np.ascontiguousarray(numbers, np.int64))
+    return pa.Array.from_buffers(_INT64, len(numbers), [None, data])
 
 
 def in_order(batches: Sequence[Batch]) -> list[Batch]:

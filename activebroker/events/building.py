@@ -5,11 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import numpy as np
-import numpy.typing as npt
 import pyarrow as pa
 
 from activebroker.core.errors import EventRefused, ProtocolError
-from activebroker.events.batch import Batch
+from activebroker.events.batch import Batch, int_column
 from activebroker.events.columns.scalars import Int
 from activebroker.events.event import Event
 from activebroker.events.small_batch import FEW, SmallBatch
@@ -49,17 +48,12 @@ def with_header(
     times: int | list[int],
 ) -> Batch:
     """Put the header's columns before the content's."""
-    seqs = _column(np.arange(first_seq, first_seq + rows, dtype=np.int64))
+    seqs = int_column(np.arange(first_seq, first_seq + rows, dtype=np.int64))
     if isinstance(times, int):
-        stamps = _column(np.full(rows, times, np.int64))
+        stamps = int_column(np.full(rows, times, np.int64))
     else:
         stamps = _INT.encode(times)
     return _batch(type, [seqs, stamps, *columns], supplier)
-
-
-def _column(numbers: npt.NDArray[np.int64]) -> pa.Array:
-    """What `pa.array` makes of them, which takes longer to find that out."""
-    return pa.Array.from_buffers(pa.int64(), len(numbers), [None, pa.py_buffer(numbers)])
 
 
 def build_batch(type: EventType, events: list[Event]) -> Batch:

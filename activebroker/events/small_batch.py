@@ -117,6 +117,12 @@ class SmallBatch(Batch):
         part = [values[offset : offset + length] for values in self.lists]
         return SmallBatch(self.supplier, self.type, part)
 
+    def take(self, rows: Sequence[int] | npt.NDArray[np.int64]) -> Batch:
+        if len(rows) == len(self.lists[0]):
+            return self
+        part = [[values[row] for row in rows] for values in self.lists]
+        return SmallBatch(self.supplier, self.type, part)
+
     def _contents(self) -> list[Any]:
         return self._record.build(len(self), *self.lists[2:])
 

@@ -59,6 +59,7 @@ class EventType:
         "batch_schema",
         "cls",
         "codec",
+        "field_names",
         "fingerprint",
         "fits",
         "fixed_width",
@@ -86,6 +87,7 @@ class EventType:
         self.codec = codec
         self.fits = codec.fits
         self.schema: pa.Schema = codec.schema
+        self.field_names: list[str] = self.schema.names  # Arrow makes them anew each time
         self.batch_schema: pa.Schema = pa.schema([SEQ, TIME, *codec.schema])
         self.layout = Layout(self.batch_schema)
         widths = [row_width(field.type) for field in self.batch_schema]

@@ -1,12 +1,17 @@
-"""Matching: which events of a batch a predicate wants, on whole columns."""
+"""Matching: which events of a batch a predicate wants, and which of many predicates want any."""
 
-from activebroker.matching.chunk import Chunk, Selection, doubted, renumbered, select, split
+from activebroker.matching.chunk import Chunk, doubted, renumbered, split
+from activebroker.matching.index import Index, Selected
 from activebroker.matching.interest import EVERYTHING, Interest, union
+from activebroker.matching.selection import Audience, Selection, select
 
 __all__ = [
     "EVERYTHING",
+    "Audience",
     "Chunk",
+    "Index",
     "Interest",
+    "Selected",
     "Selection",
     "doubted",
     "renumbered",

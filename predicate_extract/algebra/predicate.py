@@ -151,7 +151,10 @@ class Compare(Predicate):
     right: Term
 
     def holds(self, read: Read) -> bool:
-        left, right = self.left.compute(read), self.right.compute(read)
+        return self.holds_of(self.left.compute(read), self.right.compute(read))
+
+    def holds_of(self, left: object, right: object) -> bool:
+        """Evaluate, given the values of the two sides."""
         if type(right) is Member:  # which is not for the value's class to compare with
             left, right = right, left
         if Decimal in (type(left), type(right)):
@@ -178,7 +181,10 @@ class In(Predicate):
     hashed: bool = False
 
     def holds(self, read: Read) -> bool:
-        item = self.item.compute(read)
+        return self.holds_of(self.item.compute(read))
+
+    def holds_of(self, item: object) -> bool:
+        """Evaluate, given the value of the item."""
         if type(item) is int:
             check_size(item)  # one of the values may be a Decimal
         if self.hashed:

@@ -83,6 +83,21 @@ def mask(predicate: Predicate, batch: pa.RecordBatch) -> Mask:
     return Mask(outcome.true, outcome.unsure)
 
 
+def numbers_of(
+    batch: pa.RecordBatch, field: Field
+) -> tuple[npt.NDArray[np.float64], Bools | None] | None:
+    """The values of a field as floats, and the rows that have none (None: all have one). None if
+    it holds neither integers nor floats.
+
+    Raises: Unfaithful, if no column holds the field.
+    """
+    column = _prepare(column_of(batch, field))
+    if column.family not in ("integer", "float"):
+        return None
+    there = meet(column.valid, column.reached)
+    return column.data.astype(np.float64, copy=False), None if there is None else ~there
+
+
 @dataclass(frozen=True, slots=True)
 class _Values:
     """A column, ready to compare; `valid` and `reached` are None when every row is.

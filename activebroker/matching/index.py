@@ -1,0 +1,157 @@
+"""The index of predicates: which of many want an event, at a cost that goes with those that do."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from itertools import pairwise
+from typing import Generic, NamedTuple, TypeVar
+
+import numpy as np
+
+from activebroker.events import Batch, Reading
+from activebroker.matching.judging import CONTENT, Columns, Objects, has_objects
+from activebroker.matching.runs import Ints
+from activebroker.matching.table import Table
+from activebroker.matching.tree import Tree
+from predicate_extract import Always, Predicate
+
+K = TypeVar("K", bound=Hashable)
+
+
+class Selected(NamedTuple):
+    """Rows of a batch, in order. `certain`: the predicate is true for each; on some it may raise
+    otherwise, or be unknown."""
+
+    rows: Sequence[int] | Ints
+    certain: bool
+
+
+class Index(Generic[K]):
+    """Predicates under keys of your choice; they can be added and removed at any time.
+
+    It has a part for objects and one for columns. Each is made when it is first needed.
+
+    >>> index = Index({"dear": Predicate.parse("content['price'] > 100")})
+    >>> index.find({"price": 101}), index.find({"price": 1}), index.find({"price": None})
+    ({'dear': True}, {}, {'dear': None})
+    """
+
+    def __init__(self, predicates: Mapping[K, Predicate] = {}) -> None:
+        self.always: dict[K, None] = {}  # those that are TRUE
+        self._predicates: dict[K, Predicate] = {}  # the others
+        self._tree: Tree[K] | None = None
+        self._table: Table[K] | None = None
+        self._of_content: set[K] = set()  # in the tree, and look at the content itself
+        for key, predicate in predicates.items():
+            self.add(key, predicate)
+
+    def __len__(self) -> int:
+        return len(self._predicates) + len(self.always)
+
+    def add(self, key: K, predicate: Predicate) -> None:
+        """File a predicate, in place of the one that has this key."""
+        self.remove(key)
+        if isinstance(predicate, Always) and predicate.value:
+            self.always[key] = None
+            return
+        self._predicates[key] = predicate
+        if self._tree is not None:
+            self._plant(self._tree, key, predicate)
+        if self._table is not None:
+            self._table.add(key, predicate)
+
+    def remove(self, key: K) -> None:
+        """Take out the predicate that has this key, if there is one."""
+        self.always.pop(key, None)
+        if self._predicates.pop(key, None) is None:
+            return
+        if self._tree is not None:
+            self._tree.remove(key)
+            self._of_content.discard(key)
+        if self._table is not None:
+            self._table.remove(key)
+            if self._table.wasted:
+                self._table = None
+
+    @property
+    def tree(self) -> Tree[K]:
+        """The part for objects, without `always`."""
+        if self._tree is None:
+            self._tree = Tree()
+            for key, predicate in self._predicates.items():
+                self._plant(self._tree, key, predicate)
+        return self._tree
+
+    @property
+    def table(self) -> Table[K]:
+        """The part for columns, without `always`."""
+        if self._table is None:
+            self._table = Table()
+            for key, predicate in self._predicates.items():
+                self._table.add(key, predicate)
+        return self._table
+
+    def find(self, content: object) -> dict[K, bool | None]:
+        """The predicates that are true for a content (True), or raise (None)."""
+        return dict.fromkeys(self.always, True) | self.tree.find(content)
+
+    def select(self, batch: Batch, reading: Reading | None = None) -> dict[K, Selected]:
+        """What each predicate selects of a batch, if anything: the rows for which it is true or
+        raises. `reading`: the events of an untyped batch, if they have been built."""
+        found = dict.fromkeys(self.always, Selected(range(len(batch)), True))
+        if has_objects(batch, self._needs_content):
+            found.update(self._of_objects(Objects(batch, reading)))
+        else:
+            found.update(self._of_columns(batch))
+        return found
+
+    def _plant(self, tree: Tree[K], key: K, predicate: Predicate) -> None:
+        tree.add(key, predicate)
+        if CONTENT in predicate.fields():
+            self._of_content.add(key)
+
+    def _needs_content(self) -> bool:
+        return self.tree is not None and bool(self._of_content)
+
+    def _of_objects(self, objects: Objects) -> Iterator[tuple[K, Selected]]:
+        find = self.tree.find
+        rows: dict[K, list[int]] = {}
+        raised: set[K] = set()
+        for row, content, header in objects:
+            for key, answer in find(content, header).items():
+                rows.setdefault(key, []).append(row)
+                if answer is None:
+                    raised.add(key)
+        for key in self._predicates if objects.unreadable else ():
+            rows[key] = sorted(rows.get(key, []) + objects.unreadable)
+            raised.add(key)
+        return ((key, Selected(each, key not in raised)) for key, each in rows.items())
+
+    def _of_columns(self, batch: Batch) -> Iterator[tuple[K, Selected]]:
+        table, columns = self.table, Columns(batch)
+        true, maybe, unknown = table.match(columns)
+        rows = _by_predicate(np.concatenate([true, maybe]))
+        doubtful = set(np.unique(maybe >> 32).tolist()).difference(unknown)
+        for number in unknown:
+            rows[number] = np.arange(len(batch))
+        everywhere = set(unknown)
+        for number, its in rows.items():
+            key, certain = table.keys[number], True
+            if number in doubtful or number in everywhere:
+                on = columns if number in everywhere else Columns(batch.take(its))
+                found = on.mask(self._predicates[key])
+                its, certain = its[found.keep], found.raised is None or not found.raised.any()
+            if len(its):
+                yield key, Selected(its, certain)
+
+
+def _by_predicate(pairs: Ints) -> dict[int, Ints]:
+    """The rows of each predicate, in order and once each."""
+    if not len(pairs):
+        return {}
+    pairs.sort()
+    pairs = pairs[np.append(True, pairs[1:] != pairs[:-1])]
+    numbers, rows = pairs >> 32, pairs & 0xFFFFFFFF
+    firsts = np.flatnonzero(np.append(True, numbers[1:] != numbers[:-1]))
+    spans = pairwise([*firsts.tolist(), len(rows)])
+    return {n: rows[a:b] for n, (a, b) in zip(numbers[firsts].tolist(), spans, strict=True)}

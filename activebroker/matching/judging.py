@@ -1,0 +1,175 @@
+"""What predicates are evaluated on: the columns of a batch, or its rows as objects."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import lru_cache
+from types import SimpleNamespace
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from activebroker.events import ANY, Batch, Reading
+from activebroker.events.small_batch import SmallBatch
+from predicate_extract import Always, Const, Field, Predicate, Term
+from predicate_extract.algebra.header import IS, SUPPLIER, TYPE
+from predicate_extract.algebra.substitution import substituted
+from predicate_extract.backends.columns import Mask, mask, numbers_of
+from predicate_extract.backends.compiled import compiled
+from predicate_extract.backends.objects import UNREACHABLE, column_of, distinct, objects
+
+CONTENT = Field(())
+
+
+@dataclass(slots=True)
+class Header:
+    """What compiled predicates read of an event besides its content."""
+
+    supplier: str
+    type: str
+    types: tuple[str, ...]
+    seq: int = 0
+    time: int = 0
+
+
+class Objects:
+    """The rows of an untyped or a small batch. Typed contents are not built, since that may run
+    code of their class: they have stand-ins with the same fields.
+
+    `unreadable` are the rows that this process cannot decode.
+    """
+
+    def __init__(self, batch: Batch, reading: Reading | None = None) -> None:
+        self._header = Header(batch.supplier, batch.type.name, batch.type.names)
+        self.unreadable: list[int] = []
+        self._rows: list[tuple[int, Any, int, int]]  # row, content, seq, time
+        if isinstance(batch, SmallBatch) and reading is None:
+            names = batch.type.field_names
+            self._rows = [
+                (row, SimpleNamespace(**dict(zip(names, values, strict=True))), seq, time)
+                for row, (seq, time, *values) in enumerate(zip(*batch.lists, strict=True))
+            ]
+            return
+        _, events, unreadable = reading or batch.read()
+        self.unreadable = [each.row for each in unreadable]
+        rows = sorted(set(range(len(batch))).difference(self.unreadable))
+        self._rows = [(r, e.content, e.seq, e.time) for r, e in zip(rows, events, strict=True)]
+
+    def __iter__(self) -> Iterator[tuple[int, Any, Header]]:
+        """Row, content and header; the header is one object, which changes."""
+        header = self._header
+        for row, content, header.seq, header.time in self._rows:
+            yield row, content, header
+
+    def answers(self, predicate: Predicate) -> dict[int, bool | None]:
+        """The rows for which a predicate is true (True), or raises or cannot be asked (None)."""
+        function = _function(predicate)
+        found: dict[int, bool | None] = dict.fromkeys(self.unreadable)
+        for row, content, header in self:
+            try:
+                if function(content, header):
+                    found[row] = True
+            except Exception:  # noqa: BLE001 - whatever the filter would raise
+                found[row] = None
+        return found
+
+
+def has_objects(batch: Batch, needs_content: Callable[[], bool]) -> bool:
+    """Whether a batch is judged by `Objects`. A stand-in has the fields of a content, and no
+    more."""
+    return batch.type is ANY or (isinstance(batch, SmallBatch) and not needs_content())
+
+
+@lru_cache(maxsize=4096)
+def needs_content(predicate: Predicate) -> bool:
+    """Whether a predicate looks at the content itself."""
+    return CONTENT in predicate.fields()
+
+
+class Columns:
+    """The columns of a typed batch, with its header. Each term is computed once."""
+
+    def __init__(self, batch: Batch) -> None:
+        self.rows = batch.num_rows
+        self._batch = batch
+        self._origin = batch.supplier, batch.type.names
+        self._distinct: dict[Term, tuple[list[Any], npt.NDArray[np.int64]]] = {}
+
+    def mask(self, predicate: Predicate) -> Mask:
+        """Where a predicate is true, and where it raises or the columns cannot tell."""
+        predicate = for_origin(predicate, self._batch)
+        if isinstance(predicate, Always):  # no column is made
+            return Mask(np.full(self.rows, predicate.value), None)
+        return mask(predicate, self._batch.columns)
+
+    def numbers(
+        self, term: Term
+    ) -> tuple[npt.NDArray[np.float64], npt.NDArray[np.bool_] | None] | None:
+        """Of a field of integers or floats: its values, and the rows without one. Raises
+        Unfaithful."""
+        if not isinstance(term, Field) or _reads_origin(term):
+            return None
+        return numbers_of(self._batch.columns, term)
+
+    def distinct(self, term: Term) -> tuple[list[Any], npt.NDArray[np.int64]]:
+        """Values of a term, UNREACHABLE where it raises, and the place of each row's among them.
+        Raises Unfaithful."""
+        if term not in self._distinct:
+            self._distinct[term] = self._computed(term)
+        return self._distinct[term]
+
+    def _computed(self, term: Term) -> tuple[list[Any], npt.NDArray[np.int64]]:
+        known = {field: const.value for field, const in _known(term, *self._origin).items()}
+        fields = [each for each in term.fields() if each not in known]
+        columns = [column_of(self._batch.columns, each) for each in fields]
+        if not columns:
+            return [_value(term, known)], np.zeros(self.rows, np.int64)
+        if len(columns) == 1:
+            values, places = distinct(columns[0])
+            if isinstance(term, Field):
+                return values, places
+            rows: Any = zip(values)
+        else:
+            rows, places = zip(*map(objects, columns), strict=True), np.arange(self.rows)
+        return [_value(term, known | dict(zip(fields, row, strict=True))) for row in rows], places
+
+
+def _value(term: Term, fields: dict[Field, Any]) -> object:
+    if any(each is UNREACHABLE for each in fields.values()):
+        return UNREACHABLE
+    try:
+        return term.compute(fields.__getitem__)
+    except Exception:  # noqa: BLE001 - whatever the filter would raise
+        return UNREACHABLE
+
+
+_function: Callable[[Predicate], Callable[..., bool]] = lru_cache(maxsize=4096)(compiled)
+
+
+@lru_cache(maxsize=4096)
+def _reads_origin(term: Term) -> bool:
+    return bool(_known(term, "", ("",)))
+
+
+def for_origin(predicate: Predicate, batch: Batch) -> Predicate:
+    """What is left of a predicate for the events of a batch's supplier and type."""
+    if not _reads_origin(predicate):
+        return predicate
+    return _for_origin(predicate, batch.supplier, batch.type.names)
+
+
+@lru_cache(maxsize=4096)
+def _for_origin(predicate: Predicate, supplier: str, types: tuple[str, ...]) -> Predicate:
+    return substituted(predicate, _known(predicate, supplier, types).get)
+
+
+def _known(term: Term, supplier: str, types: tuple[str, ...]) -> dict[Field, Const]:
+    """The fields of a term that are the same for all rows of a batch."""
+    header = {SUPPLIER: supplier, TYPE: types[0]}
+    return {
+        each: Const(header[each] if each in header else each.path[-1] in types)
+        for each in term.fields()
+        if each in header or each.path[:1] == IS.path
+    }

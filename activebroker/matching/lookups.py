@@ -1,0 +1,209 @@
+"""A table for each kind of probe: from the value of a term to all that is filed under its keys."""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_left, bisect_right, insort
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Any, Generic, TypeVar
+
+from ahocorasick_rs import AhoCorasick
+
+from activebroker.matching.witnesses import YES, How
+from predicate_extract.algebra.functions import FUNCTIONS
+from predicate_extract.backends.compiled import KEYS
+
+V = TypeVar("V")
+Range = tuple[float, float]
+
+FEW_TEXTS = 12  # that are searched for one by one; as many cost what the automaton does
+NUMBERS = frozenset((int, float, bool))
+ABOVE, BELOW = 1000, -1000  # the classes of ranges without an upper end, and without a lower one
+_contains = FUNCTIONS["contains"].run
+
+
+class Doubt(Exception):
+    """Only the predicates themselves can tell what they make of this value."""
+
+
+class Lookup(Generic[V]):
+    """Finds by equality. `1`, `1.0` and `True` are one key."""
+
+    def __init__(self) -> None:
+        self.filed: dict[Any, V] = {}
+
+    def places(self, keys: tuple[Any, ...]) -> tuple[Any, ...]:
+        """The keys under which a step with these keys is filed."""
+        return keys
+
+    def put(self, key: Any, value: V) -> None:
+        """File something under a new key."""
+        self.filed[key] = value
+
+    def drop(self, key: Any) -> None:
+        del self.filed[key]
+
+    def find(self, value: Any) -> Sequence[V]:
+        """What is filed under the keys that a value answers to. Raises if that cannot be told."""
+        if type(value) not in KEYS:  # it may be equal to a key with another hash, or have none
+            raise Doubt
+        return (self.filed[value],) if value in self.filed else ()
+
+
+class Test(Lookup[V]):
+    """Passes if its predicate is true."""
+
+    def find(self, value: bool) -> Sequence[V]:
+        return (self.filed[True],) if value else ()
+
+
+class Guard(Lookup[V]):
+    """Passes a value of one of these types."""
+
+    def __init__(self, types: frozenset[type]) -> None:
+        super().__init__()
+        self.types = types
+
+    def find(self, value: Any) -> Sequence[V]:
+        if type(value) not in self.types:
+            raise Doubt
+        return (self.filed[True],)
+
+
+class Ends(Lookup[V]):
+    """Prefixes, or suffixes: one look for each length that a key has."""
+
+    def __init__(self, prefixes: bool) -> None:
+        super().__init__()
+        self._prefixes = prefixes
+        self._lengths: Counter[int] = Counter()
+        self._cuts: list[slice] = []
+
+    def put(self, key: str, value: V) -> None:
+        super().put(key, value)
+        self._count(len(key), 1)
+
+    def drop(self, key: str) -> None:
+        super().drop(key)
+        self._count(len(key), -1)
+
+    def _count(self, length: int, more: int) -> None:
+        self._lengths[length] += more
+        if self._lengths[length] <= 1:
+            lengths = +self._lengths
+            self._cuts = [slice(n) if self._prefixes else slice(-n, None) for n in lengths]
+
+    def find(self, value: Any) -> Sequence[V]:
+        if type(value) is not str:
+            raise Doubt
+        filed, found = self.filed, []
+        for cut in self._cuts:  # a short text is found for several lengths, which does no harm
+            if (end := value[cut]) in filed:
+                found.append(filed[end])
+        return found
+
+
+class Parts(Lookup[V]):
+    """Texts that are in a text (Aho and Corasick, "Efficient string matching", 1975), or among the
+    items of a collection. The automaton is made when it is first needed after a change."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._automaton: tuple[AhoCorasick, list[V]] | None = None
+
+    def put(self, key: str, value: V) -> None:
+        super().put(key, value)
+        self._automaton = None
+
+    def drop(self, key: str) -> None:
+        super().drop(key)
+        self._automaton = None
+
+    def find(self, value: Any) -> Sequence[V]:
+        filed = self.filed
+        if type(value) is str:
+            # The automaton lists each place of each key, so that a long text could fill the memory.
+            if len(filed) <= FEW_TEXTS or len(value) > 1 << 16:
+                return [each for key, each in filed.items() if key in value]
+            if self._automaton is None:
+                self._automaton = AhoCorasick(list(filed)), list(filed.values())
+            automaton, values = self._automaton
+            found = automaton.find_matches_as_indexes(value, overlapping=True)
+            return [values[number] for number in {each[0]: None for each in found}]
+        short = type(value) in (list, tuple, dict) and len(value) < len(filed)
+        if short and all(type(item) is str for item in value):
+            return [filed[item] for item in value if item in filed]
+        return [each for key, each in filed.items() if _contains(value, key)]
+
+
+class Ranges(Lookup[V]):
+    """Closed ranges of floats. They are sorted in classes by their width, so that a wide one does
+    not make the search among narrow ones longer."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._classes: dict[int, list[Range]] = {}
+
+    def put(self, key: Range, value: V) -> None:
+        super().put(key, value)
+        insort(self._classes.setdefault(width_class(*key), []), key)
+
+    def drop(self, key: Range) -> None:
+        super().drop(key)
+        ranges = self._classes[width := width_class(*key)]
+        del ranges[bisect_left(ranges, key)]
+        if not ranges:
+            del self._classes[width]
+
+    def find(self, value: Any) -> Sequence[V]:
+        if type(value) not in NUMBERS:
+            raise Doubt
+        found: list[V] = []
+        for width, ranges in self._classes.items():
+            if width == BELOW:
+                near = ranges[bisect_left(ranges, (-math.inf, value)) :]
+            else:
+                first = 0 if width == ABOVE else bisect_left(ranges, (value - 4.0**width,))
+                near = ranges[first : bisect_right(ranges, (value, math.inf))]
+            found += [self.filed[each] for each in near if each[0] <= value <= each[1]]
+        return found
+
+
+class Hull(Lookup[V]):
+    """Passes a number between the lowest and the highest end of all ranges that it has seen."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._low, self._high = math.inf, -math.inf
+
+    def places(self, keys: tuple[Range, ...]) -> tuple[Any, ...]:
+        ((low, high),) = keys
+        self._low, self._high = min(self._low, low), max(self._high, high)
+        return YES
+
+    def find(self, value: Any) -> Sequence[V]:
+        if type(value) not in NUMBERS:
+            raise Doubt
+        return (self.filed[True],) if self._low <= value <= self._high else ()
+
+
+def width_class(low: float, high: float) -> int:
+    """A range of class `n` is no wider than `4**n`."""
+    if low == -math.inf or high == math.inf:
+        return BELOW if low == -math.inf else ABOVE
+    return max(-(-math.frexp(high - low)[1] // 2), -500)
+
+
+LOOKUPS: dict[How, Callable[[], Lookup[Any]]] = {
+    How.EQUAL: Lookup,
+    How.PREFIX: lambda: Ends(prefixes=True),
+    How.SUFFIX: lambda: Ends(prefixes=False),
+    How.PART: Parts,
+    How.RANGE: Ranges,
+    How.HULL: Hull,
+    How.TEST: Test,
+    How.PLAIN: lambda: Guard(NUMBERS | {str, bytes, type(None)}),
+    How.NUMBER: lambda: Guard(NUMBERS),
+    How.TEXT: lambda: Guard(frozenset((str,))),
+}

@@ -1,0 +1,153 @@
+"""A run: slots of one shape, sorted so that all rows of a batch can search them at once.
+
+They are sorted by their codes, so the slots that agree in the first codes are a *group* of
+neighbours, and each further code narrows a row's group. The last groups are divided into *blocks*
+by the width of their first range, and a block is sorted by the lower end of that range. With the
+highest upper end so far, two binary searches give the span in which a value's ranges are.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+
+from activebroker.matching.lookups import ABOVE, BELOW
+
+Ints = npt.NDArray[np.int64]
+Floats = npt.NDArray[np.float64]
+Bools = npt.NDArray[np.bool_]
+
+
+class Answers(NamedTuple):
+    """What a probe has found, with an item for each row unless said otherwise."""
+
+    doubt: Bools | None  # it has no answer
+    passes: Bools | None = None  # of a test
+    numbers: Floats | None = None  # of a range
+    codes: Ints | None = None  # of a look-up; -1: none. With `among`: of all rows, in any number
+    among: tuple[Ints, Ints] | None = None  # where a row's codes begin, and how many it has
+
+
+@dataclass(frozen=True, slots=True)
+class Spans:
+    """For each of some rows, `counts` slots from `firsts` on. `passed`: no probe had a doubt, and
+    then the row's `numbers` have to be in the slot's ranges."""
+
+    run: Run
+    rows: Ints
+    firsts: Ints
+    counts: Ints
+    passed: bool = False
+    numbers: Sequence[Floats] = ()
+
+    @property
+    def pairs(self) -> int:
+        return int(self.counts.sum())
+
+    def expand(self) -> Ints:
+        """The pairs, as `predicate << 32 | row`."""
+        rows, slots = np.repeat(self.rows, self.counts), _ranges(self.firsts, self.counts)
+        for numbers, (lows, highs) in zip(self.numbers, self.run.ends, strict=False):
+            values = numbers.take(rows)
+            inside = (lows.take(slots) <= values) & (values <= highs.take(slots))
+            if not inside.all():
+                rows, slots = rows[inside], slots[inside]
+        return self.run.predicates.take(slots) | rows
+
+
+class Run:
+    """`slots` has a column for each slot: its predicate, `coded` codes, and the ends of its
+    ranges."""
+
+    def __init__(self, slots: Floats, coded: int) -> None:
+        order = [*slots[1 : 1 + coded]]
+        if ranged := len(slots) > 1 + coded:
+            low, high = slots[1 + coded : 3 + coded]
+            order += [_width_classes(low, high), low, high]
+        by = np.lexsort(order[::-1])
+        self.size = slots.shape[1]
+        self.slots = slots = slots.take(by, axis=1)
+        self.predicates: Ints = slots[0].astype(np.int64) << 32
+        self.ends = list(zip(slots[1 + coded :: 2], slots[2 + coded :: 2], strict=True))
+        # For each code: the groups as `group before << 32 | code`, and the slots where they begin.
+        self._levels: list[tuple[Ints, Ints]] = []
+        group = np.zeros(self.size, np.int64)
+        for codes in slots[1 : 1 + coded]:
+            keys, starts, group = _grouped(group << 32 | codes.astype(np.int64))
+            self._levels.append((np.append(keys, np.iinfo(np.int64).max), starts))
+        if ranged:
+            keys, _, block = _grouped(group << 32 | order[coded][by].astype(np.int64) - BELOW)
+            self._blocks = np.searchsorted(keys >> 32, np.arange(group[-1] + 2))  # by group
+            self._bits = np.uint64(len(keys).bit_length())
+            self._lows = self._keys(block, self.ends[0][0])
+            self._highs = np.maximum.accumulate(self._keys(block, self.ends[0][1]))
+
+    def search(self, answers: Sequence[Answers], count: int) -> Iterator[Spans]:
+        """The slots that each of `count` rows may match."""
+        rows, group = np.arange(count), np.zeros(count, np.int64)
+        starts, levels = np.array([0, self.size]), iter(self._levels)
+        for each in answers:
+            if each.doubt is not None and (doubt := each.doubt[rows]).any():
+                at = group[doubt]
+                yield Spans(self, rows[doubt], starts[at], starts[at + 1] - starts[at])
+                rows, group = rows[~doubt], group[~doubt]
+            if each.passes is not None:
+                rows, group = rows[passes := each.passes[rows]], group[passes]
+            if each.codes is None:
+                continue
+            at = rows
+            if each.among is not None:
+                firsts, counts = (part[rows] for part in each.among)
+                rows, group, at = rows.repeat(counts), group.repeat(counts), _ranges(firsts, counts)
+            keys, starts = next(levels)
+            wanted = group << 32 | each.codes[at]
+            group = _search(keys, wanted)
+            rows, group = rows[found := keys[group] == wanted], group[found]
+        if not len(rows):
+            return
+        numbers = [each.numbers for each in answers if each.numbers is not None]
+        if not numbers:
+            yield Spans(self, rows, starts[group], starts[group + 1] - starts[group], True)
+            return
+        counts = self._blocks[group + 1] - self._blocks[group]
+        rows, blocks = rows.repeat(counts), _ranges(self._blocks[group], counts)
+        points = self._keys(blocks, numbers[0][rows])
+        by = np.argsort(points)  # searches that follow each other then read the same memory
+        firsts = np.searchsorted(self._highs, points := points[by])
+        counts = np.maximum(np.searchsorted(self._lows, points, "right") - firsts, 0)
+        yield Spans(self, rows[by], firsts, counts, True, numbers)
+
+    def _keys(self, blocks: Ints, numbers: Floats) -> npt.NDArray[np.uint64]:
+        """Integers in the order of (block, number); numbers that are very near may get the same."""
+        bits = (numbers + 0.0).view(np.int64)  # without -0.0
+        ordered = (bits ^ (bits >> 63 | np.iinfo(np.int64).min)).view(np.uint64)
+        keys: Any = blocks.astype(np.uint64) << np.uint64(64) - self._bits | ordered >> self._bits
+        return keys  # type: ignore[no-any-return]
+
+
+def _search(keys: Ints, wanted: Ints) -> Ints:
+    """Where these are in the keys of a level, if they are there."""
+    if keys[-2] == len(keys) - 2:  # all codes from 0 on
+        return np.minimum(wanted, len(keys) - 1)
+    return np.searchsorted(keys, wanted)
+
+
+def _grouped(keys: Ints) -> tuple[Ints, Ints, Ints]:
+    """Of sorted keys: each once, where each begins and the last ends, and the number of each."""
+    new = np.append(True, keys[1:] != keys[:-1])
+    return keys[new], np.append(np.flatnonzero(new), len(keys)), np.cumsum(new) - 1
+
+
+def _ranges(firsts: Ints, counts: Ints) -> Ints:
+    """The numbers of all these ranges, one range after the other."""
+    ends = np.cumsum(counts)
+    return np.repeat(firsts - ends + counts, counts) + np.arange(ends[-1] if len(ends) else 0)
+
+
+def _width_classes(lows: Floats, highs: Floats) -> Floats:
+    bounded = -(-np.frexp(np.where(np.isfinite(highs - lows), highs - lows, 1.0))[1] // 2)
+    return np.select([lows == -np.inf, highs == np.inf], [BELOW, ABOVE], bounded).astype(np.float64)

@@ -1,0 +1,121 @@
+"""What the subscribers of an outlet want of a chunk: a few are asked, many are looked up."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from activebroker.events import ANY
+from activebroker.matching.chunk import Chunk, taken
+from activebroker.matching.index import Index, Selected
+from activebroker.matching.interest import EVERYTHING, Interest
+from activebroker.matching.judging import Columns, Objects, for_origin, has_objects, needs_content
+from predicate_extract import TRUE, Always, Predicate
+
+
+class Selection:
+    """What predicates select from a chunk. Each predicate is evaluated once, and untyped contents
+    are read once."""
+
+    def __init__(self, chunk: Chunk) -> None:
+        self._chunk = chunk
+        self._found: dict[Interest, Chunk | None] = {EVERYTHING: chunk}
+        self._objects: Objects | None = None
+
+    def of(self, interest: Interest) -> Chunk | None:
+        """The rows that are wanted: the chunk itself for everything, None if there are none.
+
+        Rows on which the predicate raises are selected, since the filter raises on them, too. So
+        are untyped contents that this process cannot read, and all rows if it cannot read the
+        predicate.
+        """
+        if interest not in self._found:
+            self._found[interest] = _part(self._chunk, interest, self._select(interest))
+        return self._found[interest]
+
+    def _select(self, interest: Interest) -> Selected:
+        batch, predicate, further = self._chunk.batch, interest.predicate, interest.further
+        onward = interest.onward != EVERYTHING.onward
+        if predicate is None:
+            return Selected(range(len(batch)), False)
+        if has_objects(batch, lambda: needs_content(predicate) or needs_content(further)):
+            answers = self._answers(predicate)
+            if onward and answers:
+                wanted = self._answers(further)
+                answers = {row: a for row, a in answers.items() if a is None or row in wanted}
+            return Selected(sorted(answers), None not in answers.values())
+        columns = Columns(batch)
+        found = columns.mask(predicate)
+        keep = found.true & columns.mask(further).keep if onward else found.true
+        if found.raised is None or not found.raised.any():
+            return Selected(np.flatnonzero(keep), True)
+        return Selected(np.flatnonzero(keep | found.raised), False)
+
+    def _answers(self, predicate: Predicate) -> dict[int, bool | None]:
+        batch = self._chunk.batch
+        if isinstance(decided := for_origin(predicate, batch), Always):  # no object is made
+            return dict.fromkeys(range(len(batch)), True) if decided.value else {}
+        self._objects = self._objects or Objects(batch)
+        return self._objects.answers(predicate)
+
+
+def select(chunk: Chunk, interest: Interest) -> Chunk | None:
+    """What one predicate selects from a chunk; see `Selection`."""
+    return Selection(chunk).of(interest)
+
+
+class Audience:
+    """Subscribers by their interests. Those with equal interests share one selection."""
+
+    def __init__(self) -> None:
+        self._interests: dict[str, Interest] = {}
+        self._names: dict[Interest, dict[str, None]] = {}
+        self._index: Index[Interest] = Index()
+
+    def __len__(self) -> int:
+        """The number of different interests."""
+        return len(self._names)
+
+    def add(self, name: str, interest: Interest) -> None:
+        """Note what a subscriber wants from now on."""
+        if self._interests.get(name) == interest:
+            return
+        self.remove(name)
+        self._interests[name] = interest
+        if interest not in self._names:
+            self._index.add(interest, _sufficient(interest))
+        self._names.setdefault(interest, {})[name] = None
+
+    def remove(self, name: str) -> None:
+        if (interest := self._interests.pop(name, None)) is not None:
+            del self._names[interest][name]
+            if not self._names[interest]:
+                del self._names[interest]
+                self._index.remove(interest)
+
+    def select(self, chunk: Chunk) -> dict[str, Chunk]:
+        """What each subscriber wants of a chunk, if anything; see `Selection.of`."""
+        parts: dict[str, Chunk] = {}
+        for interest, selected in self._index.select(chunk.batch).items():
+            part = chunk if interest == EVERYTHING else _part(chunk, interest, selected)
+            if part is not None and (
+                interest.onward != EVERYTHING.onward or not interest.predicate
+            ):
+                part = select(part, interest)
+            if part is not None:
+                parts.update(dict.fromkeys(self._names[interest], part))
+        return parts
+
+
+def _sufficient(interest: Interest) -> Predicate:
+    """A predicate that matches all that is wanted."""
+    if interest.predicate is None:
+        return TRUE
+    return interest.further if interest.predicate == TRUE else interest.predicate
+
+
+def _part(chunk: Chunk, interest: Interest, selected: Selected) -> Chunk | None:
+    if not len(selected.rows):
+        return None
+    # On an untyped channel the objects' own methods decide what a comparison means.
+    certain = selected.certain and interest.certain and chunk.batch.type is not ANY
+    return taken(chunk, selected.rows, certain)

@@ -1,0 +1,203 @@
+"""The index for columns: a batch is joined with the constants of all predicates of one shape.
+
+A *shape* is a path without its keys. Its *slots*, one for each combination of keys of a predicate,
+are rows of numbers: the predicate, a code for each key, the ends of each range. They are kept in
+sorted runs (`runs.py`). New slots make a small run, and runs are merged as they accumulate (Bentley
+and Saxe, "Decomposable searching problems", 1980); a predicate that is removed is only marked.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Hashable, Iterator
+from itertools import product, repeat
+from typing import Any, Generic, NamedTuple, TypeVar
+
+import numpy as np
+
+from activebroker.matching.judging import Columns
+from activebroker.matching.lookups import LOOKUPS, NUMBERS, Lookup
+from activebroker.matching.runs import Answers, Ints, Run, Spans
+from activebroker.matching.witnesses import GUARDS, How, Path, Probe, Step, paths
+from predicate_extract import Const, Predicate, Term
+from predicate_extract.backends.compiled import KEYS
+from predicate_extract.backends.truth import Unfaithful
+
+K = TypeVar("K", bound=Hashable)
+
+FEW = 4  # predicates of a shape that are evaluated one by one
+# To evaluate a predicate on a batch costs as much as to find this many pairs of a row and a
+# predicate, and one more for so many rows.
+PAIRS, ROWS = 1000, 16
+_UNCODED = frozenset((How.TEST, How.RANGE, *GUARDS))
+
+
+class Matches(NamedTuple):
+    """Predicates by their numbers. Pairs are `number << 32 | row`; they may be repeated."""
+
+    true: Ints  # pairs where a branch of the predicate is true
+    maybe: Ints  # pairs where it has to be evaluated
+    unknown: list[int]  # predicates that have to be evaluated on all rows
+
+
+class Table(Generic[K]):
+    """Finds, for all rows of a batch, the predicates that match. `keys` has those by number."""
+
+    def __init__(self) -> None:
+        self.keys: list[K] = []
+        self._numbers: dict[K, int] = {}
+        self._present = bytearray()
+        self._shapes: dict[tuple[tuple[Probe, ...], bool], Shape] = {}
+
+    @property
+    def wasted(self) -> bool:
+        """Whether most of it is for predicates that were removed."""
+        return len(self.keys) > 2 * len(self._numbers) + 64
+
+    def add(self, key: K, predicate: Predicate) -> None:
+        number = self._numbers[key] = len(self.keys)
+        self.keys.append(key)
+        self._present.append(1)
+        for path in paths(predicate):
+            steps, decides = _shared(path)
+            probes = tuple([step[0] for step in steps])
+            if (shape := self._shapes.get((probes, decides))) is None:
+                shape = self._shapes[probes, decides] = Shape(probes, decides)
+            shape.add(number, steps)
+
+    def remove(self, key: K) -> None:
+        self._present[self._numbers.pop(key)] = 0
+
+    def match(self, columns: Columns) -> Matches:
+        true: list[Ints] = []
+        maybe: list[Ints] = []
+        unknown: dict[int, None] = {}
+        for shape in self._shapes.values():
+            found = shape.match(columns)
+            if found is None:
+                unknown.update((each, None) for each in shape.members if self._present[each])
+                continue
+            for pairs, decided in found:
+                (true if decided else maybe).append(pairs)
+        return Matches(self._of_present(true), self._of_present(maybe), list(unknown))
+
+    def _of_present(self, parts: list[Ints]) -> Ints:
+        pairs = parts[0] if len(parts) == 1 else np.concatenate([np.empty(0, np.int64), *parts])
+        if len(self._numbers) == len(self.keys):
+            return pairs
+        return pairs.compress(np.frombuffer(self._present, np.bool_)[pairs >> 32])
+
+
+class Shape:
+    """The branches that have the same probes."""
+
+    def __init__(self, probes: tuple[Probe, ...], decides: bool) -> None:
+        self.members = array("q")
+        self._probes = probes
+        self._decides = decides
+        self._lookups: list[Lookup[Any]] = [LOOKUPS[probe.how]() for probe in probes]
+        self._coded = [at for at, probe in enumerate(probes) if probe.how not in _UNCODED]
+        self._ranges = [at for at, probe in enumerate(probes) if probe.how is How.RANGE]
+        self._new = array("d")  # slots, one after the other
+        self._runs: list[Run] = []
+        self._rows = 0  # matched since the last change
+
+    def add(self, number: int, steps: tuple[Step, ...]) -> None:
+        self.members.append(number)
+        codes = [[_code(self._lookups[at], key) for key in steps[at][1]] for at in self._coded]
+        ends: list[Any] = []
+        for at in self._ranges:
+            ends += steps[at][1][0]  # type: ignore[arg-type]
+        for each in product(*codes):
+            self._new.extend((number, *each, *ends))
+
+    def match(self, columns: Columns) -> Iterator[tuple[Ints, bool]] | None:
+        """Pairs, each with whether they are decided. None if it is quicker to evaluate each member,
+        or the columns cannot answer."""
+        if len(self.members) <= FEW or not (self._coded or self._ranges):
+            return None
+        try:
+            answers = [
+                _answers(columns, *each) for each in zip(self._probes, self._lookups, strict=True)
+            ]
+        except Unfaithful:
+            return None
+        self._sort(columns.rows)
+        found: list[Spans] = [
+            each for run in self._runs for each in run.search(answers, columns.rows)
+        ]
+        if sum(each.pairs for each in found) > len(self.members) * (PAIRS + columns.rows // ROWS):
+            return None
+        return ((each.expand(), each.passed and self._decides) for each in found)
+
+    def _sort(self, rows: int) -> None:
+        """Make a run of the new slots and of the runs that are not much longer. Once the search in
+        several runs has cost what their merging does, make one of all."""
+        self._rows = 0 if self._new else self._rows + rows + PAIRS
+        settled = len(self._runs) > 1 and self._rows > 4 * len(self.members)
+        if not (self._new or settled):
+            return
+        slots = np.array(self._new).reshape(-1, 1 + len(self._coded) + 2 * len(self._ranges)).T
+        self._new = array("d")
+        while self._runs and (settled or self._runs[-1].size <= 4 * slots.shape[1]):
+            slots = np.concatenate([self._runs.pop().slots, slots], axis=1)
+        self._runs.append(Run(slots, len(self._coded)))
+
+
+def _shared(path: Path) -> Path:
+    """A path without the tests at its end that have constants, since few others have the same."""
+    steps = path.steps
+    while steps and (
+        (probe := steps[-1][0]).how in GUARDS
+        or (probe.how is How.TEST and _has_constant(probe.term))
+    ):
+        steps = steps[:-1]
+    return path if steps is path.steps else Path(steps, False)
+
+
+def _has_constant(term: Term) -> bool:
+    return isinstance(term, Const) or any(map(_has_constant, term.operands()))
+
+
+def _code(lookup: Lookup[int], key: Hashable) -> int:
+    if key not in lookup.filed:
+        lookup.put(key, len(lookup.filed))
+    return lookup.filed[key]
+
+
+def _answers(columns: Columns, probe: Probe, lookup: Lookup[Any]) -> Answers:
+    """What a probe finds for each row. Raises Unfaithful."""
+    how, term = probe
+    if how is How.TEST:
+        assert isinstance(term, Predicate)
+        found = columns.mask(term)
+        return Answers(found.raised, passes=found.true)
+    if how is How.RANGE and (numbers := columns.numbers(term)) is not None:
+        return Answers(numbers[1], numbers=numbers[0])
+    values, rows = columns.distinct(term)
+    if how is How.RANGE or how in GUARDS:
+        types = getattr(lookup, "types", NUMBERS)
+        fits = np.array([type(each) in types for each in values], np.bool_)
+        if how in GUARDS:
+            return Answers(~fits[rows])
+        # Beyond all ends of ranges, one large number is as good as another.
+        floats = [min(max(v, -1e18), 1e18) if type(v) in types else 0.0 for v in values]
+        return Answers(~fits[rows], numbers=np.array(floats, np.float64)[rows])
+    if how is How.EQUAL and KEYS.issuperset(map(type, values)):
+        codes = np.fromiter(map(lookup.filed.get, values, repeat(-1)), np.int64, len(values))
+        return Answers(None, codes=codes[rows])
+    each = [_found(lookup, value) for value in values]
+    counts = np.array([len(codes or ()) for codes in each], np.int64)
+    ends = np.cumsum(counts)
+    return Answers(
+        np.array([codes is None for codes in each], np.bool_)[rows],
+        codes=np.array([code for codes in each for code in codes or ()], np.int64),
+        among=((ends - counts)[rows], counts[rows]),
+    )
+
+
+def _found(lookup: Lookup[int], value: object) -> list[int] | None:
+    try:
+        return list(lookup.find(value))
+    except Exception:  # noqa: BLE001 - whatever the filters would raise, or a doubt
+        return None

@@ -1,0 +1,219 @@
+"""Where an index files a predicate: under the *witnesses* of each of its branches.
+
+A witness is a condition that has to hold, and that many predicates can be asked for at once: a
+term equals one of some constants, lies in a range, or begins with, ends with or contains one of
+some texts. A *probe* is such a question without its constants, the *keys*.
+
+A conjunction is false only if one of its conditions is and none before that one raises. So a
+*path* keeps the conditions in their order, and where a probe cannot answer, all that is filed
+below it is evaluated. A condition that is no witness is on the path, too: as a *guard*, which only
+makes sure that it does not raise, whatever its constants are, or else as a test of its own.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Hashable, Iterator
+from enum import Enum, auto
+from typing import NamedTuple
+
+from predicate_extract import (
+    Always,
+    And,
+    Call,
+    Compare,
+    Const,
+    Defined,
+    In,
+    IsNull,
+    Not,
+    Or,
+    Predicate,
+    Term,
+    Truthy,
+)
+from predicate_extract.algebra.functions import MATCHING
+from predicate_extract.algebra.predicate import MIRRORED
+from predicate_extract.backends.compiled import constant, is_key
+
+MOST_BRANCHES = 16  # into which a conjunction of disjunctions is multiplied out
+MOST_PLACES = 256  # at which a branch is filed, as far as that comes of multiplying sets
+EXACT = 2**53  # below this, an integer is a float, too
+
+
+class How(Enum):
+    """What a probe asks of the value of its term."""
+
+    EQUAL = auto()
+    PREFIX = auto()
+    SUFFIX = auto()
+    PART = auto()  # of a text, or an item or a key of a collection
+    RANGE = auto()  # its key is (lowest, highest)
+    HULL = auto()  # in the place of a range that is asked for later: is any of them near?
+    TEST = auto()  # the term is a predicate, and true
+    PLAIN = auto()  # the guards: the value is of this kind
+    NUMBER = auto()
+    TEXT = auto()
+
+    __hash__ = object.__hash__  # that of Enum is written in Python
+
+
+GUARDS = frozenset((How.PLAIN, How.NUMBER, How.TEXT))
+YES = (True,)  # the keys of a test, and of a guard
+_TEXTS = {"startswith": How.PREFIX, "endswith": How.SUFFIX, "contains": How.PART}
+
+
+class Probe(NamedTuple):
+    """A question to an event."""
+
+    how: How
+    term: Term
+
+
+Step = tuple[Probe, tuple[Hashable, ...]]  # one of the keys has to be the answer
+
+
+class Path(NamedTuple):
+    """The steps of a branch. It `decides` if the branch is true for all events that pass them."""
+
+    steps: tuple[Step, ...]
+    decides: bool
+
+
+def paths(predicate: Predicate) -> list[Path]:
+    """The predicate is false for an event that fails a step of each of these paths, and for which
+    the steps before that one can be answered.
+
+    >>> (path,) = paths(Predicate.parse("name = 'IBM' AND price >= 5 AND price <= 7"))
+    >>> [(probe.how.name, keys) for probe, keys in path.steps], path.decides
+    ([('EQUAL', ('IBM',)), ('RANGE', ((5.0, 7.0),))], True)
+    """
+    return [_path(branch) for branch in _branches(predicate)]
+
+
+def _branches(predicate: Predicate) -> list[list[Step]]:
+    if isinstance(predicate, And):
+        branches: list[list[Step]] = [[]]
+        for part in predicate.parts:
+            others = _branches(part)
+            if len(others) > 1 and len(branches) * len(others) > MOST_BRANCHES:
+                others = [_no_witness(part)]
+            branches = [one + other for one in branches for other in others]
+        return branches
+    if isinstance(predicate, Or):
+        return _alternatives(predicate)
+    if isinstance(predicate, Always) and predicate.value:  # FALSE is a test: others come before it
+        return [[]]
+    step = _witness(predicate)
+    return [_no_witness(predicate) if step is None else [step]]
+
+
+def _alternatives(either: Or) -> list[list[Step]]:
+    """A part that is only a test often protects the later parts (`x IS NULL OR x > 5`): so that
+    they do not raise for nothing, their paths begin with its opposite."""
+    branches: list[list[Step]] = []
+    before: list[Step] = []
+    for part in either.parts:
+        its = _branches(part)
+        branches += (before + branch for branch in its)
+        if _only_tests(its) and len(before) < MOST_BRANCHES:
+            before = [*before, (Probe(How.TEST, Not(part)), YES)]
+    return [[(Probe(How.TEST, either), YES)]] if _only_tests(branches) else _united(branches)
+
+
+def _only_tests(branches: list[list[Step]]) -> bool:
+    return all(probe.how is How.TEST for branch in branches for probe, _ in branch)
+
+
+def _united(branches: list[list[Step]]) -> list[list[Step]]:
+    """The branches, with one for all that are just the same look-up."""
+    keys: dict[Probe, list[Hashable]] = {}
+    others = []
+    for branch in branches:
+        if len(branch) == 1 and branch[0][0].how is not How.RANGE:
+            keys.setdefault(branch[0][0], []).extend(branch[0][1])
+        else:
+            others.append(branch)
+    return [[(probe, tuple(dict.fromkeys(each)))] for probe, each in keys.items()] + others
+
+
+def _path(branch: list[Step]) -> Path:
+    steps: list[Step] = []
+    decides, places = True, 1
+    for probe, keys in branch:
+        if len(keys) > 1 and places > 1 and places * len(keys) > MOST_PLACES:
+            decides = False
+            break
+        places *= len(keys)
+        if probe.how is How.RANGE and steps and steps[-1][0] == probe:
+            lows, highs = zip(*keys, *steps.pop()[1], strict=True)
+            keys = ((max(lows), min(highs)),)
+        elif probe.how in GUARDS:
+            decides = False
+        steps.append((probe, keys))
+    while steps and steps[-1][0].how in GUARDS:  # they guard nothing
+        steps.pop()
+    return Path(tuple(steps), decides)
+
+
+def _witness(condition: Predicate) -> Step | None:
+    match condition:
+        case Compare(op, term, Const() as const):
+            return _comparison(op, term, const)
+        case Compare(op, Const() as const, term):
+            return _comparison(MIRRORED[op], term, const)
+        case In(term, values) if values and all(map(is_key, values)):
+            return Probe(How.EQUAL, term), tuple(dict.fromkeys(each.value for each in values))
+        case Truthy(Call(function, (term, given))) if function in _TEXTS:
+            how, folded = _TEXTS[function], constant(given)
+            value: object = None if folded is None else folded.value
+            texts = value if type(value) is tuple and how is not How.PART else (value,)
+            if texts and all(type(each) is str and each and _is_utf8(each) for each in texts):
+                return Probe(how, term), tuple(dict.fromkeys(texts))
+    return None
+
+
+def _comparison(op: str, term: Term, const: Const) -> Step | None:
+    value = const.value
+    if op == "==":
+        return (Probe(How.EQUAL, term), (value,)) if is_key(const) else None
+    if op == "!=" or not isinstance(value, int | float) or not -EXACT < value < EXACT:
+        return None
+    end = float(value)
+    if op in ("<", ">"):
+        end = math.nextafter(end, -math.inf if op == "<" else math.inf)
+    return Probe(How.RANGE, term), ((-math.inf, end) if op[0] == "<" else (end, math.inf),)
+
+
+def _no_witness(condition: Predicate) -> list[Step]:
+    guards = list(_guards(condition))
+    if None in guards or not guards:
+        return [(Probe(How.TEST, condition), YES)]
+    return [(guard, YES) for guard in dict.fromkeys(guards) if guard is not None]
+
+
+def _guards(condition: Predicate) -> Iterator[Probe | None]:
+    """If all of these pass, the condition does not raise. None: no guard makes sure of that."""
+    match condition:
+        case Not(part) | Defined(Predicate() as part):
+            yield from _guards(part)
+        case And(parts) | Or(parts):
+            yield from (guard for part in parts for guard in _guards(part))
+        case Compare("==" | "!=", term, Const()) | In(term):
+            yield Probe(How.PLAIN, term)
+        case Compare(_, term, Const(int() | float())):
+            yield Probe(How.NUMBER, term)
+        case Truthy(Call(function, (term, Const(str())))) | Defined(
+            Call(function, (term, Const(str())))
+        ) if function in _TEXTS:
+            yield Probe(How.TEXT, term)
+        case Truthy(Call(how, (term, Const(str()), *flags))) | IsNull(
+            Call(how, (term, Const(str()), *flags))
+        ) if how in MATCHING and all(isinstance(each, Const) for each in flags):
+            yield Probe(How.TEXT, term)
+        case _:
+            yield None
+
+
+def _is_utf8(text: str) -> bool:
+    return text.isascii() or not any("\ud800" <= each <= "\udfff" for each in text)

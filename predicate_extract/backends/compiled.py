@@ -1,0 +1,286 @@
+"""A predicate as a plain Python function, for single objects.
+
+The source of the function holds only the predicate's *shape*. Its constants are variables of a
+closure, so predicates of one shape are compiled once, and no text of a predicate, which may have
+come from a peer, becomes code. `Predicate.holds` is the reference. The function differs from it in
+one way only: it may decide a comparison that the reference leaves to the filter for its cost.
+"""
+
+from __future__ import annotations
+
+import keyword
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from functools import lru_cache
+from typing import Any, NoReturn, TypeGuard
+
+from predicate_extract.algebra.constants import Member
+from predicate_extract.algebra.functions import FUNCTIONS, ISINSTANCE, PLAIN
+from predicate_extract.algebra.header import HEADER, IS
+from predicate_extract.algebra.predicate import (
+    COMPARISONS,
+    Always,
+    And,
+    Compare,
+    Defined,
+    In,
+    IsNull,
+    Not,
+    Or,
+    Predicate,
+    Truthy,
+)
+from predicate_extract.algebra.terms import Call, Const, Field, Term
+
+KEYS = frozenset(
+    (str, int, float, bool, type(None), bytes, date, datetime, time, timedelta, Decimal, Member)
+)
+"""The types whose values are equal only if their hashes are: a dict finds what `==` would."""
+
+_HEADER = {field: name for name, field in HEADER.items()}
+_FEW = 4  # constants that are compared one by one
+_DEEPEST = 30  # levels of a term in one function: Python reads 200 levels of brackets at most
+_TEXT_METHODS = (
+    *("lower", "upper", "casefold", "startswith", "endswith", "split", "removeprefix"),
+    *(
+        "removesuffix",
+        "strip",
+        "lstrip",
+        "rstrip",
+        "find",
+        "count",
+        "isdigit",
+        "isalpha",
+        "isupper",
+        "islower",
+    ),
+)
+# Where the first argument has one of these types, the function does what this expression does.
+_INLINE: dict[str, tuple[str, str]] = {
+    "get": ("is dict", "{0}.get({rest})"),
+    "contains": ("in CONTAINERS", "{rest} in {0}"),
+    "len": ("in CONTAINERS", "len({0})"),
+    "str": ("is str", "{0}"),
+    "float": ("in NUMERALS", "float({0})"),
+    "item": ("in CONTAINERS", "{0}[{rest}]"),
+    **{name: ("is str", f"{{0}}.{name}({{rest}})") for name in _TEXT_METHODS},
+}
+_GLOBALS = {
+    "KEYS": KEYS,
+    "HASHED": KEYS - {Decimal},  # a signalling NaN has no hash
+    "PLAIN": PLAIN,
+    "NUMERALS": frozenset((int, float, str)),
+    "CONTAINERS": frozenset((str, list, tuple, dict)),
+}
+
+
+def compiled(term: Term) -> Callable[..., Any]:
+    """A function of a content that returns what a predicate, or another term, does, and raises
+    where that raises.
+
+    Its optional second argument is the header: an object with the attributes `seq`, `time`,
+    `supplier`, `type`, and `types`, the names of the event's type and of its ancestors.
+
+    >>> compiled(Predicate.parse("content['price'] > 100"))({"price": 101})
+    True
+    """
+    source = Source([term])
+    return source.function([f"return {source.value(term)}"])
+
+
+def constant(term: Term) -> Const | None:
+    """The value of a term that needs no field; None if it needs one, or raises."""
+    if isinstance(term, Const):
+        return term
+    if not isinstance(term, Call) or any(constant(each) is None for each in term.args):
+        return None
+    try:
+        return Const(term.compute(_no_field))  # type: ignore[arg-type]
+    except Exception:  # noqa: BLE001 - then it raises for each event
+        return None
+
+
+def is_key(const: Const) -> bool:
+    """Whether a dict finds a constant for just those values of `KEYS` that equal it."""
+    value = const.value
+    return type(value) in KEYS and not const.is_nan and not (type(value) is Member and value.home)
+
+
+class Source:
+    """The source of one function over the content `c` and the header `h`.
+
+    What occurs several times in `terms` is computed once, where it is sure to be known by then.
+    """
+
+    def __init__(self, terms: Iterable[Term]) -> None:
+        self._bound: list[object] = []
+        self._known: dict[Term, str] = {}
+        self._variables = 0
+        self._uses: Counter[Term] = Counter()
+        level = list(terms)
+        for _ in range(_DEEPEST):
+            self._uses.update(level)
+            parts = (part for term in dict.fromkeys(level) for part in term.operands())
+            if not (level := [part for part in parts if not isinstance(part, Const)]):
+                break
+        self._apart = set(level)  # these get functions of their own
+
+    def bind(self, value: object) -> str:
+        """The name under which the function has a value."""
+        self._bound.append(value)
+        return f"k{len(self._bound) - 1}"
+
+    def function(self, lines: Sequence[str], parameters: str = "c, h=None") -> Callable[..., Any]:
+        """The function with this body."""
+        made: Callable[..., Any] = _maker(len(self._bound), parameters, tuple(lines))(*self._bound)
+        return made
+
+    def truth(self, predicate: Predicate) -> str:
+        """An expression whose truth is that of the predicate."""
+        if predicate in self._apart:
+            return self._computed(predicate)
+        match predicate:
+            case Always(value):
+                return str(bool(value))
+            case And(parts):
+                return self._joined(" and ", parts) or "True"
+            case Or(parts):
+                return self._joined(" or ", parts) or "False"
+            case Not(part):
+                return f"(not {self.truth(part)})"
+            case Compare(op, left, right) if op in COMPARISONS and (_small(left) or _small(right)):
+                return f"({self.value(left)} {op} {self.value(right)})"
+            case Compare(_, left, right):
+                return f"{self.bind(predicate.holds_of)}({self.value(left)}, {self.value(right)})"
+            case In():
+                return self._among(predicate)
+            case IsNull(of):
+                return f"({self.value(of)} is None)"
+            case Truthy(of):
+                return self.value(of)
+            case Defined(of):
+                return f"({self.value(of)},)"
+        raise TypeError(f"{type(predicate).__name__} is no kind of predicate")
+
+    def value(self, term: Term) -> str:
+        """An expression for the value of a term."""
+        if (const := constant(term)) is not None:
+            return self.bind(const.value)
+        if term in self._known:
+            return self._known[term]
+        return self._named(term)[0] if self._uses[term] > 1 else self._computed(term)
+
+    def _named(self, term: Term) -> tuple[str, str]:
+        """An expression for a term, and the variable that has its value after that."""
+        if term in self._known:
+            return self._known[term], self._known[term]
+        expression = self._computed(term)
+        if expression.isidentifier():
+            return expression, expression
+        self._variables += 1
+        name = self._known[term] = f"v{self._variables}"
+        return f"({name} := {expression})", name
+
+    def _computed(self, term: Term) -> str:
+        if term in self._apart:
+            return f"{self.bind(compiled(term))}(c, h)"
+        match term:
+            case Const(value):
+                return self.bind(value)
+            case Field():
+                return self._read(term)
+            case Predicate():
+                return f"(True if {self.truth(term)} else False)"
+        assert isinstance(term, Call)
+        run = self.bind(FUNCTIONS[term.function].run)
+        inline = _INLINE.get(term.function)
+        if term.function == "isinstance" and _names_types(names := term.args[1:]):
+            inline = "in PLAIN", f"type({{0}}) in {self.bind(_subclasses(names))}"
+        if inline is None or not _fits(term):
+            return f"{run}({', '.join(map(self.value, term.args))})"
+        first, name = self._named(term.args[0])
+        rest = [self.value(each) for each in term.args[1:]]
+        quick = inline[1].format(name, rest=", ".join(rest))
+        return f"({quick} if type({first}) {inline[0]} else {run}({', '.join([name, *rest])}))"
+
+    def _read(self, field: Field) -> str:
+        if field in _HEADER:
+            return f"h.{_HEADER[field]}"
+        if field.path[:1] == IS.path:
+            return f"({self.bind(field.path[-1])} in h.types)"
+        text = "c"
+        for key, keyed in zip(field.path, field.keyed or (False,) * len(field.path), strict=True):
+            if keyed:
+                text += f"[{self.bind(key)}]"
+            elif _is_name(key):
+                text += f".{key}"
+            else:
+                text = f"getattr({text}, {self.bind(key)})"
+        return text
+
+    def _among(self, among: In) -> str:
+        values = [each.value for each in among.values]
+        if not among.hashed and len(values) <= _FEW and all(map(_small, among.values)):
+            return f"({self.value(among.item)} in {self.bind(tuple(values))})"
+        slow = self.bind(among.holds_of)
+        if not all(map(is_key, among.values)):
+            return f"{slow}({self.value(among.item)})"
+        first, name = self._named(among.item)
+        keys = self.bind(frozenset(values))
+        return f"({name} in {keys} if type({first}) in HASHED else {slow}({name}))"
+
+    def _joined(self, word: str, parts: Sequence[Predicate]) -> str:
+        if not parts:
+            return ""
+        first = self.truth(parts[0])
+        sure = dict(self._known)  # the later parts may not be evaluated
+        text = word.join([first, *map(self.truth, parts[1:])])
+        self._known = sure
+        return f"({text})"
+
+
+@lru_cache(maxsize=4096)
+def _maker(bound: int, parameters: str, lines: tuple[str, ...]) -> Callable[..., Any]:
+    """A function of the values that are bound, which returns the function with these lines."""
+    names = ", ".join(f"k{number}" for number in range(bound))
+    body = "".join(f"  {line}\n" for line in lines)
+    scope: dict[str, Any] = dict(_GLOBALS)
+    exec(f"def make({names}):\n def predicate({parameters}):\n{body} return predicate", scope)
+    made: Callable[..., Any] = scope["make"]
+    return made
+
+
+def _fits(call: Call) -> bool:
+    """Whether a call has the arguments of its inline form, which are constants but the first."""
+    count = {"get": 3, "contains": 2, "item": 2, "len": 1, "str": 1, "float": 1}.get(call.function)
+    fits = len(call.args) == count if count else bool(call.args)
+    return fits and all(constant(each) is not None for each in call.args[1:])
+
+
+def _names_types(terms: tuple[Term, ...]) -> TypeGuard[tuple[Const, ...]]:
+    return all(isinstance(each, Const) and each.value in ISINSTANCE for each in terms)
+
+
+@lru_cache(maxsize=256)
+def _subclasses(names: tuple[Const, ...]) -> frozenset[type]:
+    """The plain types for which `isinstance` with these names is true."""
+    classes = tuple(ISINSTANCE[str(name.value)] for name in names)
+    return frozenset(each for each in PLAIN if issubclass(each, classes))
+
+
+def _small(term: Term) -> bool:
+    """Whether a term is a constant that Python's own operators compare with any value, cheaply."""
+    if not isinstance(term, Const) or isinstance(term.value, Member | Decimal):
+        return False
+    return not isinstance(term.value, int) or term.value.bit_length() < 128
+
+
+def _is_name(key: object) -> bool:
+    # Python normalises names beyond ASCII when it reads them.
+    return type(key) is str and key.isascii() and key.isidentifier() and not keyword.iskeyword(key)
+
+
+def _no_field(field: Field) -> NoReturn:
+    raise LookupError(field)

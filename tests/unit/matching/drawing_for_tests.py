@@ -1,0 +1,221 @@
+"""Many predicates that share probes and keys, and events that meet them, drawn from a seed."""
+
+from __future__ import annotations
+
+import enum
+import math
+from collections import OrderedDict
+from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
+from random import Random
+from typing import Any
+
+import numpy as np
+
+from predicate_extract import (
+    FALSE,
+    TRUE,
+    And,
+    Call,
+    Compare,
+    Const,
+    Defined,
+    Field,
+    In,
+    IsNull,
+    Member,
+    Not,
+    Or,
+    Predicate,
+    Term,
+    Truthy,
+)
+
+
+class Side(enum.Enum):
+    BUY = 1
+    SELL = 2
+
+
+class Level(enum.IntEnum):
+    LOW = 1
+
+
+class Loose(str):
+    """Equal to any text of its letters, with a hash of its own."""
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, str) and self.casefold() == other.casefold()
+
+    def __hash__(self) -> int:
+        return 7
+
+
+@dataclass(frozen=True)
+class Venue:
+    fee: float
+
+
+@dataclass(frozen=True)
+class Flat:
+    """Small batches of it are lists."""
+
+    s: str | None
+    t: str
+    n: int | None
+    x: float
+    flag: bool
+
+
+@dataclass(frozen=True)
+class Rich(Flat):
+    side: Side
+    day: date
+    tags: list[str]
+    venue: Venue | None
+
+
+TEXTS = (
+    "",
+    "a",
+    "b",
+    "ab",
+    "ba",
+    "abc",
+    "A",
+    "Ab",
+    "bab",
+    "ß",
+    "abß",
+    "cab",
+    "c",
+    "bc",
+    "aa",
+    "bb",
+)
+INTEGERS = (0, 1, 2, 3, -1, 5, 8, 100, 2**53 - 1, 2**53 + 1, -(2**63))
+FLOATS = (0.0, -0.0, 1.0, 0.5, 2.5, 3.0, 1e-320, 7.9, 64.0, 1e300, math.inf, -math.inf, math.nan)
+DAYS = (date(2020, 1, 1), date(2021, 1, 1))
+ODD: tuple[Any, ...] = (
+    *(None, True, False, b"a", Decimal(1), Decimal("2.5"), Decimal("sNaN"), 10**400, "a\ud800"),
+    *([], ["a", "b"], ["ab", 1, ["a"]], [Loose("A")], ("a",), {"a"}, {"a": 1}, OrderedDict(b=1)),
+    *(np.float64(1), np.int64(2), np.array([1, 2]), Side.BUY, Level.LOW, Loose("A"), DAYS[0]),
+)
+
+
+def _field(*path: str) -> Field:
+    return Field(path)
+
+
+def _get(key: str, default: Any = None) -> Call:
+    return Call("get", (Field(()), Const(key), Const(default)))
+
+
+@dataclass(frozen=True)
+class Terms:
+    """Those that mostly are texts, those that mostly are numbers, and others with their values."""
+
+    texts: tuple[Term, ...]
+    numbers: tuple[Term, ...]
+    others: tuple[tuple[Term, tuple[Any, ...]], ...] = ()
+
+
+OF_DICTS = Terms(
+    (_get("s"), _get("t", ""), Field(("s",), (True,)), Call("lower", (_get("t", "A"),))),
+    (_get("n"), _get("x", 0), Field(("x",), (True,)), Call("len", (_get("t", ""),))),
+    ((Field(()), ("s", "t", "n")),),
+)
+OF_FLAT = Terms(
+    (_field("s"), _field("t"), Call("lower", (_field("s"),)), _field("$supplier")),
+    (
+        _field("n"),
+        _field("x"),
+        _field("flag"),
+        Call("-", (_field("n"), _field("x"))),
+        _field("$seq"),
+    ),
+    ((_field("missing"), (1,)), (_field("$type"), ("Flat", "Rich"))),
+)
+OF_RICH = Terms(
+    OF_FLAT.texts,
+    (*OF_FLAT.numbers, _field("venue", "fee")),
+    (
+        (_field("side"), (Member("Side", "BUY"), Member("Side", "SELL"))),
+        (_field("day"), DAYS),
+        (_field("tags"), TEXTS),
+        (_field("$is", "Flat"), (True, False)),
+    ),
+)
+
+
+def predicates(seed: int, terms: Terms, count: int) -> list[Predicate]:
+    """Variants of a few shapes."""
+    draw = Random(seed)
+    shapes = [draw.random() for _ in range(draw.choice((1, 2, 4, 12)))]
+    return [_tree(Random(draw.choice(shapes)), draw, terms, 2) for _ in range(count)]
+
+
+def _tree(shape: Random, draw: Random, terms: Terms, depth: int) -> Predicate:
+    kind = shape.random()
+    if not depth or kind < 0.6 - 0.25 * depth:
+        return _condition(shape, draw, terms)
+    parts = tuple(_tree(shape, draw, terms, depth - 1) for _ in range(shape.randint(2, 3)))
+    return And(parts) if kind < 0.75 else Or(parts) if kind < 0.95 else Not(And(parts))
+
+
+def _condition(shape: Random, draw: Random, terms: Terms) -> Predicate:
+    text, number = shape.choice(terms.texts), shape.choice(terms.numbers)
+    other, its = shape.choice(terms.others)
+    term, values = shape.choice(((text, TEXTS), (number, INTEGERS + FLOATS), (other, its)))
+    few = (*INTEGERS[:8], *FLOATS[:9]) if draw.random() < 0.9 else INTEGERS + FLOATS
+
+    def const(values: tuple[Any, ...]) -> Const:
+        return Const(draw.choice(values if draw.random() < 0.97 else (None, True, Decimal(1), "a")))
+
+    low, high = shape.choice(("<", "<=")), shape.choice(("<", "<="))
+    how = shape.choice(("startswith", "endswith", "contains"))
+    several = tuple(const(values) for _ in range(draw.randint(1, 6)))
+    found = shape.choice(
+        (
+            *[Compare("==", term, const(values))] * 4,
+            In(term, several, shape.random() < 0.5),
+            Compare("!=", term, const(values)),
+            Compare(shape.choice(("<", "<=", ">", ">=")), number, const(few)),
+            *[And((Compare(low, const(few), number), Compare(high, number, const(few))))] * 3,
+            *[Truthy(Call(how, (text, const(TEXTS))))] * 2,
+            Truthy(Call("startswith", (text, Call("tuple", (const(TEXTS), const(TEXTS)))))),
+            Truthy(Call("contains", (term, const(TEXTS)))),
+            Truthy(Call("search", (text, Const(draw.choice(("a+b", "^b", "c$")))))),
+            Compare("<", text, const(TEXTS)),
+            Compare("<", number, shape.choice(terms.numbers)),
+            *(IsNull(term), Not(IsNull(term)), Truthy(term), Defined(term)),
+            draw.choice((TRUE, FALSE)),
+        )
+    )
+    return Not(found) if shape.random() < 0.1 else found
+
+
+def a_dict(draw: Random) -> Any:
+    if draw.random() < 0.02:
+        return draw.choice(ODD)
+    usual = {"s": TEXTS, "t": TEXTS, "n": INTEGERS, "x": FLOATS}
+    return {
+        key: draw.choice(values if draw.random() < 0.8 else ODD)
+        for key, values in usual.items()
+        if draw.random() < 0.93
+    }
+
+
+def a_flat(draw: Random) -> Flat:
+    pick = draw.choice
+    s, n = pick((*TEXTS, None)), pick((*INTEGERS, None))
+    return Flat(s, pick(TEXTS), n, pick(FLOATS), pick((True, False)))
+
+
+def a_rich(draw: Random) -> Rich:
+    venue = Venue(draw.choice(FLOATS)) if draw.random() < 0.9 else None
+    tags = draw.sample(TEXTS, draw.randrange(3))
+    return Rich(
+        *vars(a_flat(draw)).values(), draw.choice(list(Side)), draw.choice(DAYS), tags, venue
+    )

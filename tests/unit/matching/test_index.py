@@ -1,0 +1,307 @@
+"""The index against brute force: on objects and on columns, while predicates come and go."""
+
+from __future__ import annotations
+
+import tracemalloc
+from collections.abc import Callable, Iterator
+from random import Random
+from typing import Any
+
+import numpy as np
+import pytest
+from drawing_for_tests import (
+    OF_DICTS,
+    OF_FLAT,
+    OF_RICH,
+    Flat,
+    Rich,
+    Terms,
+    a_dict,
+    a_flat,
+    a_rich,
+    predicates,
+)
+
+from activebroker.events import ANY, Batch, EventType, encode
+from activebroker.matching import Index, lookups, runs, table, tree, witnesses
+from activebroker.matching.judging import Columns
+from activebroker.matching.witnesses import How, Path
+from predicate_extract import And, Call, Compare, Const, Field, In, Or, Predicate, Truthy
+from predicate_extract.algebra.cost import Undecided
+
+FLAT, RICH = EventType.of(Flat), EventType.of(Rich)
+SEEDS = 40
+
+
+@pytest.fixture(autouse=True)
+def eager(monkeypatch: pytest.MonkeyPatch) -> None:
+    """What is done for many events and many texts is done for few."""
+    monkeypatch.setattr(tree, "HOT", 5)
+    monkeypatch.setattr(lookups, "FEW_TEXTS", 3)
+
+
+def changing(seed: int, terms: Terms) -> Iterator[tuple[Index[int], dict[int, Predicate]]]:
+    """An index, and what is in it, after each of some rounds of changes."""
+    draw, index, filed = Random(seed), Index[int](), {}
+    coming = predicates(seed, terms, 70)
+    for added, removed in ((40, 0), (3, 0), (0, 0), (7, 12), (20, 30)):
+        for key in draw.sample(sorted(filed), min(removed, len(filed))):
+            index.remove(key)
+            del filed[key]
+        for _ in range(added):
+            key = draw.randrange(200)  # some are replaced
+            filed[key] = coming.pop()
+            index.add(key, filed[key])
+        yield index, filed
+
+
+def allowed(predicate: Predicate, read: Callable[[Field], object]) -> tuple[bool | None, ...]:
+    """The reference's answer; any, where that leaves it to the filter for its cost."""
+    try:
+        return (predicate.holds(read),)
+    except Undecided:
+        return True, False, None
+    except Exception:  # noqa: BLE001 - whatever the filter would raise
+        return (None,)
+
+
+def wrong_on_objects(seed: int) -> str | None:
+    draw = Random(seed)
+    for each, filed in changing(seed, OF_DICTS):
+        for content in [a_dict(draw) for _ in range(12)]:
+            found = each.find(content)
+            if not found.keys() <= filed.keys():
+                return "a predicate that was removed"
+            for key, predicate in filed.items():
+                if found.get(key, False) not in allowed(predicate, lambda f, c=content: f.read(c)):
+                    return f"{predicate} on {content!r}: {found.get(key, False)}"
+    return None
+
+
+def wrong_on_batch(each: Index[int], filed: dict[int, Predicate], batch: Batch) -> str | None:
+    """Each row that is true or raises is selected; no other, unless the columns cannot tell."""
+    found, events = each.select(batch), batch.events()
+    if not found.keys() <= filed.keys():
+        return "a predicate that was removed"
+    reads = [reader(event, batch.type) for event in events]
+    for key, predicate in filed.items():
+        rows, certain = found.get(key, ((), True))
+        if list(rows) != sorted(set(rows)):
+            return f"{predicate}: rows {rows}"
+        keep = None if certain else Columns(batch).mask(predicate).keep
+        for row, read in enumerate(reads):
+            answers = allowed(predicate, read)
+            if row not in rows:
+                right = False in answers
+            elif keep is None:
+                right = True in answers
+            else:
+                right = answers != (False,) or keep[row]
+            if not right:
+                return f"{predicate} on {events[row]}: {row in rows}, {certain=}"
+    return None
+
+
+def reader(event: Any, type: EventType) -> Callable[[Field], object]:
+    def read(field: Field) -> object:
+        name = str(field.path[0])
+        if name == "$is":
+            return field.path[1] in type.names
+        return getattr(event, name[1:]) if name[0] == "$" else field.read(event.content)
+
+    return read
+
+
+def wrong_on_columns(seed: int) -> str | None:
+    draw = Random(seed)
+    type_, terms, make = ((FLAT, OF_FLAT, a_flat), (RICH, OF_RICH, a_rich))[seed % 2]
+    for each, filed in changing(seed, terms):
+        contents = [make(draw) for _ in range(draw.choice((1, 5, 20, 30)))]
+        batch = encode(type_, contents, draw.choice("ab"), 0, 0)
+        if wrong := wrong_on_batch(each, filed, batch):
+            return wrong
+    return None
+
+
+@pytest.mark.parametrize("wrong", [wrong_on_objects, wrong_on_columns])
+def test_it_finds_what_brute_force_finds(
+    wrong: Callable[[int], str | None], pytestconfig: pytest.Config
+) -> None:
+    for seed in range(SEEDS * max(1, pytestconfig.getoption("rounds"))):
+        assert wrong(seed) is None, f"seed {seed}"
+
+
+PATH, BOUND, SHARED = witnesses._path, witnesses._comparison, table._shared
+
+
+def unguarded(branch: Any) -> Path:
+    path = PATH(branch)
+    return path._replace(steps=tuple(s for s in path.steps if s[0].how not in witnesses.GUARDS))
+
+
+def no_doubt(self: Any, value: Any) -> Any:
+    return (self.filed[value],) if value in self.filed else ()
+
+
+def ranges_unguarded(path: Path) -> Path:
+    return path._replace(steps=tuple(sorted(path.steps, key=lambda s: s[0].how is How.RANGE)))
+
+
+def first_text_only(self: Any, value: Any, find: Any = lookups.Parts.find) -> Any:
+    return find(self, value)[:1]
+
+
+def ends_as_they_are(self: Any, *args: Any, init: Any = runs.Run.__init__) -> None:
+    init(self, *args)
+    if self.ends:
+        self._highs = self._lows
+
+
+OBJECTS, COLUMNS = wrong_on_objects, wrong_on_columns
+PLANTED: dict[str, tuple[Any, Any, str, Any]] = {
+    "what comes before a witness cannot raise": (OBJECTS, witnesses, "_path", unguarded),
+    "a guard decides": (COLUMNS, witnesses, "_path", lambda b: PATH(b)._replace(decides=True)),
+    "an open end is closed": (
+        *(COLUMNS, witnesses, "_comparison"),
+        lambda op, *rest: BOUND({"<": "<=", ">": ">="}.get(op, op), *rest),
+    ),
+    "equal values have equal hashes": (OBJECTS, lookups.Lookup, "find", no_doubt),
+    "a text has one key in it at most": (OBJECTS, lookups.Parts, "find", first_text_only),
+    "all ranges are narrow": (OBJECTS, lookups, "width_class", lambda low, high: 0),
+    "a range that is put off cannot raise": (OBJECTS, tree, "_ranges_last", ranges_unguarded),
+    "a doubt is a no": (OBJECTS, tree, "_below", lambda lookup: ()),
+    "a compiled node stays as it is": (OBJECTS, tree.Forks, "_changed", lambda self: None),
+    "the tree keeps what is removed": (OBJECTS, tree.Node, "remove", lambda *_: None),
+    "the table keeps what is removed": (COLUMNS, table.Table, "remove", lambda *_: None),
+    "a test that is left out decides": (
+        *(COLUMNS, table, "_shared"),
+        lambda path: SHARED(path)._replace(decides=path.decides),
+    ),
+    "a range ends where it begins": (COLUMNS, runs.Run, "__init__", ends_as_they_are),
+}
+LATE = {"a test that is left out decides": 62}  # the first seeds that find them
+
+
+@pytest.mark.parametrize("fault", PLANTED)
+def test_a_planted_fault_is_found(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    wrong, *where = PLANTED[fault]
+    monkeypatch.setattr(*where)
+
+    def found(seed: int) -> bool:
+        try:
+            return wrong(seed) is not None
+        except LookupError:
+            return True
+
+    assert any(map(found, range(LATE.get(fault, 0), 300)))
+
+
+@pytest.mark.parametrize("op", ["<", "<=", ">", ">="])
+@pytest.mark.parametrize("rows", [1, 20])
+def test_integers_beyond_the_precision_of_floats(op: str, rows: int) -> None:
+    near = [sign * (2**53 + more) for sign in (1, -1) for more in range(-3, 4)]
+    filed = {n: Compare(op, Field(("n",)), Const(n)) for n in near}
+    each = Index[int](filed)
+    for n in near:
+        batch = encode(FLAT, [Flat("a", "a", n, 0.0, True)] * rows, "a", 0, 0)
+        assert wrong_on_batch(each, filed, batch) is None
+
+
+# --- what it costs ------------------------------------------------------------------------------
+
+S, X = Field(("t",)), Field(("x",))
+
+
+def quote(number: int, range_first: bool = False) -> Predicate:
+    low = number % 90
+    parts = [Compare("==", S, Const(f"S{number % 50}"))]
+    parts[1 - range_first : 1 - range_first] = [
+        Compare(">=", X, Const(low)),
+        Compare("<", X, Const(low + 10)),
+    ]
+    return And(tuple(parts))
+
+
+def quotes(count: int) -> list[Flat]:
+    return [Flat("a", f"S{number % 60}", 1, number * 0.37 % 100, True) for number in range(count)]
+
+
+@pytest.mark.parametrize("range_first", [False, True])
+def test_look_ups_decide_whatever_the_order_of_the_fields(range_first: bool) -> None:
+    filed = {number: quote(number, range_first) for number in range(2_000)}
+    each, batch = Index(filed), encode(FLAT, quotes(40), "a", 0, 0)
+    assert wrong_on_batch(each, filed, batch) is None
+    matches = each.table.match(Columns(batch))
+    assert len(matches.true) > 100 and (len(matches.maybe), matches.unknown) == (0, [])
+    assert sum(len(each.find(content)) for content in quotes(40)) == len(matches.true)
+    assert each.tree.evaluated == 0
+
+
+def test_a_wide_range_does_not_lengthen_the_search_among_narrow_ones() -> None:
+    lows = np.arange(1000.0)
+    slots = np.array([np.arange(1001), [-1e9, *lows], [1e9, *(lows + 0.5)]])
+    answers = [runs.Answers(None, numbers=np.array([900.25]))]
+    assert sum(spans.pairs for spans in runs.Run(slots, 0).search(answers, 1)) == 2
+
+
+def test_where_most_rows_match_most_predicates_no_pairs_are_made() -> None:
+    each = Index({number: Compare(">", X, Const(-number)) for number in range(50)})
+    batch = encode(FLAT, quotes(5_000), "a", 0, 0)
+    matches = each.table.match(Columns(batch))
+    assert (len(matches.true), len(matches.unknown)) == (0, 50)
+    assert len(each.select(batch)[7].rows) == 5_000
+
+
+def test_coming_and_going_leaves_nothing_behind() -> None:
+    each, batch = Index[int](), encode(FLAT, quotes(20), "a", 0, 0)
+    for number in range(1_500):
+        each.add(number, quote(number))
+        each.remove(number - 20)
+        if number % 50 == 0:
+            each.select(batch)
+            each.find(quotes(1)[0])
+    assert len(each.table.keys) < 150
+    for number in range(1_500):
+        each.remove(number)
+    assert each.tree._root.forks is None and not each.tree._root.maybe
+
+
+def test_the_columns_take_300_bytes_a_predicate_at_most() -> None:
+    filed, batch = {n: quote(n) for n in range(3_000)}, encode(FLAT, quotes(20), "a", 0, 0)
+    Index(filed).select(batch)  # caches are filled
+    tracemalloc.start()
+    try:
+        each = Index(filed)
+        each.select(batch)
+        assert tracemalloc.get_traced_memory()[0] <= 300 * len(filed)
+    finally:
+        tracemalloc.stop()
+
+
+def test_sets_and_disjunctions_are_not_multiplied_out_without_bound() -> None:
+    many = tuple(map(Const, range(100)))
+    (path,) = witnesses.paths(And(tuple(In(Field((name,)), many) for name in "abcd")))
+    assert (len(path.steps), path.decides) == (1, False)
+    either = Or((Compare("==", S, Const("a")), Compare(">", X, Const(1))))
+    assert len(witnesses.paths(And((either,) * 30))) == witnesses.MOST_BRANCHES
+
+
+def test_a_long_text_is_searched_too() -> None:
+    content = Field(())
+    each = Index({n: Truthy(Call("contains", (content, Const("a" * n)))) for n in range(1, 30)})
+    assert len(each.find("a" * 1_000_000)) == 29
+
+
+def test_a_row_that_cannot_be_read_goes_to_every_filter() -> None:
+    class Gone:
+        def __reduce__(self) -> Any:
+            return int, ("no number",)
+
+    each = Index({n: Compare("==", Field(()), Const(n)) for n in range(5)})
+    found = each.select(encode(ANY, [3, Gone(), 4], "a", 0, 0))
+    assert found[3] == ([0, 1], False) and found[0] == ([1], False) and len(found) == 5
+
+
+def test_a_stand_in_is_not_taken_for_the_content() -> None:
+    has = Truthy(Call("hasattr", (Field(()), Const("__dataclass_fields__"))))
+    assert list(Index({0: has}).select(encode(FLAT, quotes(1), "a", 0, 0))[0].rows) == [0]

@@ -1,0 +1,91 @@
+"""A compiled predicate does what the reference does."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from strategies_for_tests import conditions_on_calls, contents, trees
+
+from predicate_extract import And, Call, Compare, Const, Field, Not, Or, Predicate, Truthy, extract
+from predicate_extract.algebra.cost import Undecided
+from predicate_extract.backends.compiled import compiled
+from tests.corpus.check import all_cases
+
+
+def outcome(run: Callable[[], Any]) -> object:
+    try:
+        return run()
+    except Undecided:
+        return Undecided
+    except Exception:  # noqa: BLE001 - whatever the filter would raise
+        return None
+
+
+def agree(predicate: Predicate, content: object) -> bool:
+    reference = outcome(lambda: predicate.holds(lambda field: field.read(content)))
+    return reference is Undecided or outcome(lambda: compiled(predicate)(content)) is reference
+
+
+@settings(max_examples=400)
+@given(trees() | conditions_on_calls(), contents)
+def test_on_any_predicate(predicate: Predicate, content: object) -> None:
+    assert agree(predicate, content)
+
+
+def test_on_the_filters_of_the_corpus() -> None:
+    draw = Random(1)
+    for case in all_cases("security", "security_cloud", "weblogs_json", "trading"):
+        predicate = extract(case.target, *case.args).predicate
+        for _ in range(10):
+            assert agree(predicate, content := case.events(draw)), f"{case.name}: {content}"
+
+
+def test_predicates_of_one_shape_share_their_code() -> None:
+    one, two = (Predicate.parse(f"content['{n}'] = 'x{n}' AND price > {n}") for n in (1, 2))
+    assert compiled(one).__code__ is compiled(two).__code__
+
+
+@pytest.mark.parametrize(
+    "name", ["a b", "class", "a; raise SystemExit", "\ufb01", "a\n", "", "None"]
+)
+def test_no_name_becomes_code(name: str) -> None:
+    content = SimpleNamespace(**{name: 1, "fi": 2, "a": 2})
+    assert compiled(Compare("==", Field((name,)), Const(1)))(content) is True
+
+
+def test_no_operator_becomes_code() -> None:
+    with pytest.raises(KeyError):
+        compiled(Compare("or", Field(()), Const(1)))(0)
+
+
+def test_a_subterm_is_computed_once_and_only_where_it_is_reached() -> None:
+    reads = []
+
+    class Counting:
+        def __getattr__(self, name: str) -> int:
+            reads.append(name)
+            return 5
+
+    assert compiled(Predicate.parse("(a = 5 OR b = 5) AND a > 1 AND b > 1 AND b < 9"))(Counting())
+    assert reads == ["a", "b"]
+
+
+def test_a_method_of_a_class_of_ones_own_is_not_called() -> None:
+    class Own(str):
+        def lower(self) -> str:
+            raise SystemExit
+
+    with pytest.raises(TypeError):
+        compiled(Truthy(Call("lower", (Field(()),))))(Own("a"))
+
+
+def test_the_deepest_predicate_that_may_come() -> None:
+    predicate: Predicate = Compare("==", Field(()), Const(0))
+    for number in range(1, 99):
+        predicate = Not((And, Or)[number % 2]((predicate, Compare("<", Field(()), Const(number)))))
+    assert all(agree(predicate, content) for content in (0, 50, 200, None))
