@@ -20,6 +20,7 @@
 from activebroker.core import errors
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.events import Batch, Event, Precision, Shape, Zone
+from activebroker.events.match import Match
 from activebroker.fabric import Channel, Fabric, Subscription, Supplier, connect
 from activebroker.filters import Failure, FIFOFilter, KeyedFilter, predicate_of
 from activebroker.filters.folders import NotLoaded, Rules, load_rules
@@ -45,6 +46,7 @@ __all__ = [
     "Gap",
     "KeyedFilter",
     "Load",
+    "Match",
     "NotLoaded",
     "Precision",
     "Rules",

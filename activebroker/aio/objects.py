@@ -193,6 +193,11 @@ class Channel(Wrapper[blocking.Channel]):
         lambda made, calls: Channel(made, calls),
         undo=blocking.Channel.close,
     )
+    derive_each = making(
+        blocking.Channel.derive_each,
+        lambda made, calls: Channel(made, calls),
+        undo=blocking.Channel.close,
+    )
     log = making(blocking.Channel.log, lambda made, calls: Channel(made, calls))
 
     async def reconfigure(self, *, timeout: float = 10.0, **values: object) -> None:

@@ -147,9 +147,10 @@ class Channels:
         channel = channel_named(self._graph, body.channel)
         if body.since is not None:
             channel = self._log_of(channel, body.since)
-        channel.inlets[body.inlet] = Inlet(body.inlet, body.node, body.interest, log=body.since)
+        inlet = Inlet(body.inlet, body.node, body.interest, log=body.since)
+        channel.inlets[inlet.id] = inlet
         try:
-            yield from self._wiring.connect(channel)
+            yield from self._wiring.connect(channel, [inlet])
         except ActiveBrokerError:
             yield from self._wiring.remove_inlet(channel, body.inlet)
             raise
@@ -250,7 +251,7 @@ class Channels:
             if isinstance(parent, Junction):
                 yield from connect_branches(self._context, self._wiring, parent, body, child)
             yield from self._placing.place(child)
-            yield from self._wiring.connect(parent)
+            yield from self._wiring.connect(parent, self._graph.feeding_inlets(child))
             if child.closed and child.instead:
                 raise PayloadRefused(child.instead)
             if child.closed:  # together with its parent

@@ -48,8 +48,11 @@ def hindrance(channel: Derived) -> str:
         return "its parameters are changing"
     if channel.awaits:
         return "its subscribers may be about to join the fabric again"
-    if len({inlet.interest for inlet in channel.inlets.values()}) > MOST_INTERESTS:
-        return f"its subscribers have more than {MOST_INTERESTS} different predicates"
+    interests = set()
+    for inlet in channel.inlets.values():
+        interests.add(inlet.interest)
+        if len(interests) > MOST_INTERESTS:
+            return f"its subscribers have more than {MOST_INTERESTS} different predicates"
     return ""
 
 

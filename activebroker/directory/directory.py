@@ -235,7 +235,8 @@ class Directory:
             relays = (relay.name for each in family for relay in self.graph.relays_of(each))
             if whole and any(map(self._recoveries.waits, relays)):
                 return f"A relay of channel {root.name!r} waits for a place to go on"
-            for each in self.graph.below(*family):
+            held = self._recoveries.any_waits or any(each.next for each in self.graph.changing)
+            for each in self.graph.below(*family) if held else ():
                 if each.next is not None:
                     return f"The filter of channel {each.name!r} is still changing"
                 if whole and self._recoveries.waits(each.name):

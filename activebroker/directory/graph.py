@@ -6,8 +6,9 @@ inlet over to a relay, the flow comes from the relay's outlet instead.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterable, Iterator
 
+from activebroker.core.indexed import Indexed
 from activebroker.directory.parts import (
     SUPPLIER,
     Channel,
@@ -15,12 +16,14 @@ from activebroker.directory.parts import (
     Flow,
     Inlet,
     Made,
+    Next,
     Outlet,
     Relay,
     Root,
     Stage,
 )
 from activebroker.directory.shapes import Branch, attach
+from activebroker.filters import Envelope
 from activebroker.matching import union
 from activebroker.protocol.specs import UNPLACED
 
@@ -29,9 +32,10 @@ class Graph:
     """The whole picture. Outlets, inlets, stages and flows get their ids here."""
 
     def __init__(self, era: int = 0) -> None:
-        self.channels: dict[str, Channel] = {}
+        self.channels: Indexed[str, Channel] = Indexed(_ties)
         self.relays: dict[str, Relay] = {}
-        self.flows: dict[int, Flow] = {}
+        self.flows: Indexed[int, Flow] = Indexed(_ends)
+        self.changing: list[Derived] = []  # only these may have a `next` envelope
         self._era = era
         self._last_id = 0
 
@@ -81,17 +85,13 @@ class Graph:
 
     def children(self, channel: Channel) -> list[Derived]:
         """The channels derived from `channel`."""
-        return [each for each in self.derived if each.parent is channel or channel in each.branches]
+        return [each for each in self.channels.under(channel) if isinstance(each, Derived)]
 
     def below(self, *channels: Channel) -> Iterator[Derived]:
         """The channels derived from these, directly or not, parents first."""
-        children: dict[Channel, list[Derived]] = {}
-        for each in self.derived:
-            for parent in (each.parent, *each.branches):
-                children.setdefault(parent, []).append(each)
 
         def descend(parent: Channel) -> Iterator[Derived]:
-            for child in children.get(parent, ()):
+            for child in self.children(parent):
                 yield child
                 yield from descend(child)
 
@@ -101,8 +101,9 @@ class Graph:
 
     def family(self, channel: Channel) -> list[Root]:
         """The root of a channel, and those that are tied to it by filters with several parents."""
+        branches = (each for each in self.channels.under(_BRANCH) if isinstance(each, Derived))
         ties = [
-            (each.root, each.junction) for each in self.derived if each.junction and not each.closed
+            (each.root, each.junction) for each in branches if each.junction and not each.closed
         ]
         roots = [channel.root]
         for root in roots:
@@ -145,6 +146,12 @@ class Graph:
                 for channel in self.subtree(top):
                     del self.channels[channel.name]
 
+    def begin_change(self, channel: Derived, envelope: Envelope) -> Next:
+        """Note that a channel's filter is about to get another envelope."""
+        self.changing = [*(each for each in self.changing if each.next), channel]
+        channel.next = Next(self.new_id(), envelope)
+        return channel.next
+
     def relays_of(self, channel: Channel, supplier: str | None = None) -> list[Relay]:
         """The relays of all suppliers of a channel, or of one, in the order in which they were
         made."""
@@ -177,11 +184,7 @@ class Graph:
         """A supplier's outlet and those of its relays that are at work, from the top down."""
         relays = sorted(self.relays_of(channel, own.supplier), key=lambda each: len(each.lineage))
         outlets = [own, *(o for each in relays if not each.stopped for o in each.outlets.values())]
-        flows: dict[int, list[Flow]] = {each.id: [] for each in outlets}
-        for flow in self.flows.values():
-            if flow.outlet.id in flows:
-                flows[flow.outlet.id].append(flow)
-        return [Branch.of(each, flows[each.id]) for each in outlets if each.node != UNPLACED]
+        return [Branch.of(each, self.out_of(each.id)) for each in outlets if each.node != UNPLACED]
 
     def retaining(self, channel: Channel, subscriber: str) -> list[Outlet]:
         """The outlets that may retain events for a subscriber that others serve by now, or that is
@@ -280,31 +283,34 @@ class Graph:
         self.flows[flow.id] = flow
         return flow
 
-    def missing(self, channel: Channel) -> Iterator[tuple[Outlet, Inlet]]:
-        """The pairs of outlet and inlet that should be connected and are not."""
-        linked = self._linked()
-        for inlet in channel.inlets.values():
+    def missing(
+        self, channel: Channel, inlets: Iterable[Inlet] | None = None
+    ) -> Iterator[tuple[Outlet, Inlet]]:
+        """The pairs of outlet and inlet that should be connected and are not; of all inlets of the
+        channel, or of these."""
+        for inlet in channel.inlets.values() if inlets is None else inlets:
             if inlet.relays:
                 continue  # a relay is connected where it is placed
+            linked = self._linked(inlet.subscribers)
             for own in channel.outlets.values():
                 here = own.node == inlet.node
-                if (_stream(own), inlet.subscribers) not in linked and (here or not inlet.beside):
+                if _stream(own) not in linked and (here or not inlet.beside):
                     yield self.serving(channel, own, inlet), inlet
 
     def through(self, channel: Derived) -> list[tuple[str, str]]:
         """The flows that are missing into and out of a derived channel's filter, as (from, to)
         nodes."""
-        into = [pair for pair in self.missing(channel.parent) if pair[1].makes is channel]
+        into = self.missing(channel.parent, self.feeding_inlets(channel))
         return [(outlet.node, inlet.node) for outlet, inlet in [*into, *self.missing(channel)]]
 
     def unserved(self, child: Derived) -> list[str]:
         """The nodes with outlets of the parent that feed no stage of `child` yet."""
-        linked = self._linked()
+        linked = self._linked(child.name)
         return list(
             dict.fromkeys(
                 outlet.node
                 for outlet in child.parent.outlets.values()
-                if (_stream(outlet), child.name) not in linked
+                if _stream(outlet) not in linked
             )
         )
 
@@ -323,15 +329,23 @@ class Graph:
             feeds.append((flows[0].outlet if flows else outlet, flows))
         return feeds
 
-    def _linked(self) -> set[tuple[int | str, int | str]]:
+    def _linked(self, subscribers: int | str) -> set[int | str]:
+        """The streams that flow to an inlet, or to the inlets of a filter at its suppliers."""
         # By supplier, not by outlet: a supplier's own outlet serves some inlets, relays the others.
-        return {(_stream(flow.outlet), flow.inlet.subscribers) for flow in self.flows.values()}
+        flows = (
+            self.into(subscribers) if isinstance(subscribers, int) else self.flows_to(subscribers)
+        )
+        return {_stream(flow.outlet) for flow in flows if flow.inlet.subscribers == subscribers}
+
+    def flows_to(self, subscriber: str) -> list[Flow]:
+        """The flows into all inlets of a subscriber."""
+        return self.flows.under(subscriber)
 
     def into(self, inlet_id: int) -> list[Flow]:
-        return [flow for flow in self.flows.values() if flow.inlet.id == inlet_id]
+        return self.flows.under(("into", inlet_id))
 
     def out_of(self, outlet_id: int) -> list[Flow]:
-        return [flow for flow in self.flows.values() if flow.outlet.id == outlet_id]
+        return self.flows.under(("out of", outlet_id))
 
     def suppliers(self, outlet: Outlet) -> list[str]:
         """The suppliers whose streams leave by an outlet. Those of a stage are found through the
@@ -352,6 +366,20 @@ class Graph:
         for flow in flows:
             del self.flows[flow.id]
         return flows
+
+
+_BRANCH = "branch"
+
+
+def _ties(channel: Channel) -> list[Hashable]:
+    """The channels of which it is a child, and whether it is a branch."""
+    if not isinstance(channel, Derived):
+        return []
+    return [channel.parent, *channel.branches, *[_BRANCH] * bool(channel.junction)]
+
+
+def _ends(flow: Flow) -> list[Hashable]:
+    return [("into", flow.inlet.id), ("out of", flow.outlet.id), flow.inlet.subscriber]
 
 
 def _stream(outlet: Outlet) -> int | str:

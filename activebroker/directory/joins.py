@@ -56,6 +56,7 @@ def connect_branches(
             junction.add(branch)
             parent.subscribers.pop(branch.name, None)  # of an earlier channel
             graph.channels[branch.name] = branch
+            graph.channels[join.name] = join  # again: it is a child of the branch, too
             yield from wiring.deploy(branch, nodes, "python")
         yield from wiring.connect(junction)
         for branch in junction.branches:

@@ -16,23 +16,25 @@ class Leases:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._graph = context.graph
+        self._orphans: dict[Derived, None] = {}  # only their leases may run
 
     def taken(self, channel: Channel) -> bool:
         """Whether the channel has a subscription, or an open channel derived from it."""
-        children = self._graph.children(channel)
-        return bool(channel.inlets) or any(not child.closed for child in children)
+        return bool(channel.inlets) or any(not c.closed for c in self._graph.children(channel))
 
     def disown(self, node: str) -> None:
         """A process is gone; another one of its name does not own what it derived."""
         for channel in self._graph.derived:
             if channel.owner == node:
-                channel.owned = False
+                channel.owned, self._orphans[channel] = False, None
 
     def review(self) -> None:
         """After a change: begin the leases of channels that nobody holds now, and stop the
         others."""
-        for channel in self._graph.derived:
-            if channel.lease is None:
+        for channel in list(self._orphans):
+            if channel.closed or channel.owned:
+                del self._orphans[channel]
+            if channel.lease is None or self._graph.channels.get(channel.name) is not channel:
                 continue
             runs = not (channel.closed or channel.owned or self.taken(channel))
             if runs and channel.runs_out is None:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
+from itertools import count
+
 from activebroker.core.errors import Closed, InvalidFilter, UnknownChannel, UnknownPlace, suggestion
 from activebroker.directory.graph import Graph
 from activebroker.directory.parts import (
@@ -61,6 +64,11 @@ def check_place(envelope: Envelope, parent: Channel, at: str) -> None:
             f"Filter {envelope.name} has several parents or shared objects, and cannot run as "
             "Spark jobs: choose a broker, or let Spark's executors reach the fabric."
         )
+    if at == SPARK and envelope.several:
+        raise InvalidFilter(
+            "The filters of derive_each cannot run as Spark jobs: choose a broker, or let Spark's "
+            "executors reach the fabric."
+        )
     if envelope.intercepts and isinstance(parent.root, Junction):
         raise InvalidFilter(
             f"Filter {envelope.name} has intercept hooks, which are not called below a filter with "
@@ -99,8 +107,13 @@ def open_names(graph: Graph) -> list[str]:
 
 def free_name(graph: Graph, name: str) -> str:
     """`name`, followed by a number if a channel has that name already."""
-    taken, number, free = set(open_names(graph)), 1, name
-    while free in taken:
-        number += 1
-        free = f"{name}-{number}"
-    return free
+
+    def numbered(number: int) -> str:
+        return f"{name}-{number}" if number > 1 else name
+
+    def is_free(number: int) -> bool:
+        return (known := graph.channels.get(numbered(number))) is None or known.closed
+
+    # There may be thousands of one name: the search is for one that is free after one that is not.
+    free = next(2**power for power in count() if is_free(2**power))
+    return numbered(bisect_left(range(free), True, free // 2 + 1, key=is_free))

@@ -192,7 +192,7 @@ class Pushdown:
     def _predicates(self, channel: Derived) -> Calls:
         return [
             (flow.outlet.node, SetPredicate(flow.outlet.id, channel.name, flow.inlet.interest))
-            for flow in self._graph.flows.values()
+            for flow in self._graph.flows_to(channel.name)
             if flow.inlet.makes is channel
         ]
 

@@ -47,7 +47,7 @@ def reconfigure(context: Context, wiring: Wiring, body: Reconfigure) -> Change:
     wanted = [channel.interest, *(each.interest for each in graph.feeding_inlets(channel))]
     predicates = [*(each.json for each in wanted), body.envelope.predicate]
     wide = union(map(Interest, predicates), certain=False)
-    change = channel.next = Next(graph.new_id(), body.envelope)
+    change = graph.begin_change(channel, body.envelope)
     if channel.onward != EVERYTHING:
         channel.onward, channel.whole_after = EVERYTHING, None
     outcome: str | None = f"{STAYS}: a source of its events did not answer, or {LATE}"

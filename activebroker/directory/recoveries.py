@@ -66,6 +66,10 @@ class Recoveries:
         """Whether a filter or relay waits for its recovery."""
         return name in self._waiting
 
+    @property
+    def any_waits(self) -> bool:
+        return bool(self._waiting)
+
     def candidates(self, made: Made) -> list[str]:
         """The nodes where a filter or relay can run, the best first."""
         return self._recovery.candidates(made)

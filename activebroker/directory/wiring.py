@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from functools import reduce
 
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, Unreachable
 from activebroker.directory.context import PATIENCE, Context
-from activebroker.directory.parts import Channel, Derived, Flow, Stage
+from activebroker.directory.parts import Channel, Derived, Flow, Inlet, Stage
 from activebroker.directory.pushdown import Pushdown
 from activebroker.directory.requests import Attempt, Calls, Change
 from activebroker.protocol.messages import CallBody, ExpectFlow, Greet
@@ -65,14 +65,15 @@ class Wiring:
 
     # --- flows --------------------------------------------------------------------------------
 
-    def connect(self, channel: Channel) -> Change:
-        """Give every inlet of a channel a flow from every outlet."""
-        missing = list(self.graph.missing(channel))
+    def connect(self, channel: Channel, inlets: Collection[Inlet] | None = None) -> Change:
+        """Give every inlet of a channel, or each of these, a flow from every outlet."""
+        inlets = channel.inlets.values() if inlets is None else inlets
+        missing = list(self.graph.missing(channel, inlets))
         self.check((outlet.node, inlet.node) for outlet, inlet in missing)
         if isinstance(channel, Derived) and not channel.outlets:  # all that will come is for these
-            for inlet in channel.inlets.values():
+            for inlet in inlets:
                 channel.subscribers.setdefault(inlet.subscriber, {})
-        new = {inlet.subscriber for _, inlet in missing} - channel.subscribers.keys()
+        new = {each.subscriber for _, each in missing if each.subscriber not in channel.subscribers}
         whole: Offsets = {}
         if isinstance(channel, Derived) and new:
             whole = yield from self.pushdown.widen(channel)

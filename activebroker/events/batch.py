@@ -177,7 +177,11 @@ class Batch:
         """Return these rows, which are given in order and once each."""
         if len(rows) == self.num_rows:
             return self
-        return Batch(self.supplier, self.type, self.columns.take(int_column(rows)))
+        part = Batch(self.supplier, self.type, self.columns.take(int_column(rows)))
+        if self._shared is not None and not self._shared[2]:
+            events = self._shared[1]
+            object.__setattr__(part, "_shared", (part, [events[row] for row in rows], []))
+        return part
 
     def as_type(self, type: EventType) -> Batch:
         """Return the same events as instances of another class with the same fields."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from os import PathLike, fspath
 from typing import Any
 
@@ -19,6 +19,7 @@ from activebroker.core.errors import (
     suggestion,
 )
 from activebroker.events import Event, EventType
+from activebroker.events.match import match_type
 from activebroker.fabric.bound import Bound
 from activebroker.fabric.callbacks import check_callback
 from activebroker.fabric.failures import FailureLog
@@ -27,6 +28,7 @@ from activebroker.fabric.since import Since, condition, place
 from activebroker.fabric.subscription import Subscription
 from activebroker.fabric.supplier import Supplier
 from activebroker.filters import FIFOFilter, FilterSpec, analyse, pack
+from activebroker.filters.each import Each, pack_each
 from activebroker.filters.filter import Everything
 from activebroker.filters.shared import Replicas, shared_objects
 from activebroker.matching import EVERYTHING, Interest
@@ -235,6 +237,42 @@ class Channel(Bound):
         """
         seconds = None if keep else self._membership.lease if lease is None else lease
         return self._derive(filter, at, name, seconds)
+
+    def derive_each(
+        self,
+        filters: Mapping[str, object],
+        *,
+        at: str = "supplier",
+        name: str | None = None,
+        keep: bool = False,
+        lease: float | None = None,
+    ) -> Channel:
+        """Make one channel of the events that any of many filters forwards.
+
+        Each such event comes once. Its content is a `Match`: the `content` that it had, and the
+        `names` of the filters that forwarded it. An index of their predicates finds the filters
+        that have to see an event, so that its cost hardly grows with their number.
+
+        `filters` are by name, each as for `derive`; `load_rules` gives those of a folder. They may
+        keep state, and only choose: they forward an event at once and as it is, or not at all. What
+        one raises is in `errors`, under its name; the others get the event all the same. They run
+        at one place, and move together. The other arguments are those of `derive`.
+
+        Raises as `derive` does, with the name of the filter; InvalidName.
+        """
+        membership = self._membership
+        envelope, together, input_type = pack_each(filters, self.type, key=membership.signing_key)
+        membership.register(match_type(input_type))
+        seconds = None if keep else membership.lease if lease is None else lease
+        known = membership.at_place(
+            at,
+            lambda place: membership.derive_channel(
+                Derive(self.name, name, envelope, place, membership.node, seconds)
+            ),
+        )
+        channel = Channel(membership, *known, together)
+        channel._derived = FilterSpec(Each), input_type
+        return channel
 
     def _derive(
         self,

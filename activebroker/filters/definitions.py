@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 import sys
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 
 from activebroker.core.errors import EventTypeError, InvalidFilter
 from activebroker.events import EventType
@@ -25,6 +25,8 @@ def meant(name: str, classes: Collection[type], input_type: EventType) -> EventT
     same = [type_ for type_ in _event_types(classes) if type_ == input_type]
     if input_type.cls not in classes:  # code that goes by name refers to what its module has now
         input_type = same[-1] if same else input_type.latest()
+    if not classes:
+        return input_type
     parts = {
         _key(each): each
         for each in (
@@ -50,9 +52,11 @@ def subtypes(classes: Iterable[type], input_type: EventType) -> list[type]:
     return [each.cls for each in found if each.parent is not None and each.is_a(input_type)]
 
 
-def is_live(code: Callable[..., object]) -> bool:
-    """Whether code refers to what its module has now, and not to copies that came with it."""
-    module = sys.modules.get(code.__module__)
+def is_live(code: object) -> bool:
+    """Whether a function, or a filter class, refers to what its module has now, and not to copies
+    that came with it."""
+    code = getattr(code, "enqueue", code)
+    module = sys.modules.get(getattr(code, "__module__", ""))
     return module is not None and getattr(code, "__globals__", None) is vars(module)
 
 

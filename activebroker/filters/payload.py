@@ -45,7 +45,7 @@ from activebroker.filters.shipping import dumps, loads
 from predicate_extract import Extraction, Predicate, PredicateFormatError
 from predicate_extract.algebra.header import reader
 
-PAYLOAD_VERSION = 5
+PAYLOAD_VERSION = 6
 PYTHON_VERSION = (sys.version_info.major, sys.version_info.minor)
 
 
@@ -70,6 +70,7 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
     intercepts: tuple[str, ...] = ()  # its intercept hooks
     commits: bool = False  # its output is saved before it leaves
     shares: Literal["", "freely", "by lease"] = ""  # objects with its replicas
+    several: bool = False  # it is the filters of `derive_each`
     output: TypeDescription
     body: bytes
     signature: bytes = b""
@@ -412,13 +413,12 @@ def unpack(envelope: Envelope, key: bytes) -> Payload:
         payload.reconfigure(made)
         return made
 
-    code = args[0] if cls is FunctionFilter else cls.enqueue
     payload = Payload(
         make,
         _event_type(input_cls),
         _event_type(output_cls),
         values,
-        live=is_live(code),
+        live=is_live(args[0] if cls is FunctionFilter else cls),
         cls=cls,
         parents={name: _event_type(each) for name, each in parents.items()},
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, make_dataclass
-from functools import partial
+from functools import lru_cache, partial
 from itertools import groupby
 from typing import Any, Protocol
 
@@ -116,18 +116,10 @@ class FilterRunner:
         self._shared = shared
         self._stop_on_error = stop_on_error
         self._only_looks = only_looks
-        self._read_only(reads)
+        self._reads = reads
         # A mutable content may have been changed in place: then identity proves nothing.
         self._immutable = _is_frozen(payload.input.cls)
         self._instances: dict[str, FIFOFilter] = {}
-
-    def _read_only(self, fields: tuple[str, ...] | None) -> None:
-        self._reads = fields
-        if fields:
-            self._content = make_dataclass(self._payload.input.cls.__name__, fields, slots=True)(
-                *fields
-            )
-            self._fill = filler(fields)
 
     def run(self, items: Sequence[Batch | str]) -> RunResult:
         """Take items in order: a batch, or the name of a supplier whose stream has ended."""
@@ -185,7 +177,9 @@ class FilterRunner:
             values = [kinds[name].decode(columns.column(name)) for name in self._reads]
         except Exception:  # noqa: BLE001 - whatever a field's class raises: told for each event
             return None
-        return self._fill(self._content, *values)
+        cls, fill = _stand_in(self._payload.input.cls.__name__, self._reads)
+        self._content = cls(*self._reads)
+        return fill(self._content, *values)
 
     def _pass(
         self, instance: FIFOFilter, batch: Batch, rows: Iterator[None], result: RunResult
@@ -208,7 +202,7 @@ class FilterRunner:
                 if (returned := enqueue(event)) is not None:
                     refuse_unrun(returned)
                 if forwarded:
-                    _check_itself(event, forwarded)
+                    check_itself(event, forwarded)
                     forwarded.clear()
                     kept.append(row)
             except BaseException as error:  # noqa: BLE001 - even SystemExit must not end a broker
@@ -322,7 +316,7 @@ class FilterRunner:
         for instance in self._instances.values():
             payload.reconfigure(instance)
         self._payload, self._only_looks = payload, envelope.only_looks
-        self._read_only(envelope.reads)
+        self._reads = envelope.reads
 
     def _instance(self, supplier: str, result: RunResult) -> FIFOFilter:
         key = SHARED if self._shared else supplier
@@ -391,6 +385,13 @@ class FilterRunner:
         result.stopped = result.stopped or self._stop_on_error
 
 
+@lru_cache(maxsize=256)
+def _stand_in(name: str, fields: tuple[str, ...]) -> tuple[type, Callable[..., Iterator[None]]]:
+    """A class with some fields of a content, and what fills an instance with one row after
+    another."""
+    return make_dataclass(name, fields, slots=True), filler(fields)
+
+
 def _tell(instance: FIFOFilter, hook: str, fact: object) -> None:
     """Call an intercept hook. Recovery could not make again what that forwards."""
     try:
@@ -419,11 +420,12 @@ def _shown(batch: Batch) -> str:
     return sketch(events[0].content) if events else unreadable[0].content
 
 
-def _check_itself(event: Event, forwarded: list[Event]) -> None:
+def check_itself(event: Event, forwarded: list[Event]) -> None:
+    """Raise InvalidFilter unless a filter that only chooses has forwarded the event, once."""
     if len(forwarded) > 1 or forwarded[0] is not event:
         raise InvalidFilter(
-            "This filter forwards an event twice, or another one than it is given, which its code "
-            "does not show. Forward with super().enqueue(event), in enqueue only."
+            "This filter forwards an event twice, or another one than it is given, and is taken to "
+            "only choose among events. Forward with super().enqueue(event), in enqueue only."
         )
 
 

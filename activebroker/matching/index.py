@@ -8,7 +8,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 import numpy as np
 
-from activebroker.events import Batch, Reading
+from activebroker.events import Batch
 from activebroker.matching.judging import CONTENT, Columns, Objects, has_objects
 from activebroker.matching.runs import Ints
 from activebroker.matching.table import Table
@@ -95,12 +95,14 @@ class Index(Generic[K]):
         """The predicates that are true for a content (True), or raise (None)."""
         return dict.fromkeys(self.always, True) | self.tree.find(content)
 
-    def select(self, batch: Batch, reading: Reading | None = None) -> dict[K, Selected]:
+    def select(self, batch: Batch, shared: bool = False) -> dict[K, Selected]:
         """What each predicate selects of a batch, if anything: the rows for which it is true or
-        raises. `reading`: the events of an untyped batch, if they have been built."""
+        raises. `shared`: look at the objects of `batch.shared()`."""
         found = dict.fromkeys(self.always, Selected(range(len(batch)), True))
+        if not self._predicates:
+            return found
         if has_objects(batch, self._needs_content):
-            found.update(self._of_objects(Objects(batch, reading)))
+            found.update(self._of_objects(Objects(batch, shared)))
         else:
             found.update(self._of_columns(batch))
         return found

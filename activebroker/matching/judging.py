@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from activebroker.events import ANY, Batch, Reading
+from activebroker.events import ANY, Batch
 from activebroker.events.small_batch import SmallBatch
 from predicate_extract import Always, Const, Field, Predicate, Term
 from predicate_extract.algebra.header import IS, SUPPLIER, TYPE
@@ -41,18 +41,18 @@ class Objects:
     `unreadable` are the rows that this process cannot decode.
     """
 
-    def __init__(self, batch: Batch, reading: Reading | None = None) -> None:
+    def __init__(self, batch: Batch, shared: bool = False) -> None:
         self._header = Header(batch.supplier, batch.type.name, batch.type.names)
         self.unreadable: list[int] = []
         self._rows: list[tuple[int, Any, int, int]]  # row, content, seq, time
-        if isinstance(batch, SmallBatch) and reading is None:
+        if isinstance(batch, SmallBatch):
             names = batch.type.field_names
             self._rows = [
                 (row, SimpleNamespace(**dict(zip(names, values, strict=True))), seq, time)
                 for row, (seq, time, *values) in enumerate(zip(*batch.lists, strict=True))
             ]
             return
-        _, events, unreadable = reading or batch.read()
+        _, events, unreadable = batch.shared() if shared else batch.read()
         self.unreadable = [each.row for each in unreadable]
         rows = sorted(set(range(len(batch))).difference(self.unreadable))
         self._rows = [(r, e.content, e.seq, e.time) for r, e in zip(rows, events, strict=True)]

@@ -92,10 +92,11 @@ class Audience:
                 del self._names[interest]
                 self._index.remove(interest)
 
-    def select(self, chunk: Chunk) -> dict[str, Chunk]:
-        """What each subscriber wants of a chunk, if anything; see `Selection.of`."""
+    def select(self, chunk: Chunk, shared: bool = False) -> dict[str, Chunk]:
+        """What each subscriber wants of a chunk, if anything; see `Selection.of`. `shared`: filters
+        in this process look at the same objects."""
         parts: dict[str, Chunk] = {}
-        for interest, selected in self._index.select(chunk.batch).items():
+        for interest, selected in self._index.select(chunk.batch, shared).items():
             part = chunk if interest == EVERYTHING else _part(chunk, interest, selected)
             if part is not None and (
                 interest.onward != EVERYTHING.onward or not interest.predicate

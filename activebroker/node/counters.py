@@ -39,7 +39,7 @@ def counters(plane: Plane, cpu_seconds: float, moves: Moves, peers: Peers) -> No
                 channel=stage.spec.channel,
                 taken_events=stage.taken_events,
                 python_events=stage.python_events,
-                emitted_events=stage.outlet.emitted_events,
+                emitted_events=stage.outlet.emitted.events,
                 lost_events=stage.lost_events,
                 late_events=stage.late_events,
                 keys=stage.keys,

@@ -15,6 +15,7 @@ from activebroker.core.errors import ActiveBrokerError, LogUnavailable, flatten
 from activebroker.filters import Envelope, Failure, Payload, Runner, RunResult, make_runner
 from activebroker.filters.blocks import Ahead, States, Taken
 from activebroker.filters.shared import Replicas
+from activebroker.matching.running import EachRunner
 from activebroker.node.effects import (
     AppendLog,
     ChangeFilter,
@@ -58,6 +59,8 @@ Answer = (
 
 def python_runner(payload: Payload, envelope: Envelope, stage: StageSpec) -> Runner:
     """Runs the filter in this process."""
+    if envelope.several:
+        return EachRunner(payload, stage.channel)
     return make_runner(payload, envelope, stage.channel)
 
 

@@ -12,9 +12,9 @@ from itertools import pairwise
 
 from activebroker.matching import Chunk
 from activebroker.node.dataplane.logged import LogOutlet
-from activebroker.node.dataplane.outlet import RETAINED, WINDOW
 from activebroker.node.dataplane.stage import WORK_BYTES, Stage
 from activebroker.node.dataplane.states import BUSY, StageState
+from activebroker.node.dataplane.subscribers import RETAINED, WINDOW
 from activebroker.simulation.allowance import Allowance
 from activebroker.simulation.contents import Content, Element, Fits, Stream
 from activebroker.simulation.host import Host, Intake

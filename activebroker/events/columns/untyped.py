@@ -6,7 +6,7 @@ import io
 import pickle
 from collections.abc import Iterator
 from itertools import pairwise
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -83,6 +83,26 @@ class Untyped:
             raise
         except BaseException as error:  # noqa: BLE001 - whatever a class's __setstate__ may raise
             return f"a pickle of {len(data):,} bytes ({type(error).__name__})"
+
+
+class Pickled(NamedTuple):
+    """A content as it is stored. In another pickle it stands for that content, which need not be
+    built for that, nor be one that can be pickled again."""
+
+    data: memoryview
+    beside: list[memoryview]
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _load, (bytes(self.data), [pickle.PickleBuffer(each) for each in self.beside])
+
+
+def pickled(columns: list[pa.Array]) -> list[Pickled]:
+    """The contents in the columns of an untyped batch."""
+    return list(map(Pickled, *_parts(columns)))
+
+
+def _load(data: bytes, beside: list[Any]) -> Any:
+    return pickle.loads(data, buffers=beside)
 
 
 class _Sketcher(pickle.Unpickler):

@@ -17,9 +17,9 @@ from activebroker.core.errors import (
 from activebroker.events import load
 from activebroker.matching import Chunk
 from activebroker.node.dataplane.inlet import InFlow, Inlet, offsets_after
-from activebroker.node.dataplane.outlet import WINDOW, Item
 from activebroker.node.dataplane.plane import Arrival, InputBegan, InputEnded, Plane, SwitchAdvanced
 from activebroker.node.dataplane.sharing import part_of, shares_of
+from activebroker.node.dataplane.subscribers import WINDOW, Item
 from activebroker.node.effects import Deliver, EndSubscription, InletOpened
 from activebroker.protocol.flows import (
     Acknowledged,

@@ -16,7 +16,8 @@ from typing import NamedTuple
 
 from activebroker.filters.intercepts import Flow, Interception, Load, Subscribers
 from activebroker.matching import Chunk
-from activebroker.node.dataplane.outlet import OutFlow, Outlet
+from activebroker.node.dataplane.outlet import Outlet
+from activebroker.node.dataplane.subscribers import OutFlow
 from activebroker.node.links.link import Link
 from activebroker.protocol.specs import Horizon
 

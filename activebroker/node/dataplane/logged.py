@@ -13,7 +13,8 @@ from dataclasses import dataclass, field
 
 from activebroker.matching import EVERYTHING, Chunk, Interest, Selection
 from activebroker.node.dataplane.inlet import supplier_of
-from activebroker.node.dataplane.outlet import Carry, OutFlow, Outlet, Subscriber
+from activebroker.node.dataplane.outlet import Carry, Outlet
+from activebroker.node.dataplane.subscribers import OutFlow, Subscriber, Tally
 from activebroker.node.effects import LogRead, LogState, ReadLog
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.specs import NOWHERE, FlowSpec, LogInfo, Offset, Offsets, Since, later
@@ -110,7 +111,7 @@ class LogOutlet(Outlet):
 
     def emit(self, chunk: Chunk) -> None:
         """Give a batch, which the log has by now, to the subscribers that are live."""
-        self.emitted_events += chunk.batch.num_rows
+        self.emitted.events += chunk.batch.num_rows
         self.offsets[chunk.batch.supplier] = chunk.upto
         self._emit(chunk)
 
@@ -183,6 +184,9 @@ class LogOutlet(Outlet):
 
     # --- inside -------------------------------------------------------------------------------
 
+    def _tally(self) -> Tally:
+        return Tally()  # each flow is at another place in the log
+
     def _emit(self, item: Chunk | StreamEnded) -> None:
         at = self.position
         selection = _selection(item)
@@ -225,8 +229,8 @@ class LogOutlet(Outlet):
             return
         if isinstance(item, Chunk) and selection is not None:
             if subscriber.flow is not None:
-                subscriber.flow.offered_events += item.batch.num_rows
-                subscriber.flow.offered_bytes += item.nbytes
+                subscriber.flow.tally.events += item.batch.num_rows
+                subscriber.flow.tally.bytes += item.nbytes
             part = selection.of(subscriber.interest)
         if part is not None:
             self._give(subscriber, supplier, part)

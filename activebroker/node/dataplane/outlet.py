@@ -14,104 +14,29 @@ from __future__ import annotations
 import sys
 from collections import deque
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field
 
 from msgspec import structs
 
-from activebroker.events import ANY
 from activebroker.matching import (
     Chunk,
     Interest,
-    Selection,
-    doubted,
     renumbered,
     select,
     split,
 )
+from activebroker.node.dataplane.subscribers import (
+    RETAINED,
+    Item,
+    OutFlow,
+    Subscriber,
+    Subscribers,
+    Tally,
+)
 from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
-from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets
+from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets, later
 from derivation.protocol import Error
 
-WINDOW = 4 << 20  # bytes of a flow that may be under way
-RETAINED = 2 * WINDOW  # bytes retained for a subscriber before the producer pauses
-ENDED = 1 << 10  # bytes that a retained end of a stream counts for
-
-
-Item = Chunk | StreamEnded | Mark | FlowEnded
-Carry = Callable[["OutFlow", Item], None]
-
-
-@dataclass(slots=True)
-class Subscriber:
-    """A subscription, a filter or a relay that wants the outlet's events."""
-
-    interest: Interest
-    retains: bool  # what it has not acknowledged is retained for it
-    tracks: bool = False  # it acknowledges, whether or not anything is retained for it
-    since: Offsets = field(default_factory=dict)  # what it has already
-    flow: OutFlow | None = None
-    last: int = 0  # the flow that served it last
-    sent: Offsets = field(default_factory=dict)  # how far it was given events
-    acknowledged: Offsets = field(default_factory=dict)
-    began: Offset | None = None  # where the supplier's stream was when it came
-    retained: deque[tuple[str, Offset, Chunk | StreamEnded]] = field(default_factory=deque)
-    retained_bytes: int = 0
-    closed: bool = False  # another outlet serves it from now on
-    left: bool = False  # the end of its last flow has arrived there
-
-    def retain(self, supplier: str, item: Chunk | StreamEnded) -> None:
-        if item.upto <= self.acknowledged.get(supplier, NOWHERE):
-            return  # made again after a recovery, it was acknowledged before
-        self.retained.append((supplier, item.upto, item))
-        self.retained_bytes += _size(item)
-
-    def acknowledge(self, upto: Offsets) -> None:
-        self.acknowledged.update(upto)
-        acknowledged, retained = self.acknowledged, self.retained
-        self.retained = deque(
-            each for each in retained if each[1] > acknowledged.get(each[0], NOWHERE)
-        )
-        self.retained_bytes = sum(_size(item) for _, _, item in self.retained)
-
-    @property
-    def unacknowledged(self) -> bool:
-        if self.closed and (self.retains or self.tracks) and not self.left:
-            return True
-        if self.tracks and not self.retains:
-            return any(
-                offset > self.acknowledged.get(supplier, NOWHERE)
-                for supplier, offset in self.sent.items()
-            )
-        return bool(self.retained)
-
-    def has_acknowledged(self, upto: Offsets) -> bool:
-        """Whether all that it was given up to these offsets is acknowledged."""
-        if not (self.retains or self.tracks):
-            return True
-        if self.retains:
-            return not any(
-                offset <= upto.get(supplier, NOWHERE) for supplier, offset, _ in self.retained
-            )
-        return all(
-            self.acknowledged.get(supplier, NOWHERE) >= min(sent, upto.get(supplier, NOWHERE))
-            for supplier, sent in self.sent.items()
-        )
-
-
-@dataclass(slots=True)
-class OutFlow:
-    """The sending end of a flow, with its counters."""
-
-    spec: FlowSpec
-    beside: bool = False  # it leads to a filter at this node that only looks at events
-    credit: int = WINDOW
-    overdrawn: bool = False  # a batch went along with other flows, and is still to be paid for
-    ending: bool = False  # its end waits, or was sent: nothing more is for it
-    waiting: deque[Item] = field(default_factory=deque)
-    offered_events: int = 0
-    offered_bytes: int = 0
-    sent_events: int = 0
-    sent_bytes: int = 0
+Carry = Callable[[OutFlow, Item], None]
 
 
 class Outlet:
@@ -137,9 +62,9 @@ class Outlet:
         self.channel = channel
         self.supplier = supplier  # None at a filter
         self.flows: dict[int, OutFlow] = {}
-        self.subscribers: dict[str, Subscriber] = {}
+        self.subscribers = Subscribers()
         self.offsets: Offsets = {}
-        self.emitted_events = 0
+        self.emitted = Tally()
         self.begun = True  # False at a move's destination while the origin serves the subscribers
         self.ended = False
         self.error: Error | None = None  # why it ended, if its filter was stopped
@@ -152,23 +77,25 @@ class Outlet:
         self.spared: dict[int, None] = {}  # flows whose inlets went before they were opened
         self._finishing: dict[int, Offsets] = {}  # flows that end when the outlet has come so far
         self._carry = carry
+        # Only these flows may wait for credit, and only these subscribers have too much retained.
+        self._stalled: dict[int, None] = {}
+        self._full: dict[str, None] = {}
 
     @property
     def ready(self) -> bool:
         """Whether no flow waits for credit, not too much is retained, and no subscriber is
         awaited."""
-        return (
-            not self.awaited
-            and not any(flow.waiting or flow.overdrawn for flow in self.flows.values())
-            and not any(
-                subscriber.retained_bytes >= RETAINED for subscriber in self.subscribers.values()
-            )
+        # Other threads ask, too: the tables may change meanwhile.
+        return not (
+            self.awaited
+            or (self._stalled and any(map(self._is_stalled, list(self._stalled))))
+            or (self._full and any(map(self._is_full, list(self._full))))
         )
 
     @property
     def full_at(self) -> tuple[str, ...]:
         """The nodes that keep the outlet from being ready, since they take nothing now."""
-        waiting = [f.spec.target for f in self.flows.values() if f.waiting or f.overdrawn]
+        waiting = [f.spec.target for f in self.flows.values() if f.stalled]
         full = [each.flow for each in self.subscribers.values() if each.retained_bytes >= RETAINED]
         return (*waiting, *(flow.spec.target for flow in full if flow is not None))
 
@@ -217,23 +144,25 @@ class Outlet:
         known = subscriber is not None and not subscriber.closed
         over = self.ended or (spec.resumes and self.begun and not known)
         retained = subscriber.retained if subscriber is not None else deque()
+        flow = self.flows[spec.id] = OutFlow(spec, beside, tally=self._tally())
         subscriber = self.subscribers[spec.subscriber] = Subscriber(
+            spec.subscriber,
             spec.interest if subscriber is None or not spec.resumes else subscriber.interest,
             retains,
             self.tracks,
             since,
+            flow,
+            spec.id,
             acknowledged=dict(spec.began),
             began=self.began(spec.subscriber) or self._now(),
         )
         self.before.pop(spec.subscriber, None)
-        subscriber.flow = self.flows[spec.id] = OutFlow(spec, beside)
-        subscriber.last = spec.id
         if spec.resumes:
             for supplier, _, item in retained:
                 self._give(subscriber, supplier, item)
         else:
             for supplier, _, item in retained:
-                subscriber.retain(supplier, item)
+                self._retain(subscriber, supplier, item)
         if over:
             # Even if the outlet has ended, the directory may count on this flow.
             self.end_flow(spec.id, finished=self.ended, error=self.error, retains=True)
@@ -242,14 +171,22 @@ class Outlet:
         """Change what a subscriber wants, even if it has no flow now."""
         if (known := self.subscribers.get(subscriber)) is not None:
             known.interest = interest
+            self.subscribers[subscriber] = known
+
+    def skip(self, subscriber: str, upto: Offsets) -> None:
+        """Neither send a subscriber events up to these offsets, nor retain them for it."""
+        if (known := self.subscribers.get(subscriber)) is not None:
+            known.since = later(known.since, upto)
+            known.acknowledged = later(known.acknowledged, upto)
+            self.subscribers[subscriber] = known
 
     def close(self, flow_id: int) -> None:
         """Stop at once: the inlet is gone, though its subscriber may come back elsewhere."""
         if (flow := self.flows.pop(flow_id, None)) is None:
-            for name, each in list(self.subscribers.items()):
-                if each.closed and each.last == flow_id:
+            for each in self.subscribers.served_last_by(flow_id):
+                if each.closed:
                     each.left = True  # its inlet is gone, and waits for no end
-                    self._leave(name, each)
+                    self._leave(each)
             return
         subscriber = self.subscribers.get(flow.spec.subscriber)
         if subscriber is not None and subscriber.flow is flow:
@@ -277,10 +214,8 @@ class Outlet:
 
     def drop_served(self, flow_id: int) -> None:
         """The subscriber that this flow served last is gone for good; the flow may have ended."""
-        for name in [
-            name for name, subscriber in self.subscribers.items() if subscriber.last == flow_id
-        ]:
-            self.drop(name)
+        for subscriber in self.subscribers.served_last_by(flow_id):
+            self.drop(subscriber.name)
 
     def retain(self, subscriber: str) -> Offsets:
         """Retain from now on what a subscriber has not acknowledged; return how far it was given
@@ -295,7 +230,7 @@ class Outlet:
         if (acknowledging := self.subscribers.get(subscriber)) is not None:
             acknowledging.acknowledge(upto)
             acknowledging.left = acknowledging.closed and (acknowledging.left or ended)
-            self._leave(subscriber, acknowledging)
+            self._leave(acknowledging)
 
     def let_go(self) -> None:
         """The channel is being closed: no subscriber will resume any more, so retain nothing."""
@@ -306,7 +241,7 @@ class Outlet:
         """End at once: no subscriber takes anything any more."""
         self.ended = True
         self.flows.clear()
-        self.subscribers.clear()
+        self.subscribers = Subscribers()
 
     def forget(self, subscriber: str) -> None:
         """Retain nothing any more for a subscriber: it gets what its flow brings, and will not
@@ -325,24 +260,19 @@ class Outlet:
 
     def emit(self, chunk: Chunk) -> None:
         """Send a batch to every subscriber that wants some of it."""
-        rows, nbytes = chunk.batch.num_rows, chunk.nbytes
-        supplier = chunk.batch.supplier
-        self.emitted_events += rows
+        rows, supplier = chunk.batch.num_rows, chunk.batch.supplier
+        self.emitted.events += rows
+        self.emitted.bytes += chunk.nbytes
+        if self._stalled or self._full:
+            self._stalled = dict.fromkeys(filter(self._is_stalled, self._stalled))
+            self._full = dict.fromkeys(filter(self._is_full, self._full))
         if self.numbers:
             chunk = renumbered(chunk, advanced(self.offsets, supplier, chunk.upto[0], rows))
         self.offsets[supplier] = chunk.upto
-        selection = Selection(chunk)
-        for subscriber in self._open():
-            if (flow := subscriber.flow) is not None:
-                flow.offered_events += rows
-                flow.offered_bytes += nbytes
-            if supplier in subscriber.since:
+        for subscriber, part in self.subscribers.wanting(chunk):
+            if part is None:
                 self._emit_since(subscriber, chunk)
-                continue
-            # On objects, a predicate costs as much as a filter that only looks at them.
-            beside = flow is not None and flow.beside and chunk.batch.type is ANY
-            part = doubted(chunk) if beside else selection.of(subscriber.interest)
-            if part is not None:
+            else:
                 self._put(subscriber, supplier, part)
         self._finish()
 
@@ -376,11 +306,10 @@ class Outlet:
         Another flow or another outlet serves its subscriber from now on; or none does, if the flow
         is `finished`. Then nothing is retained for the subscriber, unless the outlet `retains`.
         """
-        for name, subscriber in list(self.subscribers.items()):
-            if subscriber.last == flow_id:  # even if the flow was lost before
-                subscriber.flow, subscriber.closed = None, True
-                if (finished and not retains) or not subscriber.unacknowledged:
-                    del self.subscribers[name]
+        for subscriber in self.subscribers.served_last_by(flow_id):  # even if it was lost before
+            subscriber.flow, subscriber.closed = None, True
+            if (finished and not retains) or not subscriber.unacknowledged:
+                del self.subscribers[subscriber.name]
         if (flow := self.flows.get(flow_id)) is None or flow.ending:
             return
         flow.ending = True
@@ -453,9 +382,26 @@ class Outlet:
                 del self._finishing[flow_id]
                 self.end_flow(flow_id, finished=True)
 
-    def _leave(self, name: str, subscriber: Subscriber) -> None:
+    def _leave(self, subscriber: Subscriber) -> None:
         if subscriber.closed and not subscriber.unacknowledged:
-            del self.subscribers[name]
+            del self.subscribers[subscriber.name]
+
+    def _tally(self) -> Tally:
+        """What counts the events that a new flow is offered."""
+        return self.emitted
+
+    def _is_stalled(self, flow_id: int) -> bool:
+        return (flow := self.flows.get(flow_id)) is not None and flow.stalled
+
+    def _is_full(self, name: str) -> bool:
+        return (
+            known := self.subscribers.get(name)
+        ) is not None and known.retained_bytes >= RETAINED
+
+    def _retain(self, subscriber: Subscriber, supplier: str, item: Chunk | StreamEnded) -> None:
+        subscriber.retain(supplier, item)
+        if subscriber.retained_bytes >= RETAINED:
+            self._full[subscriber.name] = None
 
     def _open(self) -> list[Subscriber]:
         return [subscriber for subscriber in self.subscribers.values() if not subscriber.closed]
@@ -469,6 +415,7 @@ class Outlet:
             self._give(subscriber, supplier, part)
         if chunk.upto >= subscriber.since[supplier]:
             del subscriber.since[supplier]
+            self.subscribers.unlabel(subscriber.name, supplier)
 
     def _give(self, subscriber: Subscriber, supplier: str, item: Chunk | StreamEnded) -> None:
         """Send what the subscriber does not have yet; retain all of it."""
@@ -480,14 +427,14 @@ class Outlet:
         else:
             before, after = (item, None) if item.upto <= since else (None, item)
         if before is not None and subscriber.retains:
-            subscriber.retain(supplier, before)
+            self._retain(subscriber, supplier, before)
         if after is not None:
             self._put(subscriber, supplier, after)
 
     def _put(self, subscriber: Subscriber, supplier: str, item: Chunk | StreamEnded) -> None:
         subscriber.sent[supplier] = item.upto
         if subscriber.retains:
-            subscriber.retain(supplier, item)
+            self._retain(subscriber, supplier, item)
         if (flow := subscriber.flow) is not None:
             if isinstance(item, Chunk):
                 flow.sent_events += item.batch.num_rows
@@ -499,7 +446,9 @@ class Outlet:
     def _queue(self, flow: OutFlow, item: Item) -> None:
         if not flow.waiting and (flow.credit > 0 or not isinstance(item, Chunk)):
             self._send(flow, item)
-        elif self._goes_along(flow):
+            return
+        self._stalled[flow.spec.id] = None
+        if self._goes_along(flow):
             flow.overdrawn = True
             self._send(flow, item)
         else:
@@ -525,7 +474,3 @@ def advanced(offsets: Offsets, supplier: str, stream: int, count: int) -> Offset
     """A supplier's offset `count` further on; in a new stream, it counts from the begin."""
     last, so_far = offsets.get(supplier, (0, 0))
     return (stream, count) if stream > last else (last, so_far + count)
-
-
-def _size(item: Chunk | StreamEnded) -> int:
-    return item.nbytes if isinstance(item, Chunk) else ENDED

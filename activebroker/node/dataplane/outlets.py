@@ -14,9 +14,10 @@ from msgspec import structs
 from activebroker.core.errors import ActiveBrokerError, ProtocolError
 from activebroker.matching import Chunk, Interest
 from activebroker.node.dataplane.logged import LogOutlet
-from activebroker.node.dataplane.outlet import Item, OutFlow, Outlet
+from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.dataplane.plane import Arrival, Plane
 from activebroker.node.dataplane.sharing import Shipment
+from activebroker.node.dataplane.subscribers import Item, OutFlow
 from activebroker.node.effects import EndSupplier, Reply, ResumeOutlet
 from activebroker.protocol.flows import (
     MOST_TO,
@@ -229,10 +230,8 @@ class Outlets:
 
     def skip(self, outlet_id: int, subscriber: str, upto: Offsets) -> None:
         """Neither send a subscriber events up to these offsets, nor retain them for it."""
-        outlet = self._plane.outlets.get(outlet_id)
-        if outlet is not None and (known := outlet.subscribers.get(subscriber)) is not None:
-            known.since = later(known.since, upto)
-            known.acknowledged = later(known.acknowledged, upto)
+        if (outlet := self._plane.outlets.get(outlet_id)) is not None:
+            outlet.skip(subscriber, upto)
 
     def forget_subscriber(self, outlet_id: int, subscriber: str) -> None:
         """A subscriber will not resume: retain nothing for it."""

@@ -9,8 +9,9 @@ from typing import NamedTuple
 from activebroker.node.context import Context
 from activebroker.node.dataplane.blocks import Blocks
 from activebroker.node.dataplane.inlet import Inlet
-from activebroker.node.dataplane.outlet import Item, Outlet
+from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.dataplane.stage import Stage
+from activebroker.node.dataplane.subscribers import Item
 from activebroker.protocol.messages import Body
 from derivation.protocol import Error
 

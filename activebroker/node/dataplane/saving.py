@@ -13,7 +13,8 @@ from __future__ import annotations
 from enum import Enum, auto
 
 from activebroker.node.dataplane.inlet import Inlet
-from activebroker.node.dataplane.outlet import WINDOW, Outlet
+from activebroker.node.dataplane.outlet import Outlet
+from activebroker.node.dataplane.subscribers import WINDOW
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.specs import NOWHERE, Checkpoint, Offsets, SavedOutput, StageSpec
 from derivation.protocol import State
@@ -122,6 +123,11 @@ class Saving:
     def active(self) -> bool:
         """Whether time brings a checkpoint nearer."""
         return self.recovers and self._has_use and self._uncovered > 0
+
+    @property
+    def rests(self) -> bool:
+        """Whether no checkpoint is under way, and none will be due by time alone."""
+        return self.state is SavingState.IDLE and not (self.recovers and self._uncovered)
 
     @property
     def _has_use(self) -> bool:

@@ -96,6 +96,17 @@ class Stage:
         return self.state in BUSY or bool(self._inbox) or not (self.settled or self.outlet.ended)
 
     @property
+    def rests(self) -> bool:
+        """Whether it has nothing to do until something comes."""
+        return (
+            self.state is StageState.IDLE
+            and self._then is Then.GO_ON
+            and self.saving.rests
+            and not (self._inbox or self.moving or self.changing or self.outlet.ended)
+            and not (self.intercepting or self.committing)
+        )
+
+    @property
     def settled(self) -> bool:
         """Whether nothing that the filter has made is held back."""
         return self.committing is None or self.committing.settled

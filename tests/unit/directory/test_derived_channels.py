@@ -37,7 +37,8 @@ class Bench(Fabric):
 
     def orphan(self, lease: float | None = 5.0) -> None:
         """Whoever derived x.Late is gone, and so is its subscription."""
-        self.late.owned, self.late.lease = False, lease
+        self.late.lease = lease
+        self.leases.disown(self.late.owner)
         self.graph.remove_inlet(self.late, 901)
 
 

@@ -8,7 +8,6 @@ from picture_for_tests import LOW, Trade, envelope
 from activebroker.core.errors import DeadlineExceeded
 from activebroker.directory.deaths import Budget
 from activebroker.directory.directory import Directory
-from activebroker.directory.parts import Next
 from activebroker.protocol.orders import ReportNode, ReportSent
 from activebroker.protocol.requests import ChangeRequest, CloseSupplier, Move, Question
 from activebroker.protocol.status import NodeStatus
@@ -59,7 +58,7 @@ class Whole(Fabric):
     # --- states in which requests may have to wait ------------------------------------------------
 
     def is_changing(self) -> None:
-        self.late.next = Next(1, envelope(LOW))
+        self.graph.begin_change(self.late, envelope(LOW))
 
     def is_returning(self) -> None:
         self.late.returning = True

@@ -44,4 +44,4 @@ def test_the_recovery_can_be_played() -> None:
     assert consumer.traces == counted(range(12))
     (outlet,) = scene.host("atlanta").node.plane.outlets.values()
     (flow,) = outlet.flows.values()
-    assert (outlet.emitted_events, flow.sent_events) == (5, 2)
+    assert (outlet.emitted.events, flow.sent_events) == (5, 2)

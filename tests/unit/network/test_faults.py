@@ -14,7 +14,7 @@ from activebroker.core.errors import (
     Unreachable,
 )
 from activebroker.events import Event
-from activebroker.node.dataplane.outlet import WINDOW
+from activebroker.node.dataplane.subscribers import WINDOW
 from activebroker.protocol.requests import Join
 from activebroker.simulation.reference import Count, Faulty, Few
 

@@ -11,7 +11,7 @@ from activebroker.core.errors import Closed, Unreachable
 from activebroker.directory.deaths import MINUTE, Record
 from activebroker.directory.recoveries import LONGEST_WAIT, TRIAL
 from activebroker.directory.recovery import Recovery
-from activebroker.node.dataplane.outlet import WINDOW
+from activebroker.node.dataplane.subscribers import WINDOW
 from activebroker.protocol.requests import ClaimName, CloseChannel, OpenChannel
 from activebroker.protocol.specs import NOWHERE, UNPLACED
 from activebroker.simulation.reference import Count, Deadly

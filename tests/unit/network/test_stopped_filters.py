@@ -7,7 +7,7 @@ from scene_for_tests import FOUND_LOST, Scene, Sink, Source
 
 from activebroker.core.errors import Closed, FilterStopped, ReconfigurationFailed
 from activebroker.node.dataplane import inlets
-from activebroker.node.dataplane.outlet import RETAINED
+from activebroker.node.dataplane.subscribers import RETAINED
 from activebroker.node.effects import ChangeFilter, Deliver, InletClosed, RunStage
 from activebroker.protocol.requests import CloseSupplier, Reconfigure
 from activebroker.simulation.edge import PLANTED, UNDELIVERED

@@ -78,20 +78,20 @@ def test_what_a_filter_had_not_filtered_yet_is_for_the_next_one() -> None:
     then.publish(3, 1)
     assert then.stage.queue_length == 4
     then.serve()
-    assert then.stage.queue_length == 0 and then.stage.outlet.emitted_events == 4
+    assert then.stage.queue_length == 0 and then.stage.outlet.emitted.events == 4
 
 
 def test_what_it_had_filtered_is_not() -> None:
     first = Program(Legacy(""), 1)
     first.publish(0, 2)
-    assert first.stage.outlet.emitted_events == 2
+    assert first.stage.outlet.emitted.events == 2
     first.stage.outlet.awaited["inlet 9"] = None  # from now on it waits
     first.publish(2, 1)
     left = first.node.departed("the fabric is lost")
     assert left.filtered == {"x.Even": {"A": (1, 2)}}
     then = Program(left, 2)
     then.publish(0, 3)  # all that may not have come to somebody
-    assert then.stage.outlet.emitted_events == 1
+    assert then.stage.outlet.emitted.events == 1
 
 
 @pytest.mark.parametrize("laid", [False, True])

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from activebroker.core.errors import NotInLog, flatten
 from activebroker.matching import EVERYTHING, Chunk, Interest
 from activebroker.node.dataplane.logged import LogOutlet
-from activebroker.node.dataplane.outlet import WINDOW, OutFlow
+from activebroker.node.dataplane.subscribers import WINDOW, OutFlow
 from activebroker.node.effects import LogRead, ReadLog
 from activebroker.node.logwriter import LogWriter
 from activebroker.protocol.flows import FlowEnded, StreamEnded

@@ -12,8 +12,9 @@ from activebroker.matching import Chunk
 from activebroker.node.dataplane.appending import LogStage
 from activebroker.node.dataplane.inlet import LOST, Inlet
 from activebroker.node.dataplane.logged import LogOutlet
-from activebroker.node.dataplane.outlet import WINDOW, OutFlow, Outlet
+from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.dataplane.stage import FIRST_EVENTS, WORK_BYTES, WORK_SECONDS, Stage
+from activebroker.node.dataplane.subscribers import WINDOW, OutFlow
 from activebroker.node.effects import AppendLog, LogState, RunStage, SnapshotStage
 from activebroker.protocol.flows import FlowEnded, StreamEnded
 from activebroker.protocol.specs import LOG, Checkpoint, FlowSpec, StageSpec

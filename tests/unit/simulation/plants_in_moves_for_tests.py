@@ -12,11 +12,12 @@ from activebroker.filters import FilterRunner, Payload
 from activebroker.matching import Chunk, Interest, select
 from activebroker.node.dataplane.changing import Changing
 from activebroker.node.dataplane.inlet import Inlet
-from activebroker.node.dataplane.outlet import OutFlow, Outlet
+from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.stage import Stage
 from activebroker.node.dataplane.states import StageState
+from activebroker.node.dataplane.subscribers import OutFlow
 from activebroker.node.moves import Moves
 from activebroker.protocol.flows import FlowOpened, StreamEnded
 from derivation.protocol import Cancel, End

@@ -20,7 +20,7 @@ from activebroker.events import Event, EventType, encode
 from activebroker.events.wire import describe
 from activebroker.matching import Chunk
 from activebroker.node.dataplane.inlet import LOST
-from activebroker.node.dataplane.outlet import RETAINED, WINDOW
+from activebroker.node.dataplane.subscribers import RETAINED, WINDOW
 from activebroker.node.effects import InletOpened
 from activebroker.protocol.messages import CheckpointTaken
 from activebroker.protocol.requests import OpenSupplier

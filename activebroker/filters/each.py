@@ -1,0 +1,167 @@
+"""Any number of filters as one: they travel, move and are saved together.
+
+`matching/running.py` runs them.
+"""
+
+from __future__ import annotations
+
+import copy
+import sys
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any
+
+from activebroker.core.errors import (
+    ActiveBrokerError,
+    FilterNotPicklable,
+    InvalidFilter,
+    check_text,
+)
+from activebroker.events import ANY, Event, EventType
+from activebroker.filters.analysis import analyse
+from activebroker.filters.filter import FIFOFilter, FunctionFilter, intercepts
+from activebroker.filters.keyed import KeyedFilter
+from activebroker.filters.payload import Envelope, FilterSpec, pack, signed
+from activebroker.filters.shared import shared_objects
+from activebroker.filters.shipping import dumps, loads
+from predicate_extract import TRUE, Extraction, union
+
+MOST_UNITED = 64  # filters whose predicates go upstream as one; of more, that would cost too much
+SHOWN = 200  # filters whose analysis shows its progress
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """One of the filters; the last three fields are as in an `Envelope`."""
+
+    name: str
+    cls: type[FIFOFilter]
+    args: tuple[Any, ...]
+    instance: FIFOFilter | None
+    predicate: str = ""
+    exact: bool = False
+    only_looks: bool = False
+
+    def make(self) -> FIFOFilter:
+        if self.instance is not None:
+            return copy.deepcopy(self.instance)
+        return self.cls(*copy.deepcopy(self.args))
+
+
+class Members(list[Member]):
+    """The instances of all streams share them."""
+
+    def __deepcopy__(self, memo: object) -> Members:
+        return self
+
+
+class Each(FIFOFilter):
+    """The state of the filters for one supplier's stream: an instance of each class that has been
+    given an event, by the number of the member."""
+
+    output = object
+
+    def __init__(self, members: Members) -> None:
+        self.members = members
+        self.instances: dict[int, FIFOFilter] = {}
+
+    def enqueue(self, event: Event) -> None:
+        raise InvalidFilter("The filters of derive_each do not run as Spark jobs.")
+
+    def snapshot(self) -> bytes:
+        return dumps({number: each.snapshot() for number, each in self.instances.items()})
+
+    def restore(self, state: bytes) -> None:
+        for number, its in loads(state).items():
+            self.instances[number] = self.members[number].make()
+            self.instances[number].restore(its)
+
+
+def pack_each(
+    filters: Mapping[str, object], channel: EventType, *, key: bytes
+) -> tuple[Envelope, Extraction, EventType]:
+    """The envelope for all these filters, what is known of them together, and the type of the
+    channel's events as they know it.
+
+    Raises as `analyse` and `pack` do; InvalidName.
+    """
+    if not isinstance(filters, Mapping) or not filters:
+        raise InvalidFilter(
+            'Expected one or more filters by name, as in derive_each({"dear": is_dear}); got '
+            f"{filters if isinstance(filters, Mapping) else type(filters).__name__}."
+        )
+    specs = {name: _named(name, FilterSpec.of, each) for name, each in filters.items()}
+    members = Members(Member(name, *spec.code[:3]) for name, spec in specs.items())
+    whole = FilterSpec(Each, (members,))
+    input_type = whole.input_type(channel)
+    found = []
+    for number, (name, spec) in enumerate(_shown(specs)):
+        found.append(its := _named(name, _analysed, spec, input_type))
+        members[number] = replace(
+            members[number],
+            predicate=its.predicate.to_json(),
+            exact=its.exact and input_type is not ANY,
+            only_looks=its.exact or spec.cls is FunctionFilter,
+        )
+    few = len(found) <= MOST_UNITED
+    together = Extraction(
+        name=f"{len(found):,} filters",
+        predicate=union((each.predicate for each in found), effort=0.05) if few else TRUE,
+        exact=False,
+        raises=False,
+        stateful=any(each.stateful for each in found),
+        reasons=(),
+        fields=(),
+        source=None,
+        filename=None,
+        first_line=0,
+        in_step=True,
+    )
+    try:
+        envelope = pack(whole, input_type, together, key=key)
+    except FilterNotPicklable:
+        for (name, spec), its in zip(specs.items(), found, strict=True):  # which of them is it?
+            _named(name, partial(pack, key=key), spec, input_type, its)
+        raise
+    return signed(envelope, key, several=True), together, input_type
+
+
+def _analysed(spec: FilterSpec, input_type: EventType) -> Extraction:
+    cls = spec.cls
+    hindrances = {
+        "an output of its own": cls.output is not None,
+        "keys": issubclass(cls, KeyedFilter),
+        "on_end or on_idle": cls.on_end is not FIFOFilter.on_end or cls.idle_after is not None,
+        "intercept hooks": bool(intercepts(cls)),
+        "shared objects": cls is not FunctionFilter and bool(shared_objects(cls)),
+        "shared = True": cls.shared,
+        "deterministic = False": not cls.deterministic,
+        'on_error = "stop"': cls.on_error == "stop",
+    }
+    if what := next((what for what, has in hindrances.items() if has), None):
+        raise InvalidFilter(
+            f"{spec.name} has {what}; derive_each takes filters that only choose among the events "
+            "of a stream. Derive a channel of its own from it."
+        )
+    found = analyse(spec, input_type)
+    spec.check(found)
+    return found
+
+
+def _named(name: str, function: Any, *args: object) -> Any:
+    """The result of a function; its error says which filter it is about."""
+    check_text(name, "filter")
+    try:
+        return function(*args)
+    except ActiveBrokerError as error:
+        raise type(error)(f"Filter {name!r}: {error}") from error
+
+
+def _shown(specs: Mapping[str, FilterSpec]) -> Iterable[tuple[str, FilterSpec]]:
+    if len(specs) < SHOWN or not (sys.stderr and sys.stderr.isatty()):
+        return specs.items()
+    from rich.console import Console
+    from rich.progress import track
+
+    return track(specs.items(), "analysing filters", console=Console(stderr=True), transient=True)

@@ -1,0 +1,128 @@
+"""Runs the filters of `derive_each`: each sees only the events that the index finds for it, and one
+whose predicate is exact sees none."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from activebroker.events import ANY, Batch, Event, sketch
+from activebroker.events.batch import int_column
+from activebroker.events.match import matches_of
+from activebroker.filters import Failure, FilterRunner, FunctionFilter, Payload, RunResult
+from activebroker.filters.definitions import is_live
+from activebroker.filters.each import Each, Member
+from activebroker.filters.filter import refuse_unrun, truth
+from activebroker.filters.runner import check_itself
+from activebroker.matching.index import Index
+from predicate_extract import TRUE, Predicate, PredicateFormatError
+
+
+class EachRunner(FilterRunner):
+    """Forwards an event once, as a `Match`, if any filter does. A filter that raises costs the
+    others nothing."""
+
+    def __init__(self, payload: Payload, channel: str) -> None:
+        each = payload.make()
+        assert isinstance(each, Each)
+        self._members = members = each.members
+        live = all(is_live(m.args[0] if m.cls is FunctionFilter else m.cls) for m in members)
+        super().__init__(
+            replace(payload, live=live),
+            channel=channel,
+            name="",
+            shared=False,
+            stop_on_error=False,
+            only_looks=True,
+        )
+        self._names = pa.array([member.name for member in members], pa.string())
+        predicates = [_predicate(member) for member in members]
+        self._exact = [m.exact and p is not None for m, p in zip(members, predicates, strict=True)]
+        self._index = Index({number: each or TRUE for number, each in enumerate(predicates)})
+
+    def _run(self, batch: Batch, result: RunResult) -> None:
+        each = self._instance(batch.supplier, result)
+        assert isinstance(each, Each)
+        batch = self._payload.own(batch)
+        if batch.type is ANY:  # what cannot be read is told once, not for each filter
+            batch, _ = self._read(batch, result)
+        numbers, rows, asked = [], [], {}
+        for number, (its, certain) in self._index.select(batch, shared=True).items():
+            if certain and self._exact[number]:
+                numbers.append(number)
+                rows.append(its)
+            else:
+                asked[number] = its
+        events = self._events(batch, asked.values(), result) if asked else {}
+        for number in sorted(asked):
+            its = [row for row in map(int, asked[number]) if row in events]
+            if its := self._forwarded(each, number, batch, its, events, result):
+                numbers.append(number)
+                rows.append(its)
+        if numbers:
+            result.batches.append(self._matches(batch, numbers, rows))
+
+    def _events(self, batch: Batch, asked: Any, result: RunResult) -> dict[int, Event]:
+        """The events of the rows that a filter has to see, as far as they can be built."""
+        rows = np.unique(np.concatenate(list(asked))).tolist()
+        _, events, unreadable = batch.take(rows).shared()
+        for each in reversed(unreadable):
+            self._fail(result, each.error, batch.supplier, each.seq, each.content)
+            del rows[each.row]
+        return dict(zip(rows, events, strict=True))
+
+    def _forwarded(
+        self,
+        each: Each,
+        number: int,
+        batch: Batch,
+        rows: list[int],
+        events: dict[int, Event],
+        result: RunResult,
+    ) -> list[int]:
+        """Those of the rows that a filter forwards."""
+        member, forwarded = self._members[number], []
+        function = member.args[0] if member.cls is FunctionFilter else None
+        own = map(events.__getitem__, rows) if member.only_looks else batch.take(rows).events()
+        for row, event in zip(rows, own, strict=True):
+            try:
+                answer = function(event.content) if function else _enqueue(each, number, event)
+                if answer is True or (answer is not False and truth(answer)):
+                    forwarded.append(row)
+            except BaseException as error:  # noqa: BLE001 - even SystemExit must not end a broker
+                about = self._channel, member.name, batch.supplier, event.seq
+                result.failures.append(Failure.of(error, *about, sketch(event.content)))
+        return forwarded
+
+    def _matches(self, batch: Batch, numbers: list[int], rows: Sequence[Any]) -> Batch:
+        pairs = np.sort(np.concatenate(rows) << 32 | np.repeat(numbers, list(map(len, rows))))
+        forwarded, firsts = np.unique(pairs >> 32, return_index=True)
+        names = self._names.take(int_column(pairs & 0xFFFFFFFF))
+        return matches_of(batch.take(forwarded), names, np.append(firsts, len(pairs)))
+
+
+def _enqueue(each: Each, number: int, event: Event) -> bool:
+    """Whether a filter class forwards an event."""
+    if (instance := each.instances.get(number)) is None:
+        instance = each.instances[number] = each.members[number].make()
+        instance.on_start()
+        instance._begin()
+    try:
+        refuse_unrun(instance.enqueue(event))  # type: ignore[func-returns-value]
+    finally:
+        forwarded = instance._take()
+    if forwarded:
+        check_itself(event, forwarded)
+    return bool(forwarded)
+
+
+def _predicate(member: Member) -> Predicate | None:
+    """None if it is of another release."""
+    try:
+        return Predicate.from_json(member.predicate)
+    except PredicateFormatError:
+        return None

@@ -1,0 +1,191 @@
+"""The subscribers of an outlet, their flows, and which of them want a batch."""
+
+from __future__ import annotations
+
+import itertools
+from collections import deque
+from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
+
+from activebroker.core.indexed import Indexed
+from activebroker.events import ANY
+from activebroker.matching import Audience, Chunk, Interest, Selection, doubted
+from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
+from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets
+
+WINDOW = 4 << 20  # bytes of a flow that may be under way
+RETAINED = 2 * WINDOW  # bytes retained for a subscriber before the producer pauses
+ENDED = 1 << 10  # bytes that a retained end of a stream counts for
+FEW = 2  # subscribers whose predicates are evaluated one by one, without the index
+
+
+Item = Chunk | StreamEnded | Mark | FlowEnded
+
+
+@dataclass(slots=True)
+class Tally:
+    """Of what an outlet has emitted."""
+
+    events: int = 0
+    bytes: int = 0
+
+
+@dataclass(slots=True)
+class Subscriber:
+    """A subscription, a filter or a relay that wants the outlet's events."""
+
+    name: str
+    interest: Interest
+    retains: bool  # what it has not acknowledged is retained for it
+    tracks: bool = False  # it acknowledges, whether or not anything is retained for it
+    since: Offsets = field(default_factory=dict)  # what it has already
+    flow: OutFlow | None = None
+    last: int = 0  # the flow that served it last
+    sent: Offsets = field(default_factory=dict)  # how far it was given events
+    acknowledged: Offsets = field(default_factory=dict)
+    began: Offset | None = None  # where the supplier's stream was when it came
+    retained: deque[tuple[str, Offset, Chunk | StreamEnded]] = field(default_factory=deque)
+    retained_bytes: int = 0
+    closed: bool = False  # another outlet serves it from now on
+    left: bool = False  # the end of its last flow has arrived there
+    rank: int = 0  # higher than those of the subscribers that came before it
+
+    def retain(self, supplier: str, item: Chunk | StreamEnded) -> None:
+        if item.upto <= self.acknowledged.get(supplier, NOWHERE):
+            return  # made again after a recovery, it was acknowledged before
+        self.retained.append((supplier, item.upto, item))
+        self.retained_bytes += _size(item)
+
+    def acknowledge(self, upto: Offsets) -> None:
+        self.acknowledged.update(upto)
+        acknowledged, retained = self.acknowledged, self.retained
+        self.retained = deque(
+            each for each in retained if each[1] > acknowledged.get(each[0], NOWHERE)
+        )
+        self.retained_bytes = sum(_size(item) for _, _, item in self.retained)
+
+    @property
+    def unacknowledged(self) -> bool:
+        if self.closed and (self.retains or self.tracks) and not self.left:
+            return True
+        if self.tracks and not self.retains:
+            return any(
+                offset > self.acknowledged.get(supplier, NOWHERE)
+                for supplier, offset in self.sent.items()
+            )
+        return bool(self.retained)
+
+    def has_acknowledged(self, upto: Offsets) -> bool:
+        """Whether all that it was given up to these offsets is acknowledged."""
+        if not (self.retains or self.tracks):
+            return True
+        if self.retains:
+            return not any(
+                offset <= upto.get(supplier, NOWHERE) for supplier, offset, _ in self.retained
+            )
+        return all(
+            self.acknowledged.get(supplier, NOWHERE) >= min(sent, upto.get(supplier, NOWHERE))
+            for supplier, sent in self.sent.items()
+        )
+
+
+@dataclass(slots=True)
+class OutFlow:
+    """The sending end of a flow, with its counters."""
+
+    spec: FlowSpec
+    beside: bool = False  # it leads to a filter at this node that only looks at events
+    credit: int = WINDOW
+    overdrawn: bool = False  # a batch went along with other flows, and is still to be paid for
+    ending: bool = False  # its end waits, or was sent: nothing more is for it
+    waiting: deque[Item] = field(default_factory=deque)
+    sent_events: int = 0
+    sent_bytes: int = 0
+    tally: Tally = field(default_factory=Tally)  # its outlet's, which counts for all flows at once
+    _before: Tally = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._before = replace(self.tally)
+
+    @property
+    def offered_events(self) -> int:
+        return self.tally.events - self._before.events
+
+    @property
+    def offered_bytes(self) -> int:
+        return self.tally.bytes - self._before.bytes
+
+    @property
+    def stalled(self) -> bool:
+        """Whether it waits for credit."""
+        return bool(self.waiting) or self.overdrawn
+
+
+class Subscribers(Indexed[str, Subscriber]):
+    """By name. A batch costs those who do not want it nothing, however many they are.
+
+    Put a subscriber in again when its `interest`, `since` or `last` has changed.
+    """
+
+    def __init__(self) -> None:
+        super().__init__(_labels)
+        self._audience: Audience | None = None  # made when it is first needed
+        self._arrivals = itertools.count()
+
+    def __setitem__(self, name: str, subscriber: Subscriber) -> None:
+        subscriber.rank = self.data[name].rank if name in self.data else next(self._arrivals)
+        super().__setitem__(name, subscriber)
+        if self._audience is not None:
+            self._audience.add(name, subscriber.interest)
+
+    def __delitem__(self, name: str) -> None:
+        super().__delitem__(name)
+        if self._audience is not None:
+            self._audience.remove(name)
+
+    def served_last_by(self, flow_id: int) -> list[Subscriber]:
+        return self.under(flow_id)
+
+    def wanting(self, chunk: Chunk) -> Iterable[tuple[Subscriber, Chunk | None]]:
+        """The open subscribers that want some of a chunk, each with its part, in the order in which
+        they came; and with None those that resume, and may have some of it already."""
+        if len(self.data) <= FEW:
+            return self._asked(chunk)
+        supplier, untyped = chunk.batch.supplier, chunk.batch.type is ANY
+        if self._audience is None:
+            self._audience = Audience()
+            for name, each in self.data.items():
+                self._audience.add(name, each.interest)
+        parts = self._audience.select(chunk, shared=untyped and _BESIDE in self._under)
+        names = [*parts, *(each.name for each in self.under(supplier) if each.name not in parts)]
+        found = [self.data[name] for name in names]
+        found.sort(key=lambda each: each.rank)
+        return [
+            (each, None if supplier in each.since else parts[each.name])
+            for each in found
+            if not each.closed and (each.name in parts or supplier in each.since)
+        ]
+
+    def _asked(self, chunk: Chunk) -> Iterable[tuple[Subscriber, Chunk | None]]:
+        selection = Selection(chunk)
+        for each in [each for each in self.data.values() if not each.closed]:
+            if chunk.batch.supplier in each.since:
+                yield each, None
+            elif each.flow is not None and each.flow.beside and chunk.batch.type is ANY:
+                # On objects, a predicate costs as much as a filter that only looks at them.
+                yield each, doubted(chunk)
+            elif (part := selection.of(each.interest)) is not None:
+                yield each, part
+
+
+_BESIDE = None
+
+
+def _labels(subscriber: Subscriber) -> list[int | str | None]:
+    """Its last flow, the suppliers for which it resumes, and whether its flow is `beside`."""
+    beside = [_BESIDE] if subscriber.flow is not None and subscriber.flow.beside else []
+    return [subscriber.last, *subscriber.since, *beside]
+
+
+def _size(item: Chunk | StreamEnded) -> int:
+    return item.nbytes if isinstance(item, Chunk) else ENDED

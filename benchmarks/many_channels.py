@@ -1,0 +1,143 @@
+"""Many derived channels `name == S_i` of one embedded supplier, each with a subscription.
+
+    uv run --group bench python benchmarks/many_channels.py [--sizes 10 100 1000 10000] [--json
+    FILE]
+
+One channel wants each event. Either that is always the *same* one, so that the others are idle, or
+the events are *spread* over all. `derive_each` is the same number of filters in one channel.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import threading
+import time
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pyarrow as pa
+from report import FIGURES, plotting
+from rich.progress import track
+from tables import Figures
+
+import activebroker as ab
+
+SECONDS = 2.0  # of publishing, for each figure
+PATIENCE = 600.0
+
+
+@dataclass(frozen=True)
+class Quote:
+    name: str
+    price: float
+
+
+def named(name: str) -> Callable[[Quote], bool]:
+    return lambda quote: quote.name == name
+
+
+class Count:
+    """Of the events that have come; `wait` for a number of them."""
+
+    def __init__(self) -> None:
+        self.events = 0
+        self._changed = threading.Condition()
+
+    def add(self, events: int) -> None:
+        with self._changed:
+            self.events += events
+            self._changed.notify()
+
+    def one(self, event: ab.Event) -> None:
+        self.add(1)
+
+    def batches(self, batches: Iterable[Any]) -> None:
+        for batch in batches:
+            self.add(len(batch))
+
+    def wait(self, events: int) -> None:
+        with self._changed:
+            assert self._changed.wait_for(lambda: self.events >= events, PATIENCE), (
+                "events are lost"
+            )
+
+
+def rate(source: ab.Supplier, count: Count, names: list[str], in_batches: bool) -> float:
+    """Events a second until all have come, of rounds that double as long as they are short."""
+    draw = Random(1)
+    quotes = [Quote(draw.choice(names), 1.0) for _ in range(10_000)]
+    tables = [pa.RecordBatch.from_pylist(list(map(vars, quotes[n::10]))) for n in range(10)]
+    thousands = 1
+    while True:
+        due, begin = count.events + thousands * 1000, time.perf_counter()
+        for number in range(thousands):
+            if in_batches:
+                source.publish_batch(tables[number % 10])
+            else:
+                for quote in quotes[number % 10 :: 10]:
+                    source.publish(quote)
+        count.wait(due)
+        assert count.events == due, "an event has come twice"
+        if (took := time.perf_counter() - begin) > SECONDS / 2:
+            return thousands * 1000 / took
+        thousands *= 2
+
+
+def measure(size: int, each: bool) -> dict[str, float]:
+    names, count = [f"S{number}" for number in range(size)], Count()
+    with ab.Fabric() as fabric:
+        quotes = fabric.channel("quotes", Quote)
+        source = quotes.supplier("source")
+        begin = time.perf_counter()
+        if each:
+            first = quotes.derive_each({name: named(name) for name in names}).subscribe()
+        else:
+            first = quotes.derive(named(names[0])).subscribe()
+            for name in names[1:]:
+                quotes.derive(named(name)).subscribe(count.one)
+        figures = {"ms each": (time.perf_counter() - begin) / size * 1e3}
+        reader = threading.Thread(target=count.batches, args=(first.batches(),))
+        reader.start()
+        for how, wanted in (("same", names[:1]), ("spread", names)):
+            figures[f"{how}, batches"] = rate(source, count, wanted, True)
+            figures[f"{how}, one by one"] = rate(source, count, wanted, False)
+        begin = time.perf_counter()
+        quotes.close()
+        reader.join()
+    return figures | {"closing, ms each": (time.perf_counter() - begin) / size * 1e3}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--sizes", type=int, nargs="+", default=[10, 100, 1_000, 10_000])
+    parser.add_argument("--ways", nargs="+", default=["derive", "derive_each"])
+    parser.add_argument("--json", type=Path)
+    parser.add_argument("--plot", type=Path, default=FIGURES / "many-channels.svg")
+    options = parser.parse_args()
+    measure(2, False)  # imports
+    asked = [(way, size) for way in options.ways for size in options.sizes]
+    found = {key: measure(key[1], key[0] != "derive") for key in track(asked, transient=True)}
+    rows = [
+        (way, f"{size:,}", *(f"{x:,.2f}" if "ms" in name else f"{x:,.0f}" for name, x in f.items()))
+        for (way, size), f in found.items()
+    ]
+    Figures("events/s", ("", "filters", *found[asked[0]]), rows).show()
+    if options.json:
+        options.json.write_text(
+            json.dumps({f"{w}, {n}": f for (w, n), f in found.items()}, indent=2)
+        )
+    with plotting(options.plot) as axes:
+        for way in options.ways if axes else ():
+            for what in ("same, batches", "spread, batches", "same, one by one"):
+                rates = [found[way, size][what] for size in options.sizes]
+                axes.loglog(options.sizes, rates, marker="o", label=f"{way}: {what}")
+            axes.set(xlabel="filters", ylabel="events/s")
+            axes.legend(fontsize="small")
+
+
+if __name__ == "__main__":
+    main()
