@@ -17,6 +17,7 @@ from collections.abc import Hashable, Iterator
 from enum import Enum, auto
 from typing import NamedTuple
 
+from activebroker.matching.literals import literals
 from predicate_extract import (
     Always,
     And,
@@ -32,7 +33,7 @@ from predicate_extract import (
     Term,
     Truthy,
 )
-from predicate_extract.algebra.functions import MATCHING
+from predicate_extract.algebra.functions import MATCHING, compiles
 from predicate_extract.algebra.predicate import MIRRORED
 from predicate_extract.backends.compiled import constant, is_key
 
@@ -105,7 +106,27 @@ def _branches(predicate: Predicate) -> list[list[Step]]:
     if isinstance(predicate, Always) and predicate.value:  # FALSE is a test: others come before it
         return [[]]
     step = _witness(predicate)
-    return [_no_witness(predicate) if step is None else [step]]
+    return [[step]] if step is not None else _by_literals(predicate) or [_no_witness(predicate)]
+
+
+def _by_literals(condition: Predicate) -> list[list[Step]]:
+    """The branches for a regular expression that needs one of some texts, if this is one."""
+    match condition:
+        case Truthy(Call(how, (term, Const(str() as pattern), *flags))) | Not(
+            IsNull(Call(how, (term, Const(str() as pattern), *flags)))
+        ) if how in MATCHING:
+            number = getattr(flags[0], "value", None) if flags else 0
+        case _:
+            return []
+    if type(number) is not int or not compiles(pattern, number, how):
+        return []
+    texts, ignores_case = literals(pattern, number)
+    is_text = Probe(How.TEXT, term), YES
+    if not texts or not ignores_case:
+        return [[is_text, (Probe(How.PART, term), texts)]] if texts else []
+    # Beyond ASCII, letters are alike that `lower` leaves different.
+    beyond = Probe(How.TEST, Not(Truthy(Call("isascii", (term,))))), YES
+    return [[is_text, (Probe(How.PART, Call("lower", (term,))), texts)], [is_text, beyond]]
 
 
 def _alternatives(either: Or) -> list[list[Step]]:

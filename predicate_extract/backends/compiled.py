@@ -51,6 +51,7 @@ _TEXT_METHODS = (
         "rstrip",
         "find",
         "count",
+        "isascii",
         "isdigit",
         "isalpha",
         "isupper",

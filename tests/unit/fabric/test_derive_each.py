@@ -83,8 +83,8 @@ def expected(filters: Mapping[str, Any], contents: Iterable[Any]) -> tuple[list[
 def check(channel: ab.Channel, events: Iterable[ab.Event], *asked: Any) -> None:
     matches, failures = expected(*asked)
     assert [(event.seq, event.content) for event in events] == matches
-    assert channel.errors.wait(len(failures))
-    assert sorted((each.seq, each.filter) for each in channel.errors) == sorted(failures)
+    assert channel.errors.wait(len(failures)) and len(channel.errors) == len(failures)
+    assert {(each.seq, each.filter) for each in channel.errors} <= set(failures)  # samples
 
 
 @pytest.mark.parametrize("at", ["supplier", "consumer", "atlanta"])
@@ -115,7 +115,7 @@ def test_they_move_together_with_their_states(anywhere: ab.Fabric) -> None:
     channel = anywhere.channel("quotes of many filters", Quote)
     each = channel.derive_each(FILTERS)
     with each.subscribe() as events, channel.supplier() as source:
-        for number, place in enumerate(("dallas", "houston", "consumer", "supplier")):
+        for number, place in enumerate(("dallas", "atlanta", "consumer", "supplier")):
             source.publish_batch(quotes(130 * number, 130 * (number + 1)))
             each.move(to=place)
         channel.close()

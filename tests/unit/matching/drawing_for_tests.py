@@ -94,6 +94,7 @@ TEXTS = (
     "aa",
     "bb",
 )
+PATTERNS = ("a+b", "^b", "c$", "abc|bab", "(?i)ABC", "(cab)+", "(abc)?", "(?i)ab+c")
 INTEGERS = (0, 1, 2, 3, -1, 5, 8, 100, 2**53 - 1, 2**53 + 1, -(2**63))
 FLOATS = (0.0, -0.0, 1.0, 0.5, 2.5, 3.0, 1e-320, 7.9, 64.0, 1e300, math.inf, -math.inf, math.nan)
 DAYS = (date(2020, 1, 1), date(2021, 1, 1))
@@ -186,7 +187,7 @@ def _condition(shape: Random, draw: Random, terms: Terms) -> Predicate:
             *[Truthy(Call(how, (text, const(TEXTS))))] * 2,
             Truthy(Call("startswith", (text, Call("tuple", (const(TEXTS), const(TEXTS)))))),
             Truthy(Call("contains", (term, const(TEXTS)))),
-            Truthy(Call("search", (text, Const(draw.choice(("a+b", "^b", "c$")))))),
+            Truthy(Call("search", (text, Const(draw.choice(PATTERNS))))),
             Compare("<", text, const(TEXTS)),
             Compare("<", number, shape.choice(terms.numbers)),
             *(IsNull(term), Not(IsNull(term)), Truthy(term), Defined(term)),
@@ -199,11 +200,12 @@ def _condition(shape: Random, draw: Random, terms: Terms) -> Predicate:
 def a_dict(draw: Random) -> Any:
     if draw.random() < 0.02:
         return draw.choice(ODD)
+    lacking = draw.choice(("", "", "s", "tx", "stnx"))
     usual = {"s": TEXTS, "t": TEXTS, "n": INTEGERS, "x": FLOATS}
     return {
         key: draw.choice(values if draw.random() < 0.8 else ODD)
         for key, values in usual.items()
-        if draw.random() < 0.93
+        if key not in lacking
     }
 
 

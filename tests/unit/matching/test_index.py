@@ -14,6 +14,7 @@ from drawing_for_tests import (
     OF_FLAT,
     OF_RICH,
     Flat,
+    Loose,
     Rich,
     Terms,
     a_dict,
@@ -23,7 +24,7 @@ from drawing_for_tests import (
 )
 
 from activebroker.events import ANY, Batch, EventType, encode
-from activebroker.matching import Index, lookups, runs, table, tree, witnesses
+from activebroker.matching import Index, layouts, lookups, nodes, runs, table, tree, witnesses
 from activebroker.matching.judging import Columns
 from activebroker.matching.witnesses import How, Path
 from predicate_extract import And, Call, Compare, Const, Field, In, Or, Predicate, Truthy
@@ -36,7 +37,8 @@ SEEDS = 40
 @pytest.fixture(autouse=True)
 def eager(monkeypatch: pytest.MonkeyPatch) -> None:
     """What is done for many events and many texts is done for few."""
-    monkeypatch.setattr(tree, "HOT", 5)
+    monkeypatch.setattr(nodes, "HOT", 4)
+    monkeypatch.setattr(tree, "COMMON", 2)
     monkeypatch.setattr(lookups, "FEW_TEXTS", 3)
 
 
@@ -139,10 +141,6 @@ def unguarded(branch: Any) -> Path:
     return path._replace(steps=tuple(s for s in path.steps if s[0].how not in witnesses.GUARDS))
 
 
-def no_doubt(self: Any, value: Any) -> Any:
-    return (self.filed[value],) if value in self.filed else ()
-
-
 def ranges_unguarded(path: Path) -> Path:
     return path._replace(steps=tuple(sorted(path.steps, key=lambda s: s[0].how is How.RANGE)))
 
@@ -165,13 +163,14 @@ PLANTED: dict[str, tuple[Any, Any, str, Any]] = {
         *(COLUMNS, witnesses, "_comparison"),
         lambda op, *rest: BOUND({"<": "<=", ">": ">="}.get(op, op), *rest),
     ),
-    "equal values have equal hashes": (OBJECTS, lookups.Lookup, "find", no_doubt),
+    "equal values have equal hashes": (OBJECTS, lookups, "KEYS", lookups.KEYS | {Loose}),
     "a text has one key in it at most": (OBJECTS, lookups.Parts, "find", first_text_only),
     "all ranges are narrow": (OBJECTS, lookups, "width_class", lambda low, high: 0),
     "a range that is put off cannot raise": (OBJECTS, tree, "_ranges_last", ranges_unguarded),
-    "a doubt is a no": (OBJECTS, tree, "_below", lambda lookup: ()),
-    "a compiled node stays as it is": (OBJECTS, tree.Forks, "_changed", lambda self: None),
-    "the tree keeps what is removed": (OBJECTS, tree.Node, "remove", lambda *_: None),
+    "a doubt is a no": (OBJECTS, nodes, "below", lambda lookup: ()),
+    "a shortcut stays as it is": (OBJECTS, tree.Tree, "_changed", lambda self: None),
+    "a key that is there settles, too": (OBJECTS, layouts._Blank, "get", dict.get),
+    "the tree keeps what is removed": (OBJECTS, nodes.Node, "remove", lambda *_: None),
     "the table keeps what is removed": (COLUMNS, table.Table, "remove", lambda *_: None),
     "a test that is left out decides": (
         *(COLUMNS, table, "_shared"),
@@ -263,7 +262,7 @@ def test_coming_and_going_leaves_nothing_behind() -> None:
     assert len(each.table.keys) < 150
     for number in range(1_500):
         each.remove(number)
-    assert each.tree._root.forks is None and not each.tree._root.maybe
+    assert each.tree._root.probes is None and not each.tree._root.maybe
 
 
 def test_the_columns_take_300_bytes_a_predicate_at_most() -> None:
