@@ -41,29 +41,28 @@ def named(name: str) -> Callable[[Quote], bool]:
 
 
 class Count:
-    """Of the events that have come; `wait` for a number of them."""
+    """Of the events that have come, to callbacks and in the batches of one subscription."""
 
     def __init__(self) -> None:
-        self.events = 0
-        self._changed = threading.Condition()
+        self._called: list[None] = []  # appending needs no lock
+        self._in_batches = 0
 
-    def add(self, events: int) -> None:
-        with self._changed:
-            self.events += events
-            self._changed.notify()
+    @property
+    def events(self) -> int:
+        return len(self._called) + self._in_batches
 
     def one(self, event: ab.Event) -> None:
-        self.add(1)
+        self._called.append(None)
 
     def batches(self, batches: Iterable[Any]) -> None:
         for batch in batches:
-            self.add(len(batch))
+            self._in_batches += len(batch)
 
     def wait(self, events: int) -> None:
-        with self._changed:
-            assert self._changed.wait_for(lambda: self.events >= events, PATIENCE), (
-                "events are lost"
-            )
+        end = time.monotonic() + PATIENCE
+        while self.events < events:
+            assert time.monotonic() < end, "events are lost"
+            time.sleep(0.005)
 
 
 def rate(source: ab.Supplier, count: Count, names: list[str], in_batches: bool) -> float:
