@@ -38,6 +38,7 @@ from predicate_extract.algebra.predicate import MIRRORED
 from predicate_extract.backends.compiled import constant, is_key
 
 MOST_BRANCHES = 16  # into which a conjunction of disjunctions is multiplied out
+MOST_STEPS = 32  # of a path
 MOST_PLACES = 256  # at which a branch is filed, as far as that comes of multiplying sets
 EXACT = 2**53  # below this, an integer is a float, too
 
@@ -100,6 +101,8 @@ def _branches(predicate: Predicate) -> list[list[Step]]:
             if len(others) > 1 and len(branches) * len(others) > MOST_BRANCHES:
                 others = [_no_witness(part)]
             branches = [one + other for one in branches for other in others]
+            if all(len(each) > MOST_STEPS for each in branches):
+                break  # `_path` takes no more
         return branches
     if isinstance(predicate, Or):
         return _alternatives(predicate)
@@ -160,8 +163,8 @@ def _united(branches: list[list[Step]]) -> list[list[Step]]:
 
 def _path(branch: list[Step]) -> Path:
     steps: list[Step] = []
-    decides, places = True, 1
-    for probe, keys in branch:
+    decides, places = len(branch) <= MOST_STEPS, 1
+    for probe, keys in branch[:MOST_STEPS]:
         if len(keys) > 1 and places > 1 and places * len(keys) > MOST_PLACES:
             decides = False
             break

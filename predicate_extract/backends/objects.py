@@ -119,6 +119,13 @@ def objects(column: Column) -> list[object]:
 
 
 def _objects(array: Any, member_of: str | None) -> list[Any]:
+    try:
+        return _converted(array, member_of)
+    except (OverflowError, ValueError) as error:  # a day that the calendar lacks, say
+        raise Unfaithful from error
+
+
+def _converted(array: Any, member_of: str | None) -> list[Any]:
     type = array.type
     if member_of is not None:
         return [None if name is None else Member(member_of, name) for name in array.to_pylist()]

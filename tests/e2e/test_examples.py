@@ -66,6 +66,10 @@ def transform(module: ModuleType, got: Any) -> None:
     assert got == [module.Peak("north", 50.0), module.Peak("north", 230.0)]
 
 
+def alerts(module: ModuleType, got: Any) -> None:
+    assert got == [(1, ["watched/7"]), (2, ["watched/7", "third failure"])]
+
+
 def untyped(module: ModuleType, got: Any) -> None:
     assert got == [{"level": "alert", "text": "too hot", "where": ("hall", 3)}]
 
@@ -109,6 +113,7 @@ CHECKS = [
     reconfigure,
     transform,
     untyped,
+    alerts,
     errors,
     video,
     adaptive,

@@ -12,6 +12,9 @@ from snippets_for_tests import run_snippet
 import activebroker as ab
 import derivation.story
 import predicate_extract
+from activebroker.core import indexed
+from activebroker.matching import index, literals, witnesses
+from predicate_extract.backends import compiled
 
 README = Path(__file__).parents[2] / "README.md"
 SNIPPETS = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
@@ -38,7 +41,10 @@ def test_the_paper_s_filter(tmp_path: Path) -> None:
     assert extraction.exact
 
 
-@pytest.mark.parametrize("module", [ab, predicate_extract, derivation.story])
+@pytest.mark.parametrize(
+    "module",
+    [ab, predicate_extract, derivation.story, indexed, index, literals, witnesses, compiled],
+)
 def test_doctests(module: object) -> None:
     assert doctest.testmod(module).failed == 0  # type: ignore[arg-type]
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import tracemalloc
 from collections.abc import Callable, Iterator
+from datetime import date
 from random import Random
 from typing import Any
 
 import numpy as np
+import pyarrow as pa
 import pytest
 from drawing_for_tests import (
     OF_DICTS,
@@ -27,7 +29,7 @@ from activebroker.events import ANY, Batch, EventType, encode
 from activebroker.matching import Index, layouts, lookups, nodes, runs, table, tree, witnesses
 from activebroker.matching.judging import Columns
 from activebroker.matching.witnesses import How, Path
-from predicate_extract import And, Call, Compare, Const, Field, In, Or, Predicate, Truthy
+from predicate_extract import And, Call, Compare, Const, Field, In, Or, Predicate, Term, Truthy
 from predicate_extract.algebra.cost import Undecided
 
 FLAT, RICH = EventType.of(Flat), EventType.of(Rich)
@@ -283,6 +285,23 @@ def test_sets_and_disjunctions_are_not_multiplied_out_without_bound() -> None:
     assert (len(path.steps), path.decides) == (1, False)
     either = Or((Compare("==", S, Const("a")), Compare(">", X, Const(1))))
     assert len(witnesses.paths(And((either,) * 30))) == witnesses.MOST_BRANCHES
+
+
+def test_a_predicate_of_any_length_is_filed() -> None:
+    long = And(tuple(Compare("==", Field((n,), (True,)), Const(0)) for n in range(5_000)))
+    each = Index(dict.fromkeys(range(4), long))
+    assert each.find([0] * 5_000) == dict.fromkeys(range(4), True)
+    assert each.find([0] * 4_999 + [1]) == {}
+
+
+@pytest.mark.parametrize("term", [Field(("day",)), Call("year", (Field(("day",)),))])
+def test_a_value_that_no_object_has_does_not_raise(term: Term) -> None:
+    batch = encode(RICH, [a_rich(Random(1))] * 2, "a", 0, 0)
+    at, days = batch.columns.schema.get_field_index("day"), pa.array([0, 10**8], pa.date32())
+    batch = Batch("a", RICH, batch.columns.set_column(at, RICH.schema.field("day"), days))
+    first = date(1970, 1, 1) if isinstance(term, Field) else 1970
+    each = Index(dict.fromkeys(range(10), Compare("==", term, Const(first))))
+    assert each.select(batch)[3].rows[0] == 0
 
 
 def test_a_long_text_is_searched_too() -> None:

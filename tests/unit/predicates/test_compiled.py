@@ -11,7 +11,19 @@ import pytest
 from hypothesis import given, settings
 from strategies_for_tests import conditions_on_calls, contents, trees
 
-from predicate_extract import And, Call, Compare, Const, Field, Not, Or, Predicate, Truthy, extract
+from predicate_extract import (
+    And,
+    Call,
+    Compare,
+    Const,
+    Field,
+    Not,
+    Or,
+    Predicate,
+    Term,
+    Truthy,
+    extract,
+)
 from predicate_extract.algebra.cost import Undecided
 from predicate_extract.backends.compiled import compiled
 from tests.corpus.check import all_cases
@@ -82,6 +94,13 @@ def test_a_method_of_a_class_of_ones_own_is_not_called() -> None:
 
     with pytest.raises(TypeError):
         compiled(Truthy(Call("lower", (Field(()),))))(Own("a"))
+
+
+def test_the_deepest_term_that_may_come() -> None:
+    term: Term = Field(())
+    for _ in range(190):
+        term = Call("lower", (term,))
+    assert compiled(Compare("==", term, Const("a")))("A") is True
 
 
 def test_the_deepest_predicate_that_may_come() -> None:
