@@ -65,7 +65,9 @@ class Network:
         course.counts["frames"] += len(frames)
         for frame in frames:
             course.told(name, peer, frame)
-            if happens(options.loss) and route.lost < MOST_LOST:
+            lost = happens(options.loss) and route.lost < MOST_LOST
+            course.silence.sent(name, peer, now, lost)
+            if lost:
                 route.lost += 1
                 course.frame_fault("drop", name, peer, frame)
                 continue

@@ -13,6 +13,8 @@ class Silence:
     def __init__(self) -> None:
         self._spells: dict[tuple[str, str], tuple[float, float]] = {}  # who, to whom: from, until
         self._excused: dict[str, float] = {}  # until when one was silent for longer than SHORT
+        self._passed: dict[tuple[str, str], float] = {}  # when a frame was last not lost by chance
+        self._unlucky: set[tuple[str, str]] = set()  # all frames since then were
 
     def begins(self, who: str, to: str, now: float, seconds: float, cut: bool = False) -> None:
         """Nothing of a host reaches another for a while, which may follow on another such."""
@@ -25,6 +27,25 @@ class Silence:
             # Of two that are cut off from each other, the directory chooses.
             for name in (who, to) if cut else (who,):
                 self.excuse(name, until)
+        self._with_bad_luck(who, to, until)
+
+    def sent(self, who: str, to: str, now: float, lost: bool) -> None:
+        """A frame is on its way, or is `lost` by chance."""
+        if lost:
+            self._unlucky.add((who, to))
+            self._with_bad_luck(who, to, now)
+        else:
+            self._unlucky.discard((who, to))
+            self._passed[who, to] = now
+
+    def _with_bad_luck(self, who: str, to: str, until: float) -> None:
+        """Frames that are lost just before or after a short spell make it a long one."""
+        way = who, to
+        if way in self._unlucky and way in self._spells and way in self._passed:
+            passed, (since, over) = self._passed[way], self._spells[way]
+            if passed <= over and until - min(passed, since) > SHORT + HEARD:
+                self.excuse(who, until)
+                self.excuse(to, until)
 
     def excuse(self, name: str, until: float) -> None:
         """Processes that began before may be taken for lost."""
