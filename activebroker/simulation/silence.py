@@ -43,7 +43,7 @@ class Silence:
         way = who, to
         if way in self._unlucky and way in self._spells and way in self._passed:
             passed, (since, over) = self._passed[way], self._spells[way]
-            if passed <= over and until - min(passed, since) > SHORT + HEARD:
+            if passed < over and until - min(passed, since) > SHORT + HEARD:
                 self.excuse(who, until)
                 self.excuse(to, until)
 
