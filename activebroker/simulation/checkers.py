@@ -315,6 +315,8 @@ def forgotten(host: Host) -> Iterator[str]:
     for id, stage in plane.stages.items():
         if _can_go_on(stage):
             yield f"forgotten: filter {id} at {host.name} can go on"
+        if id not in plane.awake and not stage.rests:
+            yield f"forgotten: filter {id} at {host.name} does not rest, and gets no ticks"
     for id, outlet in plane.outlets.items():
         if outlet.supplier is not None and outlet.ready is (id in node.outlets.blocked):
             yield f"forgotten: supplier {id} at {host.name} does not hear whether to go on"

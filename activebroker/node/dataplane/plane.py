@@ -78,6 +78,7 @@ class Plane:
         self.outlets: dict[int, Outlet] = {}
         self.inlets: dict[int, Inlet] = {}
         self.stages: dict[int, Stage] = {}
+        self.awake: dict[int, Stage] = {}  # the stages that do not rest: no others get ticks
         self.blocks = Blocks(context)
         self.stopped: dict[int, Error] = {}  # outlets whose filter was stopped, and why
         self.under_way: deque[Body | Arrival] = deque()  # between two parts of this node

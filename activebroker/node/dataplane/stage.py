@@ -102,7 +102,7 @@ class Stage:
             self.state is StageState.IDLE
             and self._then is Then.GO_ON
             and self.saving.rests
-            and not (self._inbox or self.moving or self.changing or self.outlet.ended)
+            and not (self._inbox or self.changing or self.outlet.ended)
             and not (self.intercepting or self.committing)
         )
 

@@ -42,7 +42,6 @@ class Stages:
         self.keeping = Keeping(plane)
         self.cpu_seconds = 0.0  # used by filters, also by those that are gone
         self.filtered: Mapping[str, Offsets] = {}  # how far filters had come at the node before
-        self._awake: dict[int, Stage] = {}  # those that do not rest: time concerns no others
 
     def open(self, spec: StageSpec) -> Stage:
         """Open a stage. Raises ProtocolError if the id is taken."""
@@ -58,7 +57,7 @@ class Stages:
             if isinstance(outlet, LogOutlet)
             else Stage(spec, inlet, outlet)
         )
-        self._plane.stages[spec.id] = self._awake[spec.id] = stage
+        self._plane.stages[spec.id] = self._plane.awake[spec.id] = stage
         if stage.replica is not None:
             self._tell_home(JoinHome(spec.id, spec.channel))
         return stage
@@ -80,7 +79,7 @@ class Stages:
         self._plane.stopped.pop(id, None)
         if (stage := self._plane.stages.pop(id, None)) is None:
             return
-        self._awake.pop(id, None)
+        self._plane.awake.pop(id, None)
         if stage.replica is not None:
             last = () if stage.saving.in_use else tuple(stage.replica.unconfirmed)
             self._tell_home(ToHome(id, updates=last, leaves=True))
@@ -175,12 +174,12 @@ class Stages:
     @property
     def active(self) -> bool:
         """Whether time brings a checkpoint of any stage nearer, or news for its hooks."""
-        stages = self._awake.values()
+        stages = self._plane.awake.values()
         return any(stage.saving.active or stage.intercepting is not None for stage in stages)
 
     def tick(self, links: Mapping[str, Link]) -> None:
         """Called several times a second."""
-        for _, stage in sorted(self._awake.items()):
+        for _, stage in sorted(self._plane.awake.items()):
             stage.saving.tick()
             # Not while hooks hold the filter up: after them it is the turn of its events.
             if stage.intercepting is not None and not stage.intercepted:
@@ -225,9 +224,9 @@ class Stages:
             stage.saving.recover_no_more()
             self._plane.facts.append(FilterSaved(stage.spec.id, stage.outlet.error))
         if stage.rests:
-            self._awake.pop(stage.spec.id, None)
+            self._plane.awake.pop(stage.spec.id, None)
         else:
-            self._awake[stage.spec.id] = stage
+            self._plane.awake[stage.spec.id] = stage
 
     def _tell_home(self, body: JoinHome | ToHome) -> None:
         self._context.send(self._context.directory, body, ())

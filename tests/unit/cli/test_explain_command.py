@@ -93,7 +93,7 @@ def test_a_detection_rule_is_found_in_a_file_of_a_package(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "path", [*sys.path])
-    package = tmp_path / "detections" / "cloud"
+    package = tmp_path / "our_detections" / "cloud"
     package.mkdir(parents=True)
     for folder in (package, package.parent):
         (folder / "__init__.py").touch()
