@@ -95,7 +95,7 @@ FOUND = {
     "an update that comes again counts again": 891,
     "a replica that is behind is sent no base": 105,
     "a filter runs without the lease": 105,
-    "a lost holder keeps the lease": 192,
+    "a lost holder keeps the lease": 31,
     "a replica merges its own updates a second time": 31,
     "a journal forgets that a key was deleted": 157,
     "the directory does not keep the blocks of its checkpoints": 792,
