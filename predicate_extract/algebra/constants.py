@@ -38,9 +38,13 @@ class Member:
 
 def member_of(value: Enum) -> Member | None:
     """The constant for an enum's member; None where it is not all that the member is."""
+    return named(value) if is_plain_enum(type(value)) and payload(value) is None else None
+
+
+def named(value: Enum) -> Member | None:
+    """What names an enum's member; None if it has no name of its own, as joined flags."""
     cls = type(value)
-    names = cls.__name__.isidentifier() and value._name_.isidentifier()
-    if not names or not is_plain_enum(cls) or payload(value) is not None:
+    if not cls.__name__.isidentifier() or not (value._name_ or "").isidentifier():
         return None
     return Member(cls.__name__, value._name_, home_of(cls))
 

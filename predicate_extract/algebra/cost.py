@@ -8,7 +8,7 @@ the event goes to the filter, as one does on which the predicate raises.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable
 from decimal import Decimal
 
 MAX_BITS = 1 << 16
@@ -18,6 +18,9 @@ MAX_SIZE = 1 << 20
 """Of what is made, in characters or items, where the event itself holds nothing as large."""
 MAX_SEPARATOR = 256
 _MAX_DIGITS = 5_000
+
+_ENCODINGS = ("utf-8", "utf8", "ascii", "latin-1", "latin1", "iso-8859-1", "utf-16-le")
+_HANDLERS = ("strict", "ignore", "replace")
 
 _LONG_NUMBER = re.compile(r"\d{4}")
 
@@ -60,6 +63,38 @@ def integer(value: int | float | Decimal | str | bytes) -> int:
     return int(value)
 
 
+def power(base: float, exponent: float) -> object:
+    """`base ** exponent`, unless that is a large integer.
+
+    Raises: Undecided.
+    """
+    whole = isinstance(base, int) and isinstance(exponent, int)
+    if whole and int(base).bit_length() * exponent > MAX_BITS:
+        raise Undecided("this power is too large")
+    return base**exponent
+
+
+def shifted(number: int, places: int) -> int:
+    """`number << places`, unless that is large.
+
+    Raises: Undecided.
+    """
+    if places > MAX_BITS:
+        raise Undecided("this is shifted too far")
+    return number << places
+
+
+def recoded(text: str | bytes, encoding: str = "utf-8", errors: str = "strict") -> bytes | str:
+    """`encode` of a text, `decode` of bytes. Other codecs than the common ones are code that has
+    to be imported, and some of them are slow.
+
+    Raises: Undecided.
+    """
+    if encoding.lower() not in _ENCODINGS or errors not in _HANDLERS:
+        raise Undecided("this encoding is not a common one")
+    return text.encode(encoding, errors) if isinstance(text, str) else text.decode(encoding, errors)
+
+
 def formatted(value: object, spec: str = "") -> str:
     """`format`, but to no width of a thousand or more.
 
@@ -90,7 +125,7 @@ def check_separator(text: str | bytes) -> None:
         raise Undecided("this separator is long")
 
 
-def check_all(values: Sequence[object]) -> None:
+def check_all(values: Iterable[object]) -> None:
     """Refuse a list that holds a large number.
 
     Raises: Undecided.

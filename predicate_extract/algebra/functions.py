@@ -11,12 +11,14 @@ from __future__ import annotations
 
 import math
 import operator
+import posixpath
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any
 
+from predicate_extract.algebra import instances, lists
 from predicate_extract.algebra.constants import Member
 from predicate_extract.algebra.cost import (
     check_all,
@@ -24,8 +26,11 @@ from predicate_extract.algebra.cost import (
     check_size,
     formatted,
     integer,
+    power,
+    recoded,
     replaced,
     rounded,
+    shifted,
 )
 from predicate_extract.algebra.linear import NotLinear, linear
 
@@ -151,6 +156,19 @@ def _deep_get(container: Any, *keys_and_default: object) -> object:
     return type(container).deep_get(container, *keys, default=default)
 
 
+def _keyword_get(container: Any, key: object, default: object) -> object:
+    """`get` of a mapping that takes its default by name: a plain dict does not, and raises."""
+    return _mapping(container).get(key, default=default)  # type: ignore[call-overload]
+
+
+def _recoding(kind: type) -> Callable[..., Any]:
+    def run(text: Any, *args: object) -> object:
+        _exact(text, (kind,))
+        return on(recoded, *_TEXT)(text, *args)
+
+    return run
+
+
 def _slice(container: Any, low: object, high: object) -> object:
     _exact(container, (*_TEXT, *_SEQUENCES))
     return container[low:high]
@@ -203,6 +221,16 @@ def _dict(*keys_and_values: object) -> dict[object, object]:
 
 
 MATCHING = frozenset(("search", "match", "fullmatch"))
+ATTRIBUTES = frozenset(
+    {
+        *("year", "month", "day", "hour", "minute", "second", "microsecond"),
+        *("days", "seconds", "microseconds"),
+    }
+)
+"""Those of `METHODS` that are read, and not called."""
+SET_METHODS = ("intersection", "union", "difference", "issubset", "issuperset")
+PATHS = ("basename", "dirname", "isabs", "join", "normpath", "split", "splitext")
+"""The functions of `os.path` that only look at a text; each is `path_…` here."""
 _INT, _FLOAT, _STR = "integer", "float", "str"
 _NUMERIC: Signatures = {
     (_INT, _INT): _INT,
@@ -259,6 +287,10 @@ def _methods() -> dict[str, Function]:
     table["deep_get"] = Function(_deep_get, {})
     table["keys"] = Function(lambda mapping: frozenset(_mapping(mapping).keys()), {})
     table["isdisjoint"] = Function(method("isdisjoint", set, frozenset), {})
+    for name in SET_METHODS:
+        table[name] = Function(lists.of_sets(name), {})
+    table["encode"] = Function(_recoding(str), {})
+    table["decode"] = Function(_recoding(bytes), {})
     return table
 
 
@@ -286,6 +318,9 @@ FUNCTIONS: dict[str, Function] = {
     "neg": Function(
         on(operator.neg, *NUMBERS, timedelta), {(_INT,): _INT, (_FLOAT,): _FLOAT}, symbol=True
     ),
+    "pow": Function(on(power, bool, int, float), {}),
+    "lshift": Function(on(shifted, bool, int), {}),
+    "rshift": Function(on(operator.rshift, bool, int), {}),
     "abs": Function(on(abs, *NUMBERS, timedelta), {(_INT,): _INT, (_FLOAT,): _FLOAT}),
     "min": Function(on(min, *NUMBERS, *_TEXT, *_MOMENTS), _NUMERIC | _text(_STR, _STR)),
     "max": Function(on(max, *NUMBERS, *_TEXT, *_MOMENTS), _NUMERIC | _text(_STR, _STR)),
@@ -303,6 +338,15 @@ FUNCTIONS: dict[str, Function] = {
     "sum": Function(_sum, {}),
     "any": Function(on(any, *_SEQUENCES), {("list",): _INT}),
     "all": Function(on(all, *_SEQUENCES), {("list",): _INT}),
+    "sorted": Function(lists.comparing(sorted), {}),
+    "least": Function(lists.comparing(min), {}),
+    "greatest": Function(lists.comparing(max), {}),
+    "to_list": Function(lists.in_order(list), {}),
+    "to_tuple": Function(lists.in_order(tuple), {}),
+    "to_set": Function(lists.as_set, {}),
+    "to_frozenset": Function(lambda value: frozenset(lists.as_set(value)), {}),
+    "some": Function(lists.some, {}),
+    "each": Function(lists.each, {}),
     "hash": Function(lambda value: hash(value), dict.fromkeys([*_NUMBER, (_STR,), *_MOMENT], _INT)),
     "isnan": Function(on(math.isnan, *NUMBERS), dict.fromkeys(_NUMBER, _INT)),
     "isinf": Function(on(math.isinf, *NUMBERS), dict.fromkeys(_NUMBER, _INT)),
@@ -314,6 +358,11 @@ FUNCTIONS: dict[str, Function] = {
     **{how: Function(_regex(how), {}) for how in sorted(MATCHING)},
     "contains": Function(_contains, {(_STR, _STR): _INT}),
     "isinstance": Function(_isinstance, {}),
+    "has_class": Function(instances.has_class, {}),
+    "is_member": Function(instances.is_member, {}),
+    "keyword_get": Function(_keyword_get, {}),
+    "pure": Function(instances.pure, {}),
+    **{f"path_{name}": Function(on(getattr(posixpath, name), str), {}) for name in PATHS},
     "hasattr": Function(hasattr, {}),
     "getattr": Function(getattr, {}),
     "item": Function(_item, {}),

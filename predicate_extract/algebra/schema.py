@@ -143,6 +143,8 @@ def _family_of_term(term: Term, schema: pa.Schema) -> str | None:
             if not kinds <= {"integer", "float"}:
                 return None
             return "float" if term.function == "/" or "float" in kinds else "integer"
+        case Call("encode", (Field() as text,)):  # no column holds a lone surrogate
+            return "bytes" if family_of_term(text, schema) == "str" else None
         case Call(function, args):
             families = tuple(family_of_term(arg, schema) for arg in args)
             return FUNCTIONS[function].safe.get(families)  # type: ignore[arg-type]

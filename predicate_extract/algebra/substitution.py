@@ -124,6 +124,11 @@ def substituted(predicate: Predicate, lookup: Lookup) -> Predicate:
     return predicate if answer is None else Always(answer)
 
 
+def renamed(term: Term, name: Callable[[Field], Field]) -> Term:
+    """The term with another field in the place of each."""
+    return _term(term, name)
+
+
 def _term(term: Term, lookup: Lookup) -> Term:
     match term:
         case Field():

@@ -62,6 +62,14 @@ def parse(text: str) -> Predicate:
 
     Raises: PredicateFormatError.
     """
+    return _condition(parse_term(text))
+
+
+def parse_term(text: str) -> Term:
+    """The term, or the condition, that `text` stands for.
+
+    Raises: PredicateFormatError.
+    """
     try:
         return _Parser(text).whole()
     except RecursionError:
@@ -85,11 +93,11 @@ class _Parser:
         self._tokens = list(_tokens(text))
         self._at = 0
 
-    def whole(self) -> Predicate:
-        predicate = _condition(self._or())
+    def whole(self) -> Term:
+        term = self._or()
         if self._next.kind != "end":
             raise self._unexpected("the end, AND or OR")
-        return predicate
+        return term
 
     # -- tokens --------------------------------------------------------------------------------
 
