@@ -8,13 +8,16 @@ from typing import Any
 from predicate_extract.algebra.terms import Const
 from predicate_extract.analysis.code import Code
 from predicate_extract.analysis.following import Env, refuse_iterator
-from predicate_extract.analysis.scope import is_mutable, wrap
+from predicate_extract.analysis.reading import is_mutable
+from predicate_extract.analysis.scope import wrap
 from predicate_extract.analysis.values import Display, Known, Value
 from predicate_extract.report import Weaken
 
 
-def bound_arguments(code: Code, args: Sequence[Value], keywords: Mapping[str, Value]) -> Env:
-    """The names that a function begins with.
+def bound_arguments(
+    code: Code, args: Sequence[Value], keywords: Mapping[str, Value], inner: Env = ()
+) -> Env:
+    """The names that a function begins with; `inner` are the default values of an inner one.
 
     Raises: Weaken, if the arguments do not fit.
     """
@@ -38,7 +41,7 @@ def bound_arguments(code: Code, args: Sequence[Value], keywords: Mapping[str, Va
             raise Weaken("raises", f"{code.name} takes no argument {name}")
     if a.kwarg is not None:
         env[a.kwarg.arg] = Display("dict", tuple(extra))
-    defaults = default_values(code)
+    defaults = dict(inner) if code.inner else default_values(code)
     for name in (*positional, *(arg.arg for arg in a.kwonlyargs)):
         if name not in env:
             if name not in defaults:
@@ -54,10 +57,6 @@ def default_values(code: Code) -> dict[str, Value]:
     """
     a = code.source.node.args
     names = [argument.arg for argument in (*a.posonlyargs, *a.args)]
-    if code.inner:
-        if a.defaults or any(a.kw_defaults):
-            raise Weaken("unsupported", "default values of an inner function are not analysed")
-        return {}
     values = code.function.__defaults__ or ()
     defaults = dict(zip(reversed(names), reversed(values), strict=False))
     defaults |= code.function.__kwdefaults__ or {}
@@ -65,6 +64,16 @@ def default_values(code: Code) -> dict[str, Value]:
         if is_mutable(value):
             raise Weaken("mutable-collection", f"the default value of {name} may change")
     return {name: wrap(value) for name, value in defaults.items()}
+
+
+def fixed_argument(value: object) -> Value:
+    """An argument that a `partial` holds.
+
+    Raises: Weaken, if it may change.
+    """
+    if is_mutable(value):
+        raise Weaken("mutable-collection", "an argument may change", "make it a tuple or frozenset")
+    return wrap(value)
 
 
 def keyword_arguments(names: Sequence[str | None], values: Sequence[Value]) -> dict[str, Value]:

@@ -4,38 +4,28 @@ from __future__ import annotations
 
 import functools
 import math
+import posixpath
 import re
 from dataclasses import replace
-from types import UnionType
 from typing import Any
 
-from predicate_extract.algebra.functions import ISINSTANCE, MATCHING, METHODS
-from predicate_extract.algebra.header import IS
+from predicate_extract.algebra.functions import ATTRIBUTES, MATCHING, METHODS, PATHS, SET_METHODS
 from predicate_extract.algebra.linear import NotLinear, linear
-from predicate_extract.algebra.predicate import FALSE, TRUE, IsNull, Predicate, Truthy
-from predicate_extract.algebra.simplify import checked, conjunction, disjunction, negation
+from predicate_extract.algebra.simplify import conjunction, disjunction
 from predicate_extract.algebra.terms import Call, Const, Field, Term
 from predicate_extract.analysis.arguments import python_object
-from predicate_extract.analysis.choices import holds_one
 from predicate_extract.analysis.code import MAKERS, Code
+from predicate_extract.analysis.computing import BEFORE, apply, arithmetic
 from predicate_extract.analysis.expressions import Expressions, refuse_private
 from predicate_extract.analysis.following import Got, State
-from predicate_extract.analysis.operations import (
-    BEFORE,
-    Uncertain,
-    apply,
-    as_term,
-    collection,
-    hashed,
-    truth,
-)
+from predicate_extract.analysis.operations import Uncertain, collection, hashed, truth
+from predicate_extract.analysis.scalars import is_number_class, number_of
 from predicate_extract.analysis.scope import wrap
 from predicate_extract.analysis.tree import Leaf, Tree, check
 from predicate_extract.analysis.unpacking import iterated
 from predicate_extract.analysis.values import (
     ITERATOR,
     VIEW,
-    Choice,
     Display,
     Known,
     Unknown,
@@ -54,6 +44,14 @@ _FUNCTIONS: dict[Any, str] = {
     math.ceil: "ceil",
     math.trunc: "trunc",
     math.fabs: "abs",
+    **{getattr(posixpath, name): f"path_{name}" for name in PATHS},
+}
+# What these are of a list of the event.
+_OF_LISTS: dict[Any, str] = {
+    **{kind: f"to_{kind.__name__}" for kind in (list, tuple, set, frozenset)},
+    sorted: "sorted",
+    min: "least",
+    max: "greatest",
 }
 _COLLECTIONS = {tuple: "tuple", list: "list", set: "set", frozenset: "set", sorted: "list"}
 BELOW = "call it below the guard, or compare fields with constants"
@@ -71,6 +69,14 @@ class BuiltinCalls(Expressions):
         if it is functools.reduce or keywords:
             return self._made(it, args, keywords)
         match it, args:
+            case _, (Field() | Call() as items,) if it in _OF_LISTS:
+                return apply(_OF_LISTS[it], items)
+            case _, (one,) if it in (int, float) and (number := number_of(one)) is not None:
+                return apply(it.__name__, number)
+            case _, (left, right) if it is pow:
+                return arithmetic("pow", left, right)
+            case _, (left, right) if it is divmod:
+                return Display("tuple", tuple(arithmetic(op, left, right) for op in ("//", "%")))
             case _ if name is not None and it is bool and len(args) == 1:
                 return self._truth(args[0])
             case _ if it is len and len(args) == 1 and isinstance(args[0], Display):
@@ -107,7 +113,7 @@ class BuiltinCalls(Expressions):
 
     def _made(self, it: Any, args: tuple[Value, ...], keywords: dict[str, Value]) -> Value | None:
         """What a constructor makes of constants."""
-        if not any(it == maker for maker in MAKERS):
+        if not any(it == maker for maker in MAKERS) and not is_number_class(it):
             return None
         try:
             plain = [python_object(arg) for arg in args]
@@ -122,34 +128,6 @@ class BuiltinCalls(Expressions):
         except Uncertain:
             assert isinstance(value, Unknown)
             return replace(value, family="integer")
-
-    def is_instance(self, value: Value, classes: Value) -> Predicate:
-        if isinstance(value, Choice):
-            keys = _instances(value, _classes(classes))
-            if keys and len(keys) < len(value.rows):
-                return holds_one(value.field, keys)
-            test = checked(value.field) if self.content.can_raise(checked(value.field)) else TRUE
-            return test if keys else conjunction(test, FALSE)
-        asked: tuple[Any, ...] = _classes(classes)
-        subtypes = (
-            asked and self.content.cls not in asked and all(map(self.content.is_subtype, asked))
-        )
-        if subtypes and value == Field(()):
-            named = disjunction(*(Truthy(IS.step(cls.__name__)) for cls in asked))
-            raise Uncertain(Unknown("integer", "which class has that name", "subtype"), named)
-        names: list[Const] = []
-        for cls in asked:
-            if isinstance(value, Field) and self.content.surely_is(value, cls):
-                return TRUE if not value.path else negation(IsNull(value))
-            name = _isinstance_name(cls)
-            if name is None:
-                raise Weaken("unsupported", "isinstance of such a class is not analysed")
-            names.append(Const(name))
-        term = as_term(value)
-        if term is None:
-            raise Weaken("unsupported", "isinstance of this is not analysed")
-        result = apply("isinstance", term, *names)
-        return truth(result, False)
 
     def _getattr(self, owner: Value, name: Value, *default: Value) -> Value:
         if not isinstance(name, Const) or not isinstance(name.value, str):
@@ -214,9 +192,16 @@ class BuiltinCalls(Expressions):
 def _of_term(of: Term, name: str, args: tuple[Value, ...], keywords: dict[str, Value]) -> Value:
     if name == "deep_get" and set(keywords) <= {"default"}:
         return apply("deep_get", of, *args, keywords.get("default", Const(None)))
+    if name in ("encode", "decode") and not args and set(keywords) <= {"encoding", "errors"}:
+        named = {"encoding": Const("utf-8"), **keywords} if keywords else {}
+        return apply(name, of, *named.values())
     match name, args:
-        case _ if name not in METHODS or keywords:
+        case "get", (key,) if set(keywords) == {"default"}:
+            return apply("keyword_get", of, key, keywords["default"])
+        case _ if name not in METHODS or name in ATTRIBUTES or keywords:
             pass
+        case _ if name in SET_METHODS and isinstance(of, Call) and of.function == "keys":
+            pass  # they stand for a view, which has no such method
         case "startswith" | "endswith", (Display("tuple", items),) if items:
             if all(isinstance(item, Const) and isinstance(item.value, str) for item in items):
                 return disjunction(*(truth(apply(name, of, item), False) for item in items))
@@ -227,30 +212,6 @@ def _of_term(of: Term, name: str, args: tuple[Value, ...], keywords: dict[str, V
     if name == "join" and isinstance(of, Const) and len(args) == 1 and not keywords:
         return _joined(of, iterated(args[0]))
     raise Weaken("call", f"what the method {name} does is not known", BELOW)
-
-
-def _instances(choice: Choice, classes: tuple[object, ...]) -> list[Const]:
-    """The constants whose values are instances of one of the classes."""
-    for cls in classes:
-        own = isinstance(cls, type) and type(cls).__instancecheck__ is type.__instancecheck__
-        if not own and _isinstance_name(cls) is None:
-            raise Weaken("unsupported", "isinstance of such a class is not analysed")
-    return [key for key, row in choice.rows if isinstance(python_object(row), classes)]  # type: ignore
-
-
-def _classes(value: Value) -> tuple[object, ...]:
-    match value:
-        case Display(_, items):
-            return tuple(cls for item in items for cls in _classes(item))
-        case Known(UnionType() as union):
-            return union.__args__
-        case Known(it):
-            return (it,)
-    raise Weaken("unsupported", "isinstance of computed classes is not analysed")
-
-
-def _isinstance_name(cls: object) -> str | None:
-    return next((name for name, known in ISINSTANCE.items() if known is cls), None)
 
 
 def _collection(kind: str, ordered: bool, args: tuple[Value, ...]) -> Value:
@@ -292,6 +253,8 @@ def _of_display(of: Display, name: str, args: tuple[Value, ...]) -> Value:
             return Display(VIEW, tuple(Display("tuple", pair) for pair in pairs))
         case "count", (item,) if of.kind in ("tuple", "list"):
             return apply("count", of, item)
+        case _, (other,) if of.kind == "set" and name in ("isdisjoint", *SET_METHODS):
+            return apply(name, of, other)
     raise Weaken(
         "changes-state" if name in ("append", "add", "update", "pop", "extend") else "call",
         f"what the method {name} does is not followed",

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ast
 import functools
+import posixpath
 import re
 import typing
 from abc import abstractmethod
@@ -16,14 +17,24 @@ from dataclasses import replace
 from types import FunctionType, ModuleType
 from typing import Any
 
+from predicate_extract.algebra.functions import METHODS, PATHS
 from predicate_extract.algebra.terms import Const, Field, Term
-from predicate_extract.analysis.arguments import bound_arguments, keyword_arguments
+from predicate_extract.analysis.arguments import bound_arguments, fixed_argument, keyword_arguments
 from predicate_extract.analysis.builtin_calls import BELOW, BuiltinCalls
 from predicate_extract.analysis.choices import choice_in
+from predicate_extract.analysis.classes import is_instance
 from predicate_extract.analysis.code import code_of
+from predicate_extract.analysis.computing import apply, as_term
 from predicate_extract.analysis.describe import describe
 from predicate_extract.analysis.expressions import refuse_private
-from predicate_extract.analysis.following import Frame, Got, GotAll, State, collapsed
+from predicate_extract.analysis.following import (
+    Frame,
+    Got,
+    GotAll,
+    State,
+    collapsed,
+    refuse_iterator,
+)
 from predicate_extract.analysis.instance import forwards
 from predicate_extract.analysis.operations import hashed
 from predicate_extract.analysis.scope import wrap
@@ -36,6 +47,7 @@ from predicate_extract.analysis.values import (
     Function,
     Known,
     Method,
+    Partial,
     Super,
     Symbol,
     Unknown,
@@ -48,6 +60,9 @@ MAX_DEPTH = 12
 # By identity: `functools.wraps` gives a function another's name, module and attributes.
 _MATCHING = {re.search: "search", re.match: "match", re.fullmatch: "fullmatch"}
 _TRANSPARENT = (typing.cast, typing.assert_type)
+_PATHS = frozenset(getattr(posixpath, name) for name in PATHS)
+_CONSUMERS = {each.__name__: each for each in (sum, min, max, sorted, set, frozenset, list, tuple)}
+_OF_PLAIN_DATA = frozenset(name for kind in (dict, list, set, str, bytes) for name in dir(kind))
 
 
 class Calls(BuiltinCalls):
@@ -104,15 +119,19 @@ class Calls(BuiltinCalls):
     def unknown_call(self, weaken: Weaken, node: ast.AST, frame: Frame, state: State) -> Tree[Got]:
         """A call that is not understood: it may do anything, unless effects are to be ignored."""
         if self._ignore_effects and weaken.kind in ("call", "unsupported", "no-source"):
-            self.notes.reasons[self.reason(weaken, node, frame)] = None
+            self.note(weaken, node, frame)
             return Leaf(Got(Unknown(UNHEEDED, "what a call gives"), state))
         return self.stop(weaken, node, frame)
 
     # -- any, all, isinstance: what looks at its arguments in its own way ----------------------
 
     def _lazy_call(self, node: ast.Call, frame: Frame, state: State) -> Tree[Got] | None:
-        """`any` and `all` of a generator, which stop early."""
+        """`any` and `all` of a generator, which stop early; and what uses up all of one."""
         match node:
+            case ast.Call(ast.Name(id=name), [ast.GeneratorExp() as all_of], []) if (
+                name in _CONSUMERS and self._name(name, frame, state) == Known(_CONSUMERS[name])
+            ):
+                return self._consumed(_CONSUMERS[name], all_of, node, frame, state)
             case ast.Call(ast.Name(id="any" | "all" as name), [ast.GeneratorExp() as all_of], []):
                 if self._name(name, frame, state) != Known(any if name == "any" else all):
                     return None
@@ -131,6 +150,17 @@ class Calls(BuiltinCalls):
             return Leaf(Got(Const(not wanted), at))
 
         return collapsed(self.each(all_of.generators, frame, state, visit, done, state))
+
+    def _consumed(
+        self, it: object, all_of: ast.GeneratorExp, node: ast.Call, frame: Frame, state: State
+    ) -> Tree[Got]:
+        def go(got: Got) -> Tree[Got]:
+            try:
+                return self._known(it, (got.value,), {}, node, frame, got.state)
+            except Weaken as weaken:
+                return self.unknown_call(weaken, node, frame, got.state)
+
+        return bind(self.collected("list", all_of.elt, all_of.generators, frame, state), go)
 
     def _super(self, node: ast.Call, frame: Frame, state: State) -> Super | None:
         """What `super()`, or `super(Class, self)`, is."""
@@ -166,8 +196,12 @@ class Calls(BuiltinCalls):
         """
         match callee:
             case Function():
-                bound = dict(callee.keywords) | keywords
-                return self.inline(callee, (*callee.bound, *args), bound, node, frame, state)
+                return self.inline(callee, (*callee.bound, *args), keywords, node, frame, state)
+            case Partial(inner, first, named):
+                more = dict(named) | keywords
+                return self.invoke(inner, (*first, *args), more, node, frame, state)
+            case Method(Field() as of, name) if not keywords and self._may_be_pure(of, name, args):
+                return self._pure(of, name, args, node, frame, state)
             case Forward() if not keywords:
                 return self.forward(args, state)
             case Method(of, name):
@@ -207,10 +241,18 @@ class Calls(BuiltinCalls):
                 )
             if it in _TRANSPARENT and args:
                 return Leaf(Got(args[-1], state))
-            return self.inline(Function(code_of(it)), args, keywords, node, frame, state)
+            if it not in _PATHS:
+                return self.inline(Function(code_of(it)), args, keywords, node, frame, state)
+        if it is functools.partial and args:
+            given = Display("tuple", (*args, *keywords.values()))
+            for value in given.items:
+                refuse_iterator(value)
+            made = Partial(args[0], args[1:], tuple(keywords.items()))
+            if isinstance(made.callee, Function | Partial) or _is_callable(made.callee):
+                return self.checked(given, Leaf(Got(made, state)))
         if isinstance(it, functools.partial):
-            bound = tuple(wrap(arg) for arg in it.args)
-            more = {name: wrap(value) for name, value in it.keywords.items()} | keywords
+            bound = tuple(map(fixed_argument, it.args))
+            more = {name: fixed_argument(value) for name, value in it.keywords.items()} | keywords
             return self.invoke(wrap(it.func), (*bound, *args), more, node, frame, state)
         if isinstance(it, functools._lru_cache_wrapper):
             # It looks its arguments up first, so they must have a hash.
@@ -220,14 +262,15 @@ class Calls(BuiltinCalls):
                 tree = check(hashed(arg), tree)
             return tree
         if it is isinstance and len(args) == 2 and not keywords:
-            return Leaf(Got(self.settled(lambda: self.is_instance(*args), node, frame), state))
+            test = self.settled(lambda: is_instance(args[0], args[1], self.content), node, frame)
+            return Leaf(Got(test, state))
 
         def call(values: tuple[Value, ...], named: dict[str, Value]) -> Tree[Got]:
             value = self.builtin(it, values, named)
             if value is None:
                 raise Weaken(*describe(node))
             end: Tree[Got] = Leaf(Got(value, state))
-            makes = isinstance(value, Display) and value.hashed
+            makes = isinstance(value, Display) and (value.hashed or value.kind == "tuple")
             return self.checked(value, end) if makes else end
 
         return self._by_value(args, keywords, node, frame, state, call)
@@ -262,7 +305,7 @@ class Calls(BuiltinCalls):
         of = got.value
         match of:
             case Field():
-                method = self.content.method(of, name)
+                method = None if self.content.is_pure(of, name) else self.content.method(of, name)
                 if method is not None:
                     return Leaf(Got(method, got.state))
                 return Leaf(Got(Method(of, name), got.state))
@@ -277,6 +320,35 @@ class Calls(BuiltinCalls):
             case Symbol.EVENT:
                 raise Weaken("transforms", f"event.{name}() makes another event", BELOW)
         return self.attribute(of, name, node, frame, got.state)
+
+    def _may_be_pure(self, of: Field, name: str, args: tuple[Value, ...]) -> bool:
+        """Whether the class declares a method pure; or only the contents will tell."""
+        if None in map(as_term, args):
+            return False
+        if self.content.is_pure(of, name):
+            return True
+        unknown = not self.content.typed and self.content.cls is None and not of.path
+        plain = name in METHODS or name in _OF_PLAIN_DATA
+        return unknown and not plain and not self._ignore_effects
+
+    def _pure(
+        self,
+        of: Field,
+        name: str,
+        args: tuple[Value, ...],
+        node: ast.AST,
+        frame: Frame,
+        state: State,
+    ) -> Tree[Got]:
+        """A call that the predicate makes itself. Where the class of a content does not allow that,
+        it raises, and so the event is kept."""
+        value = apply("pure", of, Const(name), *args)
+        if not self.content.is_pure(of, name):
+            hint = f"if it is pure, say so in the content's class: __pure__ = ({name!r},)"
+            self.note(
+                Weaken("call", f"what the method {name} does is not known", hint), node, frame
+            )
+        return self.checked(value, Leaf(Got(value, state)))
 
     # -- inlining ------------------------------------------------------------------------------
 
@@ -296,7 +368,7 @@ class Calls(BuiltinCalls):
         self.step()
         if frame.depth >= MAX_DEPTH:
             raise Weaken("too-deep", "calls are nested too deeply here")
-        env = bound_arguments(function.code, args, keywords)
+        env = bound_arguments(function.code, args, keywords, function.defaults)
         inner = Frame(function.code, function.names, frame.depth + 1, (node, frame))
         tree = self.body(inner, replace(state, env=env))
         for _, value in reversed(env):
@@ -307,3 +379,7 @@ class Calls(BuiltinCalls):
             return self.checked(got.value, Leaf(Got(got.value, after)))
 
         return collapsed(bind(tree, back))
+
+
+def _is_callable(value: Value) -> bool:
+    return isinstance(value, Known) and callable(value.it)

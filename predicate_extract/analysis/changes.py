@@ -23,7 +23,7 @@ from typing import Any
 from predicate_extract.algebra.constants import is_plain
 from predicate_extract.analysis.bindings import bound_name
 from predicate_extract.analysis.effects import PURE_BUILTINS, self_name
-from predicate_extract.analysis.scope import is_mutable, only_reads
+from predicate_extract.analysis.reading import is_mutable, nesting, only_reads
 from predicate_extract.analysis.source import Source, trusted_source
 from predicate_extract.report import Weaken
 
@@ -170,7 +170,8 @@ class _Outer:
             return True
         if is_mutable(value) or type(value) is frozenset:
             items = value.values() if isinstance(value, dict) else value
-            return only_reads(place, parents, deep=not all(map(_is_constant, items)))
+            deep = max(nesting(value), not all(map(_is_constant, items)))
+            return only_reads(place, parents, deep)
         if isinstance(value, type):
             return _is_only_named(place, parents) or makes_plainly(value)
         return self._is_pure(value)

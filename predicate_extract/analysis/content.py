@@ -11,6 +11,7 @@ from weakref import WeakKeyDictionary
 
 from predicate_extract.algebra.enums import keeps
 from predicate_extract.algebra.header import SEQ, SUPPLIER, TIME, TYPE
+from predicate_extract.algebra.instances import declares_pure
 from predicate_extract.algebra.predicate import Predicate
 from predicate_extract.algebra.terms import Call, Const, Field, Term
 from predicate_extract.analysis.changes import makes_plainly
@@ -65,12 +66,16 @@ class Content:
 
     def is_scalar(self, term: Term) -> bool:
         """Whether a term's values surely are simple ones, which cannot be changed in place."""
+        return self.family(term) is not None
+
+    def family(self, term: Term) -> str | None:
+        """The family of a term's values that are not None, if the schema tells."""
         if self.schema is None:
-            return False
+            return None
         from predicate_extract.algebra.schema import family_of_term, find
 
         slot = find(self.schema, term) if isinstance(term, Field) else None
-        return (slot.family if slot else family_of_term(term, self.schema)) is not None
+        return slot.family if slot else family_of_term(term, self.schema)
 
     def scalars(self) -> dict[str, Term]:
         """The content's fields that hold simple values, by name."""
@@ -133,6 +138,11 @@ class Content:
             case staticmethod():
                 return Function(code_of(member.__func__))  # type: ignore[arg-type]
         return None
+
+    def is_pure(self, owner: Field, name: str) -> bool:
+        """Whether the class declares a method pure, and there are objects to call it on."""
+        cls = self.class_of(owner)
+        return not self.typed and cls is not None and declares_pure(cls, name)
 
     def surely_is(self, field: Field, cls: object) -> bool:
         """Whether a field's values that are not None surely are instances of a class."""

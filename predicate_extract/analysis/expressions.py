@@ -10,30 +10,22 @@ import ast
 from abc import abstractmethod
 from collections.abc import Callable, Sequence
 
-from predicate_extract.algebra.predicate import FALSE, Predicate
+from predicate_extract.algebra.predicate import FALSE, TRUE, Defined, Predicate
 from predicate_extract.algebra.simplify import conjunction, disjunction
-from predicate_extract.algebra.terms import Const, Field
-from predicate_extract.analysis.code import Code
-from predicate_extract.analysis.comprehensions import Comprehensions
+from predicate_extract.algebra.terms import Call, Const, Field
+from predicate_extract.analysis.closures import Closures
+from predicate_extract.analysis.computing import BEFORE, BINARY, apply, arithmetic
 from predicate_extract.analysis.describe import describe
 from predicate_extract.analysis.following import Frame, Got, GotAll, State, collapsed
-from predicate_extract.analysis.operations import (
-    BEFORE,
-    BINARY,
-    apply,
-    arithmetic,
-    collection,
-    compare,
-    truth,
-)
-from predicate_extract.analysis.scope import is_bound_once, outer_value
-from predicate_extract.analysis.source import Source
+from predicate_extract.analysis.operations import collection, compare, truth
+from predicate_extract.analysis.scalars import plainly
+from predicate_extract.analysis.scope import outer_value
 from predicate_extract.analysis.tree import Leaf, Tree, bind, branch, remember
 from predicate_extract.analysis.unpacking import iterated
 from predicate_extract.analysis.values import (
     ITERATOR,
+    Answer,
     Display,
-    Function,
     Unknown,
     Value,
     key_of,
@@ -41,7 +33,7 @@ from predicate_extract.analysis.values import (
 from predicate_extract.report import Weaken
 
 
-class Expressions(Comprehensions):
+class Expressions(Closures):
     """Follows expressions; calls, and the attributes of the filter itself, are the subclass's."""
 
     @abstractmethod
@@ -135,8 +127,7 @@ class Expressions(Comprehensions):
                 )
                 return collapsed(tree)
             case ast.NamedExpr(ast.Name(id=name), inner):
-                if not frame.code.is_local(name):
-                    raise Weaken("assignment", f"{name} is seen outside this function")
+                self.check_own(name, node, frame)
                 return bind(
                     self.value(inner, frame, state),
                     lambda got: self.checked(
@@ -178,7 +169,7 @@ class Expressions(Comprehensions):
                             lambda v: apply("format", v[0], Const(text)),
                         )
             case ast.Lambda():
-                return Leaf(Got(self.inner_function(node, frame, state), state))
+                return self.inner_function(node, frame, state)
             case ast.ListComp(element, generators) | ast.SetComp(element, generators):
                 kind = "list" if isinstance(node, ast.ListComp) else "set"
                 return self.collected(kind, element, generators, frame, state)
@@ -319,22 +310,39 @@ class Expressions(Comprehensions):
         frame: Frame,
         state: State,
     ) -> Tree[Got]:
-        typed, (one, two) = self.content.typed, pair
+        op, typed = ops[0], self.content.typed
+        one, two, with_numpy = plainly(op, *pair) or (pair[0], pair[1], None)
         try:
-            test = self.settled(lambda: compare(ops[0], one, two, typed), node, frame)
+            test = self.settled(lambda: compare(op, one, two, typed), node, frame)
+            if with_numpy is not None:
+                test = conjunction(self._plain_number(with_numpy), test)
         except Weaken as weaken:
             return self.stop(weaken, node, frame)
+        is_bool = with_numpy is None or isinstance(op, ast.In | ast.NotIn)
         if not later:
-            return Leaf(Got(test, state))
+            answer = Leaf(Got(test if is_bool else Answer(test), state))
+            return answer if is_bool else self.checked(test, answer)
 
         def go(got: Got) -> Tree[Got]:
-            return self._compared((two, got.value), ops[1:], later[1:], node, frame, got.state)
+            return self._compared((pair[1], got.value), ops[1:], later[1:], node, frame, got.state)
 
         rest = bind(self.value(later[0], frame, state), go)
         match rest:
-            case Leaf(Got(Predicate() as more, after)) if after == state:
+            case Leaf(Got(Predicate() as more, after)) if after == state and is_bool:
                 return Leaf(Got(conjunction(test, more), state))
-        return branch(test, rest, Leaf(Got(FALSE, state)))
+        return branch(test, rest, Leaf(Got(FALSE if is_bool else Answer(FALSE), state)))
+
+    def _plain_number(self, value: Value) -> Predicate:
+        """A check that leaves to the filter what numpy compares in its own way.
+
+        Raises: Weaken, if it is no term.
+        """
+        if not isinstance(value, Field | Call | Const):
+            raise Weaken("unsupported", "this comparison with numpy's number is not analysed")
+        if self.content.family(value) in ("integer", "float"):
+            return TRUE
+        self.notes.catches = True  # the filter need not raise where this does
+        return Defined(Call("+", (value, Const(0.0))))
 
     def _item(self, owner: Value, key: Value) -> Value:
         match owner, key:
@@ -353,23 +361,6 @@ class Expressions(Comprehensions):
             case Unknown(what=what), _:
                 raise Weaken("state", f"this looks into {what}", BEFORE)
         return apply("item", owner, key)
-
-    def inner_function(
-        self, node: ast.Lambda | ast.FunctionDef, frame: Frame, state: State
-    ) -> Function:
-        """A function made here.
-
-        Raises: Weaken, if a name that it takes from around it may be bound anew before it runs.
-        """
-        file = frame.code.source.file
-        used = {each.id for each in file.nodes.walk(node) if isinstance(each, ast.Name)}
-        for name, _ in state.env:
-            if name in used and not is_bound_once(name, frame.code.source.node, file):
-                raise Weaken(
-                    "rebound-name", f"{name} may have another value when this function is called"
-                )
-        code = Code(Source(file, node), frame.code.function, inner=True)
-        return Function(code, names=(*state.env, *frame.names))
 
 
 def refuse_private(name: str) -> None:

@@ -7,19 +7,19 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from types import FunctionType
 
-from predicate_extract.algebra.functions import METHODS
+from predicate_extract.algebra.functions import ATTRIBUTES
 from predicate_extract.algebra.header import HEADER
 from predicate_extract.algebra.predicate import Predicate
+from predicate_extract.algebra.tables import inverted
 from predicate_extract.algebra.terms import Call, Const, Field
-from predicate_extract.analysis.arguments import bound_arguments, default_values
+from predicate_extract.analysis.arguments import bound_arguments, default_values, fixed_argument
 from predicate_extract.analysis.code import Code, code_of
+from predicate_extract.analysis.computing import apply
 from predicate_extract.analysis.content import Content, of_choice
 from predicate_extract.analysis.describe import describe_target
 from predicate_extract.analysis.following import Frame, Got, Hazards, State
 from predicate_extract.analysis.instance import FilterInstance, forwards
 from predicate_extract.analysis.members import member_of
-from predicate_extract.analysis.operations import apply
-from predicate_extract.analysis.scope import is_mutable, wrap
 from predicate_extract.analysis.statements import Point, Statements
 from predicate_extract.analysis.tree import Leaf, Tree, bind, predicate_of, settle
 from predicate_extract.analysis.values import (
@@ -71,8 +71,8 @@ class Analysis(Statements):
 
         Raises: Weaken.
         """
-        more = {name: _constant(value) for name, value in keywords.items()}
-        frame, state = self._start(code, (*map(_constant, given), Field(())), more)
+        more = {name: fixed_argument(value) for name, value in keywords.items()}
+        frame, state = self._start(code, (*map(fixed_argument, given), Field(())), more)
 
         def decide(point: Point) -> Tree[bool]:
             return self.by_truth(
@@ -120,7 +120,8 @@ class Analysis(Statements):
         line = code.source.first_line if code is not None else 0
         text = code.name if code is not None else ""
         predicate, reasons = predicate_of(tree, Reason(line, text, "too-large", _TOO_LARGE))
-        return Found(settle(predicate), (*self.notes.reasons, *reasons), catches=self.notes.catches)
+        whole = inverted(settle(predicate))
+        return Found(whole, (*self.notes.reasons, *reasons), catches=self.notes.catches)
 
     # -- the filter ----------------------------------------------------------------------------
 
@@ -212,7 +213,7 @@ class Analysis(Statements):
                 return Leaf(Got(of_choice(owner, name), state))
             case Known(it):
                 return Leaf(Got(member_of(it, name, frame.code.source.file), state))
-            case Call() | Const() if name in METHODS:
+            case Call() | Const() if name in ATTRIBUTES:
                 return Leaf(Got(apply(name, owner), state))
         raise Weaken("unsupported", f"the attribute {name} is not one of the content")
 
@@ -231,12 +232,6 @@ class Analysis(Statements):
         if self.content.header:
             return HEADER[name]
         return Unknown(_HEADER[name], f"event.{name}, which is not part of the content")
-
-
-def _constant(value: object) -> Value:
-    if is_mutable(value):
-        raise Weaken("mutable-collection", "an argument may change", "make it a tuple or frozenset")
-    return wrap(value)
 
 
 _TOO_LARGE = "the condition is too large, and was weakened"

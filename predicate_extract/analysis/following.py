@@ -18,8 +18,10 @@ from predicate_extract.algebra.simplify import checked, choice, conjunction
 from predicate_extract.algebra.terms import Const, Field, Term
 from predicate_extract.analysis.choices import choice_in, given, holds_one
 from predicate_extract.analysis.code import Code
+from predicate_extract.analysis.computing import BEFORE
 from predicate_extract.analysis.content import Content
-from predicate_extract.analysis.operations import BEFORE, Uncertain, hashed, truth
+from predicate_extract.analysis.operations import Uncertain, hashed, truth
+from predicate_extract.analysis.scratch import is_unseen, sets_alone
 from predicate_extract.analysis.source import SourceFile
 from predicate_extract.analysis.tree import (
     Branch,
@@ -110,6 +112,16 @@ class Frame:
                 place, place_frame = at, frame
         return place, place_frame
 
+    @property
+    def is_again(self) -> bool:
+        """Whether its function is being followed further out as well."""
+        frame = self
+        while frame.called is not None:
+            _, frame = frame.called
+            if frame.code.function.__code__ is self.code.function.__code__:
+                return True
+        return False
+
 
 @dataclass(frozen=True, slots=True)
 class Got:
@@ -129,12 +141,14 @@ class GotAll:
 
 @dataclass(slots=True)
 class Notes:
-    """What an analysis collects on its way. `catches`: what raises may be caught again."""
+    """What an analysis collects on its way. `catches`: what raises may be caught again.
+    `in_round`: an item of one of the event's lists is being followed."""
 
     reasons: dict[Reason, None] = field(default_factory=dict)
     steps: int = 0
     unknowns: int = 0
     catches: bool = False
+    in_round: bool = False
 
 
 Hazards = Callable[[SourceFile, ast.AST], Weaken | None]
@@ -270,7 +284,7 @@ class Following(ABC):
 
     def maybe(self, weaken: Weaken, node: ast.AST, frame: Frame) -> Maybe:
         """A condition that nobody knows, with the reason for it."""
-        self.notes.reasons[self.reason(weaken, node, frame)] = None
+        self.note(weaken, node, frame)
         self.notes.unknowns += 1
         return Maybe(self.notes.unknowns)
 
@@ -285,6 +299,24 @@ class Following(ABC):
             message += f" ({inside.file.filename}:{getattr(node, 'lineno', inside.first_line)})"
         line = getattr(place, "lineno", source.first_line)
         return Reason(line, source.snippet(place), weaken.kind, message, weaken.hint)
+
+    def check_own(self, name: str, node: ast.AST, frame: Frame) -> None:
+        """Refuse to bind a name whose value others may see, or change while the function runs.
+
+        Raises: Weaken.
+        """
+        code = frame.code
+        if code.is_local(name):
+            return
+        alone = sets_alone(name, code) and not frame.is_again
+        if not alone or not (self._ignore_effects or is_unseen(name, code.source)):
+            raise Weaken("assignment", f"{name} is seen outside this function")
+        kept = Weaken("assignment", f"the global {name} is set", "make it a local name")
+        self.note(kept, node, frame)
+
+    def note(self, weaken: Weaken, node: ast.AST, frame: Frame) -> None:
+        """Say why the predicate is not exact, though the path goes on."""
+        self.notes.reasons[self.reason(weaken, node, frame)] = None
 
     def step(self) -> None:
         """Count a step.

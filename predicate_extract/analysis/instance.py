@@ -37,17 +37,13 @@ from predicate_extract.analysis.methods import (
     mentions,
 )
 from predicate_extract.analysis.passing import forwards_unseen
-from predicate_extract.analysis.scope import is_fresh, is_mutable, only_reads, wrap
+from predicate_extract.analysis.reading import is_fresh, is_mutable, nesting, only_reads
+from predicate_extract.analysis.scope import wrap
 from predicate_extract.analysis.source import trusted_source
 from predicate_extract.analysis.values import Display, Function, Known, Symbol, Unknown, Value
 from predicate_extract.report import Weaken
 
 _LOOKUP_HOOKS = ("__getattribute__", "__getattr__", "__setattr__", "__delattr__")
-
-
-def _is_deep(value: Any) -> bool:
-    """Whether a collection holds others that may change."""
-    return any(map(is_mutable, value.values() if isinstance(value, dict) else value))
 
 
 def forwards(function: object) -> bool:
@@ -176,8 +172,8 @@ class FilterInstance:
             raise Weaken(
                 "state", f"self.{name} is set neither in __init__ nor in the class", _HOIST
             )
-        if is_mutable(value) and not (fresh and self._only_read(name, _is_deep(value))):
-            if not self._only_read(name, _is_deep(value)):
+        if is_mutable(value) and not (fresh and self._only_read(name, nesting(value))):
+            if not self._only_read(name, nesting(value)):
                 return self._state(name)
             raise Weaken(
                 "mutable-collection",
@@ -377,11 +373,11 @@ class FilterInstance:
             raise Weaken("state", f"what __init__ sets self.{name} to is not known", _HOIST)
         value = self.evaluate(assigned, Code(method.source, method.function))
         mutable = isinstance(value, Display) and value.kind != "tuple"
-        if mutable and not self._only_read(name, deep=True):
+        if mutable and not self._only_read(name, deep=1):
             return self._state(name)
         return value
 
-    def _only_read(self, name: str, deep: bool) -> bool:
+    def _only_read(self, name: str, deep: int) -> bool:
         return all(
             only_reads(node, method.source.file.parents, deep)
             for method in self._later

@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import linecache
+import posixpath
 import re
 import sys
+from datetime import timezone
+from enum import EnumType
 from types import ModuleType
 from typing import Any
 
 from predicate_extract.algebra.constants import is_plain
 from predicate_extract.algebra.terms import Const
-from predicate_extract.analysis.scope import is_bound_once, is_mutable, wrap
+from predicate_extract.analysis.reading import is_mutable
+from predicate_extract.analysis.scope import is_bound_once, wrap
 from predicate_extract.analysis.source import SourceFile, parsed
 from predicate_extract.analysis.values import Value
 from predicate_extract.report import Weaken
 
 # What is in these depends on the machine.
 _MACHINES = ("os", "sys", "platform", "socket", "time", "locale", "tempfile")
+_IMMUTABLE = 1 << 8  # the flag of a built-in class whose attributes nobody can set
 
 
 def member_of(it: Any, name: str, file: SourceFile) -> Value:
@@ -28,12 +33,17 @@ def member_of(it: Any, name: str, file: SourceFile) -> Value:
     frozen = params is not None and params.frozen
     if frozen and name in getattr(it, "__dict__", ()) and not is_mutable(vars(it)[name]):
         return wrap(vars(it)[name])
+    if isinstance(it, EnumType) and name in it.__members__:  # which cannot be set either
+        return wrap(it.__members__[name])
+    if isinstance(it, type) and it.__flags__ & _IMMUTABLE:
+        return _in_class(it, name)
     _refuse_set(name, file)
     match it:
         case ModuleType() if hasattr(it, name):
             return _of_module(it, name)
         case type():
-            return _of_class(it, name)
+            _refuse_set(name, file_of(sys.modules.get(it.__module__)))
+            return _in_class(it, name)
     raise Weaken("unsupported", f"whether the attribute {name} is constant is not known")
 
 
@@ -63,11 +73,12 @@ def _of_module(module: ModuleType, name: str) -> Value:
     value = getattr(module, name)
     top = module.__name__.partition(".")[0]
     standard = top in sys.stdlib_module_names
-    if top in _MACHINES and not callable(value):
+    if top in _MACHINES and not callable(value) and value is not posixpath:
         raise Weaken(
             "environment", f"{top}.{name} may differ where the filter runs", "pass it to the filter"
         )
-    if callable(value) or isinstance(value, ModuleType) or (standard and is_plain(value)):
+    constant = standard and (is_plain(value) or type(value) is timezone)
+    if callable(value) or isinstance(value, ModuleType) or constant:
         return wrap(value)
     if isinstance(value, re.RegexFlag):
         return Const(int(value))
@@ -82,8 +93,7 @@ def _of_module(module: ModuleType, name: str) -> Value:
     return wrap(value)
 
 
-def _of_class(cls: type, name: str) -> Value:
-    _refuse_set(name, file_of(sys.modules.get(cls.__module__)))
+def _in_class(cls: type, name: str) -> Value:
     value = vars(cls).get(name)
     if isinstance(value, staticmethod):
         value = value.__func__

@@ -1,4 +1,4 @@
-"""What operators make of values: comparisons, membership, truth and arithmetic.
+"""What operators make of values: comparisons, membership and truth.
 
 Every function here gives a value or a condition that is right for all contents, or raises `Weaken`.
 """
@@ -8,20 +8,17 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Callable, Iterable
-from dataclasses import replace
 from enum import Enum
-from types import BuiltinFunctionType, FunctionType, ModuleType, UnionType
+from types import BuiltinFunctionType, FunctionType, ModuleType
 
-from predicate_extract.algebra.constants import Member, is_plain
-from predicate_extract.algebra.cost import Undecided
-from predicate_extract.algebra.enums import is_plain_enum, payload
-from predicate_extract.algebra.functions import FUNCTIONS
+from predicate_extract.algebra.constants import Member, named
+from predicate_extract.algebra.enums import is_plain_enum
+from predicate_extract.algebra.functions import MATCHING
 from predicate_extract.algebra.predicate import (
     COMPARISONS,
     FALSE,
     MIRRORED,
     TRUE,
-    Always,
     Compare,
     Defined,
     In,
@@ -29,11 +26,13 @@ from predicate_extract.algebra.predicate import (
     Predicate,
     Truthy,
 )
-from predicate_extract.algebra.simplify import conjunction, disjunction, negation
-from predicate_extract.algebra.terms import MAX_LEAVES, Call, Const, Field, Term, leaves
+from predicate_extract.algebra.simplify import checked, conjunction, disjunction, negation
+from predicate_extract.algebra.terms import Call, Const, Field, Term
+from predicate_extract.analysis.computing import BEFORE, as_term, known_family
 from predicate_extract.analysis.values import (
     ITERATOR,
     UNHEEDED,
+    Answer,
     Choice,
     Display,
     Function,
@@ -43,7 +42,6 @@ from predicate_extract.analysis.values import (
     Value,
     display,
     key_of,
-    mentions_maybe,
 )
 from predicate_extract.report import Weaken
 
@@ -55,26 +53,8 @@ COMPARE: dict[type[ast.cmpop], str] = {
     ast.Gt: ">",
     ast.GtE: ">=",
 }
-BINARY: dict[type[ast.operator], str] = {
-    ast.Add: "+",
-    ast.Sub: "-",
-    ast.Mult: "*",
-    ast.Div: "/",
-    ast.FloorDiv: "//",
-    ast.Mod: "%",
-    ast.BitAnd: "&",
-    ast.BitOr: "|",
-    ast.BitXor: "^",
-}
 _ALWAYS_TRUE = (ModuleType, type, FunctionType, BuiltinFunctionType, re.Pattern)
 _NUMBERS = ("integer", "float")
-# What these give, or say, depends on the class of an argument, and not on what it equals.
-_KEEP_CLASS = frozenset(
-    {
-        *("str", "format", "concat", "min", "max", "item", "get", "deep_get", "slice"),
-        *("hasattr", "getattr"),
-    }
-)
 
 
 class Uncertain(Exception):
@@ -89,117 +69,6 @@ class Uncertain(Exception):
         self.check = check
 
 
-BEFORE = "put tests of the event's fields before it"
-
-
-# -- making terms ------------------------------------------------------------------------------
-
-
-def as_term(value: Value) -> Term | None:
-    """A value as an operand of the algebra, if it can be one."""
-    match value:
-        case Always(answer):
-            return Const(answer)
-        case Known(it=Enum() as it) if is_plain_enum(type(it)):
-            plain = payload(it)
-            return None if plain is None else Const(plain)
-        case Known(it=range() as it):
-            return Call("range", (Const(it.start), Const(it.stop), Const(it.step)))
-        case Display(kind, items) if kind in ("tuple", "list", "set", "dict"):
-            terms = [as_term(item) for item in items]
-            whole = [term for term in terms if term is not None]
-            return Call(kind, tuple(whole)) if len(whole) == len(terms) else None
-        case Term() if not mentions_maybe(value):
-            return value
-    return None
-
-
-def _is_enum(value: Value) -> bool:
-    """Whether a value is, or holds, an enum's member that is taken for its plain value."""
-    match value:
-        case Known(Enum()):
-            return True
-        case Display("dict", items):
-            return any(map(_is_enum, items[1::2]))
-        case Display(_, items):
-            return any(map(_is_enum, items))
-    return False
-
-
-def collection(kind: str, items: Iterable[Value]) -> Display:
-    """A tuple, list, set or dict of values, as Python makes it.
-
-    Raises: Weaken, if it is not known whether a key has a hash.
-    """
-    made = display(kind, items)
-    for key in made.keys if made.hashed else ():
-        hashed(key)
-    return made
-
-
-def apply(function: str, *args: Value) -> Value:
-    """A function of the algebra's table on values; computed here if they are all constants.
-
-    Raises: Weaken.
-    """
-    if (function in _KEEP_CLASS and any(map(_is_enum, args))) or (
-        function in ("|", "^") and any(isinstance(arg, Known) for arg in args)
-    ):
-        raise Weaken("unsupported", f"{function} of an enum's member is not analysed")
-    terms = [as_term(arg) for arg in args]
-    whole = tuple(term for term in terms if term is not None)
-    if len(whole) < len(args):
-        raise Weaken("unsupported", f"{function} is not analysed for these values")
-    if not any(term.fields() for term in whole):
-        try:
-            result = FUNCTIONS[function].run(*[term.compute(_no_field) for term in whole])
-        except Undecided as error:
-            raise Weaken("too-large", f"{error}") from error
-        except Exception as error:
-            raise Weaken("raises", f"this fails: {error}") from error
-        if is_plain(result):
-            return Const(result)
-    call = Call(function, whole)
-    if leaves(call) > MAX_LEAVES and not all(isinstance(term, Const) for term in whole):
-        raise Weaken("too-large", "this expression has too many parts")
-    return call
-
-
-def _no_field(field: Field) -> object:
-    raise TypeError(field)
-
-
-def arithmetic(op: str, left: Value, right: Value) -> Value:
-    """`left op right`."""
-    match op, left, right:
-        case "+", Display("tuple" | "list" as kind, one), Display(other, two) if kind == other:
-            return Display(kind, (*one, *two))
-        case "|", Display("set", one), Display("set", two):
-            return display("set", (*one, *two))
-        case "%", Const(str() | bytes()), _:
-            raise Weaken("unsupported", "% formatting is not analysed", "use an f-string")
-        case "*", Const(str() | bytes()), _:
-            raise Weaken("unsupported", "repeating text is not analysed")
-    match op, left, right:
-        case "|", Known(type() | UnionType() as cls), Known(type() | UnionType() as other_cls):
-            return Known(cls | other_cls)
-    families = (_known_family(left), _known_family(right))
-    unknown = left if isinstance(left, Unknown) else right
-    if isinstance(unknown, Unknown):
-        if set(families) <= {"integer", "float"} and op in "+-*":
-            return replace(unknown, family="float" if "float" in families else "integer")
-        raise Weaken("state", f"this computes with {unknown.what}", BEFORE)
-    return apply(op, left, right)
-
-
-def _known_family(value: Value) -> str | None:
-    from predicate_extract.algebra.schema import family_of
-
-    if isinstance(value, Unknown):
-        return value.family
-    return family_of(value.value) if isinstance(value, Const) else None
-
-
 # -- truth -------------------------------------------------------------------------------------
 
 
@@ -211,6 +80,8 @@ def truth(value: Value, typed: bool) -> Predicate:
     match value:
         case Predicate():
             return value
+        case Answer(test):
+            return test
         case Const(constant):
             return TRUE if constant else FALSE
         case Field(path) if not path and typed:
@@ -242,6 +113,9 @@ def compare(op: ast.cmpop, left: Value, right: Value, typed: bool) -> Predicate:
 
     Raises: Weaken, Uncertain.
     """
+    for found, other in ((left, right), (right, left)):
+        if isinstance(found, Call) and found.function in MATCHING:
+            return _with_match(op, found, other)
     match op:
         case ast.Is():
             return _identical(left, right, typed)
@@ -252,6 +126,13 @@ def compare(op: ast.cmpop, left: Value, right: Value, typed: bool) -> Predicate:
         case ast.NotIn():
             return _opposite(lambda: _contains(right, left, typed))
     return _ordered(COMPARE[type(op)], left, right, typed)
+
+
+def _with_match(op: ast.cmpop, found: Call, other: Value) -> Predicate:
+    """A match is true, and equals nothing else; where there is none, there is None."""
+    if other != Const(None) or not isinstance(op, ast.Is | ast.IsNot | ast.Eq | ast.NotEq):
+        raise Weaken("unsupported", "a match is compared with something other than None")
+    return Truthy(found) if isinstance(op, ast.IsNot | ast.NotEq) else negation(Truthy(found))
 
 
 def _opposite(condition: Callable[[], Predicate]) -> Predicate:
@@ -276,6 +157,10 @@ def _identical(left: Value, right: Value, typed: bool) -> Predicate:
             return _ordered("==", left, right, typed)
         case Known(one), Known(two):
             return _always(one is two)
+        case (Field() | Call() as term, Known(it)) | (Known(it), Field() | Call() as term):
+            member = named(it) if isinstance(it, Enum) and not typed else None
+            if member is not None:
+                return Truthy(Call("is_member", (term, Const(member))))
     raise Weaken("unsupported", "`is` compares objects, not what they hold", "use ==")
 
 
@@ -284,7 +169,7 @@ def _is_none(value: Value, typed: bool) -> Predicate:
         case Const(constant):
             return _always(constant is None)
         case Predicate():
-            return FALSE
+            return conjunction(checked(value), FALSE)
         case Field(()) if typed:
             return FALSE
         case Term():
@@ -339,7 +224,7 @@ def _with_unknown(op: str, unknown: Unknown, other: Value) -> Exception:
     if unknown.family == UNHEEDED:
         return Uncertain(unknown)
     if unknown.family in _NUMBERS:
-        if _known_family(other) in _NUMBERS:
+        if known_family(other) in _NUMBERS:
             return Uncertain(unknown)
         if term is not None and not isinstance(term, Const):
             # It raises for just those values that have no order with a number.
@@ -407,3 +292,14 @@ def hashed(value: Value) -> Predicate:
     if term is None:
         raise Weaken("unsupported", "whether this has a hash is not known")
     return TRUE if isinstance(term, Const) else Defined(Call("hash", (term,)))
+
+
+def collection(kind: str, items: Iterable[Value]) -> Display:
+    """A tuple, list, set or dict of values, as Python makes it.
+
+    Raises: Weaken, if it is not known whether a key has a hash.
+    """
+    made = display(kind, items)
+    for key in made.keys if made.hashed else ():
+        hashed(key)
+    return made

@@ -11,9 +11,10 @@ import dataclasses
 import inspect
 from dataclasses import dataclass, replace
 
+from predicate_extract.algebra.functions import PATHS
 from predicate_extract.algebra.predicate import FALSE
 from predicate_extract.algebra.substitution import Output
-from predicate_extract.algebra.terms import Const, Field, Term
+from predicate_extract.algebra.terms import Call, Const, Field, Term
 from predicate_extract.analysis.content import Content, is_record
 from predicate_extract.analysis.filters import Analysis
 from predicate_extract.analysis.following import Env, Frame, Got, State
@@ -35,6 +36,8 @@ from predicate_extract.analysis.values import (
 from predicate_extract.report import Weaken
 
 MAX_OUTPUTS = 8
+# They may raise, and so have no family; but what they give cannot be changed.
+_IMMUTABLE = frozenset(("encode", "decode", "pow", *(f"path_{name}" for name in PATHS)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,6 +147,7 @@ class _Outputs(Analysis):
             and all(
                 type(each) in (Const, Opaque, Unknown)
                 or (isinstance(each, Term) and self.content.is_scalar(each))
+                or (isinstance(each, Call) and each.function in _IMMUTABLE)
                 for each in (*owner, *given)
             )
         )

@@ -14,9 +14,11 @@ from predicate_extract.algebra.simplify import conjunction, negation
 from predicate_extract.algebra.terms import Call, Const, Field, Term
 from predicate_extract.analysis.builtin_calls import BuiltinCalls
 from predicate_extract.analysis.choices import choice_in
+from predicate_extract.analysis.classes import is_instance
+from predicate_extract.analysis.computing import apply, as_term
 from predicate_extract.analysis.describe import describe
 from predicate_extract.analysis.following import Frame, Got, State
-from predicate_extract.analysis.operations import apply, as_term, compare
+from predicate_extract.analysis.operations import compare
 from predicate_extract.analysis.tree import Leaf, Tree, bind
 from predicate_extract.analysis.values import Display, Known, Value
 from predicate_extract.report import Weaken
@@ -196,7 +198,7 @@ class Matching:
             except Weaken as weaken:
                 return self._run.stop(weaken, pattern, self._frame)
             return self._when(
-                lambda: self._run.is_instance(subject, got.value),
+                lambda: is_instance(subject, got.value, self._run.content),
                 pattern,
                 state,
                 lambda: self._all_of(inside, state, then),

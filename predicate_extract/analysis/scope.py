@@ -1,8 +1,9 @@
 """What the names in a function stand for, where that is constant.
 
 A global or a closure's variable counts as a constant when its scope binds the name once, outside
-any loop. A mutable collection counts when, in addition, it is built where it is bound and the whole
-file only ever reads it. What was typed into a session is looked at otherwise: see `session`.
+any loop, or several times and surely for the last time by now. A mutable collection counts when, in
+addition, it is built where it is bound and the whole file only ever reads it: see `reading`.
+What was typed into a session is looked at otherwise: see `session`.
 """
 
 from __future__ import annotations
@@ -10,29 +11,25 @@ from __future__ import annotations
 import ast
 import builtins
 import sys
+from collections.abc import Mapping
 from enum import Enum
 from importlib.util import resolve_name
 from types import FunctionType
+from typing import Any
 
 from predicate_extract.algebra.constants import is_plain, member_of
 from predicate_extract.algebra.terms import Const
 from predicate_extract.analysis.bindings import COMPREHENSIONS
 from predicate_extract.analysis.code import Code
 from predicate_extract.analysis.nodes import FunctionNode
+from predicate_extract.analysis.reading import is_mutable, stays
 from predicate_extract.analysis.session import binds_anew, is_of_session
 from predicate_extract.analysis.source import Source, SourceFile
 from predicate_extract.analysis.values import Display, Known, Value
 from predicate_extract.report import Weaken
 
-_BUILDERS = frozenset({"set", "frozenset", "list", "tuple", "dict", "sorted"})
-_READING_CALLS = frozenset(
-    {
-        *("len", "any", "all", "min", "max", "sum", "sorted", "set", "frozenset", "list", "tuple"),
-        *("enumerate", "zip", "reversed", "range", "str", "dict"),
-    }
-)
-_READING_METHODS = frozenset({"get", "keys", "values", "items", "index", "count", "isdisjoint"})
-MUTABLE = (list, set, dict)
+UNRUN = "__unrun__"
+"""A global of modules that are put together from source: only their plain statements have run."""
 
 
 def wrap(value: object) -> Value:
@@ -58,47 +55,6 @@ def _display(value: tuple[object, ...] | list[object] | dict[object, object]) ->
     if any(isinstance(item, Const) and item.is_nan for item in items):
         return Known(value)  # NaN is found by its identity
     return Display(kind, tuple(items))
-
-
-def is_mutable(value: object) -> bool:
-    """Whether a collection may change, or something in it."""
-    if type(value) in MUTABLE:
-        return True
-    return type(value) is tuple and any(map(is_mutable, value))
-
-
-def is_fresh(node: ast.expr | None) -> bool:
-    """Whether the expression builds a new collection, which nothing else can refer to."""
-    if isinstance(node, ast.Call):
-        return isinstance(node.func, ast.Name) and node.func.id in _BUILDERS
-    displays = (ast.Set, ast.List, ast.Dict, ast.Tuple, ast.ListComp, ast.SetComp, ast.DictComp)
-    return isinstance(node, displays)
-
-
-def only_reads(node: ast.AST, parents: dict[ast.AST, ast.AST], deep: bool) -> bool:
-    """Whether the collection that `node` gives is only read there.
-
-    `deep`: what it holds may change too, and so must not get away either.
-    """
-    parent = parents[node]
-    match parent:
-        case ast.Compare():
-            return True
-        case ast.Subscript(value, _, ast.Load()) if value is node:
-            return not deep or only_reads(parent, parents, deep=False)
-        case ast.For(_, source) | ast.comprehension(_, source) if source is node:
-            return not deep
-        case ast.Call(ast.Name(name)) if node is not parent.func:
-            return name in _READING_CALLS and not deep
-        case ast.Attribute(value, name, ast.Load()) if value is node and name in _READING_METHODS:
-            call = parents[parent]
-            called = isinstance(call, ast.Call) and call.func is parent
-            return called and (not deep or only_reads(call, parents, deep=False))
-        case ast.BoolOp() | ast.UnaryOp(ast.Not()):
-            return isinstance(parents.get(parent), ast.If | ast.BoolOp | ast.IfExp | ast.UnaryOp)
-        case ast.If() | ast.IfExp(test=_):
-            return isinstance(parent, ast.If) or parent.test is node
-    return False
 
 
 def outer_value(name: str, code: Code) -> Value:
@@ -156,9 +112,9 @@ def resolve(name: str, function: FunctionType, source: Source) -> Value:
             f"define the function in a file, or give it the value by a default: {name}={name}",
         )
     scope = _defining_scope(name, source) if closed else source.file.tree
-    binding = _only_binding(name, scope, source, package)
-    if is_mutable(value) and not (
-        isinstance(binding, ast.expr) and is_fresh(binding) and _only_read(name, value, source)
+    assigned = _assigned(name, value, scope, source, function.__globals__)
+    if is_mutable(value) and not all(
+        stays(name, each, value, source.file, function.__globals__) for each in assigned
     ):
         raise changing
     return wrap(value)
@@ -171,6 +127,30 @@ def is_bound_once(name: str, scope: ast.AST, file: SourceFile, package: str | No
     """Whether a module (of this package) or function binds a name once, outside any loop, and
     nothing inside it declares it its own."""
     return not _why_not_once(name, _bindings(name, scope, file, package), scope, file)
+
+
+def is_bound_before(name: str, scope: ast.AST, function: Source) -> bool:
+    """Whether all that binds a name in a scope is over when a function inside it is made."""
+    file = function.file
+    bindings = _bindings(name, scope, file, None)
+    return _runs_once(name, bindings, scope, file) and all(
+        _is_before(node, function) for node, _ in bindings
+    )
+
+
+def _runs_once(
+    name: str, bindings: list[tuple[ast.AST, bool]], scope: ast.AST, file: SourceFile
+) -> bool:
+    """Whether there are bindings, and each runs once at the most, in the order of the text."""
+    return bool(bindings) and not any(_why_not_once(name, [each], scope, file) for each in bindings)
+
+
+def _is_before(binding: ast.AST, function: Source) -> bool:
+    if isinstance(binding, ast.arg):
+        return True
+    while not isinstance(binding, ast.stmt):
+        binding = function.file.parents[binding]
+    return (binding.end_lineno or binding.lineno) < function.first_line
 
 
 def _bindings(
@@ -223,13 +203,45 @@ def _defining_scope(name: str, source: Source) -> ast.AST:
     raise Weaken("unknown-name", f"the variable {name} has no visible definition")
 
 
-def _only_binding(name: str, scope: ast.AST, source: Source, package: str | None) -> ast.AST:
-    """What the one statement that binds `name` in its scope assigns, or else its node."""
-    bindings = _bindings(name, scope, source.file, package)
-    if why := _why_not_once(name, bindings, scope, source.file):
+def _assigned(
+    name: str, value: object, scope: ast.AST, source: Source, names: Mapping[str, Any]
+) -> list[ast.AST]:
+    """What the statements that bind `name` in its scope assign, or else their nodes.
+
+    Raises: Weaken, unless the name keeps the value that it has.
+    """
+    file = source.file
+    bindings = _bindings(name, scope, file, names.get("__package__"))
+    nodes = sorted((node for node, _ in bindings), key=_place)
+    assigned = [_assigned_to(node, file) for node in nodes]
+    why = _why_not_once(name, bindings, scope, file)
+    real = UNRUN not in names or all(_is_at_top(node, file) for node in nodes)
+    if why and real and _runs_once(name, bindings, scope, file):
+        # The first that may have given this value has run, or a later one; so have those before
+        # the function. The others must not change it.
+        gives = [_gives_value(each, value) for each in assigned]
+        first = next((place for place, each in enumerate(gives) if each is not False), 0)
+        later = zip(nodes[first + 1 :], gives[first + 1 :], strict=True)
+        if all(same or _is_before(node, source) for node, same in later):
+            return assigned
+    if why:
         raise Weaken("rebound-name", why, _ONCE)
-    node = bindings[0][0]
-    parent = source.file.parents.get(node)
+    return assigned
+
+
+def _is_at_top(binding: ast.AST, file: SourceFile) -> bool:
+    """Whether a plain assignment or import of the module itself binds a name."""
+    statement = file.parents[binding]
+    plain = isinstance(statement, ast.Assign | ast.AnnAssign | ast.Import)
+    return plain and file.parents[statement] is file.tree
+
+
+def _place(node: ast.AST) -> tuple[int, int]:
+    return getattr(node, "lineno", 0), getattr(node, "col_offset", 0)
+
+
+def _assigned_to(node: ast.AST, file: SourceFile) -> ast.AST:
+    parent = file.parents.get(node)
     if isinstance(parent, ast.Assign) and parent.targets == [node]:
         return parent.value
     if isinstance(parent, ast.AnnAssign) and parent.value is not None:
@@ -237,8 +249,10 @@ def _only_binding(name: str, scope: ast.AST, source: Source, package: str | None
     return node
 
 
-def _only_read(name: str, value: object, source: Source) -> bool:
-    inside = value.values() if isinstance(value, dict) else value
-    deep = any(map(is_mutable, inside))  # type: ignore[call-overload]
-    parents = source.file.parents
-    return all(only_reads(node, parents, deep) for node in source.file.loads.get(name, ()))
+def _gives_value(assigned: ast.AST, value: object) -> bool | None:
+    """Whether what is assigned is this value; None unless both are plain constants."""
+    try:
+        literal = ast.literal_eval(assigned)
+    except (ValueError, TypeError):
+        return None
+    return wrap(literal) == wrap(value) if is_plain(literal) and is_plain(value) else None

@@ -14,14 +14,16 @@ from abc import abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
-from predicate_extract.algebra.terms import Const
+from predicate_extract.algebra.terms import Call, Const, Term
 from predicate_extract.analysis.calls import Calls
+from predicate_extract.analysis.computing import BINARY, OF_SETS, arithmetic, may_be_list
 from predicate_extract.analysis.describe import describe, describe_target
 from predicate_extract.analysis.following import Frame, Got, GotAll, State
-from predicate_extract.analysis.operations import BINARY, arithmetic
+from predicate_extract.analysis.operations import hashed
 from predicate_extract.analysis.patterns import Matching
-from predicate_extract.analysis.tree import Leaf, Stop, Tree, bind, remember
-from predicate_extract.analysis.unpacking import assigned, iterated
+from predicate_extract.analysis.rounds import ITEM, UNKNOWN_END, left_of, looped, outlasts, without
+from predicate_extract.analysis.tree import Leaf, Stop, Tree, bind, check, remember
+from predicate_extract.analysis.unpacking import assigned, iterated, names_in
 from predicate_extract.analysis.values import Display, Known, Value
 from predicate_extract.report import Weaken
 
@@ -152,8 +154,8 @@ class Statements(Calls):
                 )
             case ast.FunctionDef(name=name) if not node.decorator_list:
                 self._check_local(name, frame)
-                function = self.inner_function(node, frame, state)
-                return Leaf(Point(state.set(name, function)))
+                made = self.inner_function(node, frame, state)
+                return bind(made, lambda got: Leaf(Point(got.state.set(name, got.value))))
         raise Weaken(*describe(node))
 
     # -- assignments ---------------------------------------------------------------------------
@@ -186,7 +188,7 @@ class Statements(Calls):
             return self._store(target, target, frame, state)
         for node in ast.walk(target):
             if isinstance(node, ast.Name):
-                self._check_local(node.id, frame)
+                self.check_own(node.id, node, frame)
         return Leaf(Point(assigned(state, target, value)))
 
     def _check_local(self, name: str, frame: Frame) -> None:
@@ -211,7 +213,14 @@ class Statements(Calls):
         def go(got: Got) -> Tree[Point]:
             def added(values: tuple[Value, ...]) -> Tree[Point]:
                 result = arithmetic(op, *values)
-                return self.checked(result, Leaf(Point(got.state.set(name, result))))
+                after = self.checked(result, Leaf(Point(got.state.set(name, result))))
+                # Sets and lists are changed in place, also for the other names that they have.
+                match result:
+                    case Call(function) if function in OF_SETS.values():
+                        raise Weaken(*describe_target(target))
+                    case Call("+", (left, _)) if may_be_list(result):
+                        return after if self.content.is_scalar(left) else check(hashed(left), after)
+                return after
 
             return self.chosen((old, got.value), target, frame, added)
 
@@ -229,6 +238,8 @@ class Statements(Calls):
         state: State,
     ) -> Tree[Point]:
         def go(got: Got) -> Tree[Point]:
+            if self.can_go_through(got.value):
+                return self._for_each(target, got.value, body, orelse, frame, got.state)
             items = iterated(got.value)
 
             def round(index: int, at: State) -> Tree[Point]:
@@ -244,6 +255,32 @@ class Statements(Calls):
             return round(0, got.state)
 
         return self._after(source, frame, state, go)
+
+    def _for_each(
+        self,
+        target: ast.expr,
+        items: Term,
+        body: Sequence[ast.stmt],
+        orelse: Sequence[ast.stmt],
+        frame: Frame,
+        state: State,
+    ) -> Tree[Point]:
+        """A loop over a list of the event."""
+        before = without(state, names_in(target))
+
+        def end(at: Point) -> Tree[Point | None]:
+            left, goes_on = left_of(at.state, before), at.way in (Way.NEXT, Way.CONTINUE)
+            if goes_on and left == before:
+                return Leaf(None)
+            if goes_on or left is None or not outlasts(at.value):
+                return self.stop(Weaken(*UNKNOWN_END), target, frame)
+            return Leaf(Point(left) if at.way is Way.BREAK else replace(at, state=left))
+
+        def follow() -> Tree[Point | None]:
+            named = self._bind(target, ITEM, frame, before)
+            return bind(self._then(named, lambda at: self.block(body, frame, at)), end)
+
+        return looped(items, self.round(follow, target, frame), self.block(orelse, frame, before))
 
     def _while(
         self,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 
-from predicate_extract.algebra.terms import Const
+from predicate_extract.algebra.terms import Call, Const
 from predicate_extract.analysis.describe import describe_target
 from predicate_extract.analysis.following import State
 from predicate_extract.analysis.values import Display, Known, Value
@@ -31,6 +31,12 @@ def iterated(value: Value) -> tuple[Value, ...]:
     raise Weaken("loop", "how often this repeats is not known", "test the fields before the loop")
 
 
+def _parts(value: Value) -> tuple[Value, ...]:
+    if isinstance(value, Call) and value.function in ("path_split", "path_splitext"):
+        return Call("item", (value, Const(0))), Call("item", (value, Const(1)))
+    return iterated(value)
+
+
 def names_in(target: ast.expr) -> list[str]:
     """The names that an assignment to `target` binds."""
     return [node.id for node in ast.walk(target) if isinstance(node, ast.Name)]
@@ -45,7 +51,7 @@ def assigned(state: State, target: ast.expr, value: Value) -> State:
         case ast.Name(id=name):
             return state.set(name, value)
         case ast.Tuple(parts) | ast.List(parts):
-            values = iterated(value)
+            values = _parts(value)
             starred = [i for i, part in enumerate(parts) if isinstance(part, ast.Starred)]
             if not starred and len(parts) != len(values):
                 raise Weaken("raises", "this unpacking fails")

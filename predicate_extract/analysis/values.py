@@ -124,12 +124,29 @@ class Opaque:
 
 @dataclass(frozen=True, slots=True)
 class Function:
-    """A function with source, its first arguments perhaps bound, and the names around it."""
+    """A function with source, its first arguments perhaps bound, and the names around it. One that
+    is made inside another has its `defaults` here."""
 
     code: Code
     bound: tuple[Value, ...] = ()
     names: tuple[tuple[str, Value], ...] = ()
-    keywords: tuple[tuple[str, Value], ...] = ()
+    defaults: tuple[tuple[str, Value], ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Partial:
+    """What `functools.partial` makes."""
+
+    callee: Value
+    args: tuple[Value, ...]
+    keywords: tuple[tuple[str, Value], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """A value that is true where a condition is, and is no `bool`: that of numpy's comparisons."""
+
+    test: Predicate
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,6 +193,8 @@ Value = (
     | Known
     | Display
     | Function
+    | Partial
+    | Answer
     | Method
     | Forward
     | Super

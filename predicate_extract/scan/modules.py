@@ -20,10 +20,11 @@ from pathlib import Path
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 
-from predicate_extract.algebra.cost import Undecided, check_all, check_size
+from predicate_extract.algebra.cost import Undecided, check_all, check_size, power, shifted
 from predicate_extract.analysis.bindings import bound_name
 from predicate_extract.analysis.code import MAKERS
 from predicate_extract.analysis.nodes import FunctionNode
+from predicate_extract.analysis.scope import UNRUN
 from predicate_extract.analysis.source import SourceFile, parsed
 from predicate_extract.scan.places import is_standard, place_of
 
@@ -59,6 +60,7 @@ class Tree:
             root = next(filter(path.is_relative_to, self._roots))
             module = ModuleType(".".join(path.relative_to(root).with_suffix("").parts))
             module.__file__ = str(path)
+            setattr(module, UNRUN, True)
             self._modules[path] = module  # before its imports, which may lead back to it
             _Reader(self, path, module, parsed(str(path), text)).read()
         return self._modules[path]
@@ -289,6 +291,8 @@ _SUMS: dict[type[ast.operator], Any] = {
     ast.Div: operator.truediv,
     ast.FloorDiv: operator.floordiv,
     ast.Mod: operator.mod,
+    ast.Pow: power,
+    ast.LShift: shifted,
 }
 
 

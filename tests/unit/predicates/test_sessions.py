@@ -35,7 +35,7 @@ TESTS = {
     "c.price > LIMIT + 1": "price > 101",
     "c.name in NAMES": "name IN ('IBM', 'T')",
     "c.day == DAY": "day = DATE '2026-01-02'",
-    "RIGHT.match(c.name) is not None": "match(name, '^a') IS NOT NULL",
+    "RIGHT.match(c.name) is not None": "match(name, '^a')",
     "c.n in CHOSEN": "n IN {1, 2}",
     "c.color == Color.RED": "color = ENUM '__main__:Color.RED'",
     "c.price > Settings.limit": "price > 7",

@@ -157,7 +157,6 @@ def test_a_patched_method_is_what_runs(module):
 
 def closures(limit):
     again = limit
-    again += 1
     names = ["a"]
     fixed = ("a", "b")
     rules = [
@@ -166,6 +165,7 @@ def closures(limit):
         lambda f: f.x in names,
         lambda f: f.x in fixed,
     ]
+    again += 1
     names.append("b")
     for turn in (1, 2):
         rules.append(lambda f: f.x > turn)  # noqa: B023

@@ -31,11 +31,11 @@ CASES = {
         "c.a > _HIDDEN",
         "a > 3",
     ),
-    "bound by both": ("from limits_for_star import *\nLIMIT = 3", "c.a > LIMIT", "TRUE"),
+    "bound by both": ("from limits_for_star import *\nLIMIT = 3", "c.a > LIMIT", "a > 3"),
     "given by two": (
         "from limits_for_star import *\nfrom again_for_star import *",
         "c.a > LIMIT",
-        "TRUE",
+        "a > 100",
     ),
 }
 
@@ -62,14 +62,20 @@ def test_a_name_is_bound_by_those_that_give_it(folder: Path, case: str) -> None:
     module = load(folder, f"{imports}\ndef rule(c):\n    return {test}\n")
     found = extract(module.rule)
     assert str(found.predicate) == predicate
-    if predicate == "TRUE":
-        assert found.reasons[0].message == "LIMIT is bound more than once"
+
+
+@pytest.mark.parametrize("first", ["LIMIT = 100", "from again_for_star import *"])
+def test_one_that_follows_the_function_may_be_yet_to_run(folder: Path, first: str) -> None:
+    text = f"{first}\ndef rule(c):\n    return c.a > LIMIT\nfrom limits_for_star import *\n"
+    found = extract(load(folder, text).rule)
+    assert str(found.predicate) == "TRUE"
+    assert found.reasons[0].message == "LIMIT is bound more than once"
 
 
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("LIMIT = 1\nLIMIT = 2", "LIMIT is bound more than once"),
+        ("LIMIT = 1\nLIMIT *= 1", "LIMIT is bound more than once"),
         ("for LIMIT in (1, 2): pass", "LIMIT is bound in a loop"),
         ("globals()['LIMIT'] = 3", "rules_for_star.py binds LIMIT, so others may bind it anew"),
         (
@@ -79,6 +85,6 @@ def test_a_name_is_bound_by_those_that_give_it(folder: Path, case: str) -> None:
     ],
 )
 def test_the_reason_is_the_true_one(folder: Path, text: str, says: str) -> None:
-    module = load(folder, f"{text}\ndef rule(c):\n    return c.a > LIMIT\n")
+    module = load(folder, f"def rule(c):\n    return c.a > LIMIT\n{text}\n")
     (reason,) = extract(module.rule).reasons
     assert reason.message.endswith(says)

@@ -186,6 +186,24 @@ def test_what_is_bound_where_a_definition_is_evaluated_counts(
     assert str(found.predicate) == "TRUE" and [r.kind for r in found.reasons] == ["rebound-name"]
 
 
+@pytest.mark.parametrize(
+    ("statement", "predicate"),
+    [
+        ("LIMIT = 2**10 + (1 << 2)", "b > 1028"),
+        ("LIMIT = 10**10**12", "TRUE"),
+        ("from other import *", "TRUE"),
+        ("if LIMIT:\n    LIMIT = 2", "TRUE"),
+    ],
+)
+def test_a_name_that_is_bound_again_counts_where_the_source_shows_its_value(
+    tmp_path: Path, statement: str, predicate: str
+) -> None:
+    (tmp_path / "twice.py").write_text(
+        f"LIMIT = 1\n{statement}\ndef rule(event):\n    return event.b > LIMIT\n"
+    )
+    assert str(found_in(tmp_path)["rule"].predicate) == predicate
+
+
 def test_what_a_search_finds_is_what_extract_finds(tree: Path) -> None:
     """The same class, imported."""
     sys.path.insert(0, str(tree))
