@@ -155,6 +155,26 @@ reversed([{p}])
 list({p}) == {k}
 set({p}) == {{{k}}}
 isinstance({p}, type({q}))
+{p} ** 2 {op} {k}
+divmod({p}, 2)[1] {op} {k}
+{p} >> 1 {op} {k}
+{p} {op} HALF
+{p} in (HALF, ONE)
+{p}.encode() == b'a'
+os.path.basename({p}) == {k}
+sorted({p})[0] {op} {m}
+len(set({p})) == 1
+set({p}) & {{1, 'a', Level.LOW}}
+max({p}) {op} 1
+any(x {op} 1 for x in {p})
+all(x == {k} for x in {p})
+any(x == {q} for x in {p})
+any(x.x == 1 for x in {p})
+sum(x for x in {p} if x) {op} 1
+[x for x in {p}] == {k}
+TABLE[{p}] {op} {k}
+{{{k}: 5, {m}: None}}.get({p}, 7) > 5
+(lambda v, k={k}: v {op} k)({p})
 """.splitlines()
 PATTERNS = """\
 1 | 2
@@ -194,6 +214,9 @@ from fields_for_tests import (
     cached
 )
 from enum import Enum
+import os
+import numpy as np
+HALF, ONE = np.float64(0.5), np.int64(1)
 MOMENT = datetime(2024, 3, 31, 3, 30, tzinfo=BERLIN)
 FOLDED = datetime(2024, 10, 27, 2, 30, tzinfo=BERLIN, fold=1)
 COLORS = frozenset({Color.RED, Other.BLUE})

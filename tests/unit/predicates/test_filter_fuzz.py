@@ -19,20 +19,34 @@ import pyarrow as pa
 import pytest
 from databases_for_tests import Spark, register
 from filters_for_tests import FIFOFilter, run
+from library_programs_for_tests import LibraryWriter
 from programs_for_tests import Writer
 from test_column_masks import rows_of
 
 from predicate_extract import extract
 from predicate_extract.backends.columns import mask
 from predicate_extract.backends.sql import to_sql, where
+from predicate_extract.extraction import FAULT
 
 NOTES: list[object] = []
 _numbers = count()
 
 
+class Thing(SimpleNamespace):
+    """A content with a method that is declared pure, and one that is not."""
+
+    __pure__ = ("lookup",)
+
+    def lookup(self, name: str) -> object:
+        return vars(self).get(name)
+
+    def touch(self, value: object) -> None:
+        NOTES.append(value)
+
+
 def thing(fields: dict[str, Any]) -> SimpleNamespace:
     inner = {k: SimpleNamespace(**v) if isinstance(v, dict) else v for k, v in fields.items()}
-    return SimpleNamespace(**inner)
+    return Thing(**inner)
 
 
 def load(text: str, base: type = FIFOFilter) -> dict[str, Any]:
@@ -100,6 +114,7 @@ def violations(text: str, some: list[dict[str, Any]]) -> Iterator[str]:
     found = extract(namespace["Filter"], 1)
     verdicts = [found.predicate.evaluate(content) for content in contents]
     seen = list(watch(namespace, contents))
+    yield from (reason.message for reason in found.reasons if reason.kind == FAULT)
     yield from compare(f"{found.predicate}", verdicts, found.exact, seen)
     if not found.stateful:
         yield from (f"stateful: {each.shown}" for each in seen if each.changed)
@@ -142,6 +157,18 @@ def typed_violations_of(seed: int, database: Any, for_sql: bool = False) -> list
     return list(typed_violations(text, writer.batch(), database))
 
 
+def library_violations_of(seed: int) -> list[str]:
+    writer = LibraryWriter(Random(f"library {seed}"))
+    text = writer.program()
+    return list(violations(text, [writer.content() for _ in range(16)]))
+
+
+def typed_library_violations_of(seed: int, database: Any) -> list[str]:
+    writer = LibraryWriter(Random(f"typed library {seed}"))
+    text = writer.program()
+    return list(typed_violations(text, writer.batch(), database))
+
+
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """A thousand programs; `--rounds 1000`, as at night, makes them two hundred thousand."""
     if "block" in metafunc.fixturenames:
@@ -165,6 +192,13 @@ def test_generated_filters_of_typed_contents(block, database):
 def test_generated_filters_that_sql_has_other_words_for(block, database):
     for seed in range(block * 100, block * 100 + 40):
         assert typed_violations_of(seed, database, for_sql=True) == [], f"seed {seed}"
+
+
+def test_generated_filters_that_use_the_library(block, database):
+    for seed in range(block * 100, block * 100 + 100):
+        assert library_violations_of(seed) == [], f"seed {seed}"
+    for seed in range(block * 100, block * 100 + 40):
+        assert typed_library_violations_of(seed, database) == [], f"seed {seed}"
 
 
 @pytest.mark.spark

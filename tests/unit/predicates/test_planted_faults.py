@@ -8,13 +8,14 @@ from typing import Any
 import pytest
 from programs_for_tests import HEADER
 from test_corpus import CASES, wrong
-from test_filter_fuzz import typed_violations_of, violations, violations_of
+from test_filter_fuzz import library_violations_of, typed_violations_of, violations, violations_of
 
 from predicate_extract import FALSE, TRUE, And, Compare, Not, Or
-from predicate_extract.algebra import simplify
+from predicate_extract.algebra import simplify, tables
 from predicate_extract.algebra.simplify import conjunction, disjunction
 from predicate_extract.analysis import (
     arguments,
+    expressions,
     filters,
     following,
     methods,
@@ -109,7 +110,7 @@ PLANTED = {
     "setting an attribute changes nothing": [(Analysis, "stores", lambda self, *_: None)],
     "state is taken for a constant": [(FilterInstance, "_state", as_it_is_now)],
     "collections never change": [(FilterInstance, "_only_read", lambda self, *_: True)],
-    "names are bound once": [(scope, "_only_binding", lambda *_: ast.Set([]))],
+    "names are bound once": [(scope, "_assigned", lambda *_: [ast.Set([])])],
     "forwarding twice is forwarding": [(Analysis, "forward", forwards_as_often_as_it_likes)],
     "a parent forwards everything": [(Analysis, "next_enqueue", parent_forwards)],
     "a return ends all functions": [(Statements, "block", ends_at_the_first_forward)],
@@ -139,12 +140,22 @@ PLANTED = {
     "a null in a column is like any other value": [
         (columns._Columns, "_settle", lambda self, op, column, hits, valid: Outcome(hits))
     ],
+    "a round of a loop changes nothing": [(statements, "left_of", lambda after, before: before)],
+    "a helper only reads a list": [(scope, "stays", lambda *_: True)],
+    "numpy compares as Python does": [(Expressions, "_plain_number", lambda self, value: TRUE)],
+    "numpy answers with a bool": [(expressions, "Answer", lambda test: test)],
+    "a look-up raises nothing": [(tables, "conjunction", lambda *_: FALSE)],
+    "adding makes a new list": [(statements, "may_be_list", lambda value: False)],
 }
 
 
 # What finds it: a seed of the program writer, a case of the corpus, or a filter.
 class OnColumns(int):
     """A seed of a program with typed contents."""
+
+
+class OfLibrary(int):
+    """A seed of a program that uses the library."""
 
 
 FOUND_BY: dict[str, int | str] = {
@@ -172,6 +183,12 @@ FOUND_BY: dict[str, int | str] = {
     "NOT of what raises is true": OnColumns(4),
     "what a later part raises is false": OnColumns(11),
     "a null in a column is like any other value": OnColumns(11),
+    "a round of a loop changes nothing": OfLibrary(38),
+    "a helper only reads a list": OfLibrary(641),
+    "numpy compares as Python does": OfLibrary(929),
+    "numpy answers with a bool": OfLibrary(401),
+    "a look-up raises nothing": OfLibrary(20),
+    "adding makes a new list": OfLibrary(442),
     "what a decorator wraps is not looked into": """
 class Filter(FIFOFilter):
     def __init__(self, limit):
@@ -219,6 +236,8 @@ def found_out(fault: str, database: Any) -> list[str]:
     where = FOUND_BY[fault]
     if isinstance(where, OnColumns):
         return typed_violations_of(where, database)
+    if isinstance(where, OfLibrary):
+        return library_violations_of(where)
     if isinstance(where, int):
         return violations_of(where)
     if where.startswith("\n"):
