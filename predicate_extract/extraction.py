@@ -132,7 +132,8 @@ def _with_outputs(instance: FilterInstance, content: Content) -> Extraction:
     found = _extract_filter(instance, content)
     harmless = found.in_step and not found.stateful
     only_reads = found.reads is not None and found.reads <= set(content.names)
-    if found.exact or (harmless and found.as_it_is and (only_reads or is_frozen(content.cls))):
+    plain = found.exact and not found.stateful
+    if plain or (harmless and found.as_it_is and (only_reads or is_frozen(content.cls))):
         return replace(found, outputs=(Output(TRUE, content.scalars()),))
     transforms = any(reason.kind in ("transforms", "call") for reason in found.reasons)
     if transforms and content.typed and not (instance.keyed or instance.overridden_hooks()):
@@ -275,7 +276,8 @@ def _result(name: str, found: Found, stateful: Callable[[], bool], text: _Text) 
         predicate=widened(found.predicate) if reasons else found.predicate,
         exact=not reasons,
         raises=not reasons and not found.catches,
-        stateful=bool(reasons) and stateful(),  # where it is exact, it does nothing but forward
+        # Where it is exact it does nothing but forward, unless it handles what is raised.
+        stateful=(bool(reasons) or found.handles) and stateful(),
         reasons=reasons,
         fields=text.uses,
         source=source.text if source else None,

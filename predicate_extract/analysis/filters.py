@@ -39,11 +39,13 @@ _HEADER = {"seq": "integer", "time": "integer", "supplier": "str", "type": "str"
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """The condition, and why it is not exact; `catches`: what raises there may be caught."""
+    """The condition, and why it is not exact; `catches`: what raises there may be caught;
+    `handles`: by code that may do anything."""
 
     predicate: Predicate
     reasons: tuple[Reason, ...]
     catches: bool = False
+    handles: bool = False
 
 
 class Analysis(Statements):
@@ -120,8 +122,8 @@ class Analysis(Statements):
         line = code.source.first_line if code is not None else 0
         text = code.name if code is not None else ""
         predicate, reasons = predicate_of(tree, Reason(line, text, "too-large", _TOO_LARGE))
-        whole = inverted(settle(predicate))
-        return Found(whole, (*self.notes.reasons, *reasons), catches=self.notes.catches)
+        whole, notes = inverted(settle(predicate)), self.notes
+        return Found(whole, (*notes.reasons, *reasons), notes.catches, notes.handles)
 
     # -- the filter ----------------------------------------------------------------------------
 

@@ -332,6 +332,7 @@ class Statements(Calls):
         state: State,
     ) -> Tree[Point]:
         self.notes.catches = True
+        self.notes.handles |= bool(handlers)
         tree = self.block([*body, *orelse], frame, state)
         if not final:
             return tree

@@ -192,7 +192,12 @@ def settle(predicate: Predicate) -> Predicate:
         case Maybe() | Not(Maybe()):
             return TRUE
         case And(parts):
-            return conjunction(*map(settle, parts))
+            # An alternative that is taken for true hides what those after it raise. That counts
+            # where a later part may be false.
+            *first, last = parts
+            hiding = [part for part in first if isinstance(part, Or) and mentions_maybe(part)]
+            ways = [(Defined(part), part) if part in hiding else (part,) for part in first]
+            return conjunction(*map(settle, itertools.chain(*ways)), settle(last))
         case Or(parts):
             return disjunction(*map(settle, parts))
         case Defined(Predicate() as part) if mentions_maybe(part):

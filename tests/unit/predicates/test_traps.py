@@ -153,6 +153,19 @@ STATES = {
         if (s.a == 5 or self.count == 1) or s.a < 2:
             return
     """,
+    "what comes behind an unknown alternative may raise, though a later test fails": """
+        if self.count == 0 and s.a < 2:
+            return
+        if s.a == 1:
+            super().enqueue(event)
+    """,
+    "a handler changes state, though the predicate is exact": """
+        try:
+            if s.a < 2:
+                super().enqueue(event)
+        except TypeError:
+            self.count += 1
+    """,
     "what an unknown condition guards may raise": """
         if (s.a == 5 and self.count == 1) and s.a < 2:
             return
