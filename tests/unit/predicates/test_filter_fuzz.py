@@ -170,7 +170,7 @@ def typed_library_violations_of(seed: int, database: Any) -> list[str]:
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """A thousand programs; `--rounds 1000`, as at night, makes them two hundred thousand."""
+    """1,900 programs; `--rounds 1000`, as at night, makes them 380,000."""
     if "block" in metafunc.fixturenames:
         blocks = metafunc.config.getoption("rounds") or 5
         metafunc.parametrize("block", range(blocks))
