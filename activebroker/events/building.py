@@ -35,7 +35,7 @@ def encode(
     if rows < FEW and (record := type.listed) is not None:
         stamps = [times] * rows if isinstance(times, int) else times
         seqs = list(range(first_seq, first_seq + rows))
-        return _bounded(SmallBatch(supplier, type, [seqs, stamps, *record.columns(contents)]))
+        return bounded(SmallBatch(supplier, type, [seqs, stamps, *record.columns(contents)]))
     return with_header(type, type.codec.encode(contents), rows, supplier, first_seq, times)
 
 
@@ -69,17 +69,18 @@ def build_batch(type: EventType, events: list[Event]) -> Batch:
     seqs, times = [event.seq for event in events], [event.time for event in events]
     if len(events) < FEW and (record := type.listed) is not None:
         few = SmallBatch(events[0].supplier, type, [seqs, times, *record.columns(contents)])
-        return _bounded(few)
+        return bounded(few)
     columns = [_INT.encode(seqs), _INT.encode(times), *type.codec.encode(contents)]
     return _batch(type, columns, events[0].supplier)
 
 
 def _batch(type: EventType, arrays: list[pa.Array], supplier: str) -> Batch:
     columns = pa.RecordBatch.from_arrays(arrays, schema=type.batch_schema)
-    return _bounded(Batch(supplier, type, columns))
+    return bounded(Batch(supplier, type, columns))
 
 
-def _bounded(batch: Batch) -> Batch:
+def bounded(batch: Batch) -> Batch:
+    """The batch. Raises `EventRefused` if it has more than `MOST_BYTES`."""
     if batch.nbytes > MOST_BYTES:
         events = "An event" if len(batch) == 1 else f"{len(batch)} events"
         raise EventRefused(

@@ -9,11 +9,12 @@ from typing import Any
 import pyarrow as pa
 
 from activebroker.events.batch import Batch
-from activebroker.events.building import encode, with_header
+from activebroker.events.building import bounded, encode
 from activebroker.events.columns.kinds import Kind, Misfit, unpacked
 from activebroker.events.columns.piecewise import piecewise
 from activebroker.events.columns.records import Record
 from activebroker.events.types import EventType, refusal
+from activebroker.events.unnumbered import Unnumbered
 
 
 def from_table(
@@ -39,7 +40,9 @@ def from_table(
             some = table if len(part) == len(table) else table.slice(part[0], len(part))
             columns = dict(zip(some.schema.names, map(_contiguous, some.columns), strict=True))
             seq = first_seq + (part[0] if part else 0)
-            return with_header(type, record.conform(columns), len(part), supplier, seq, time)
+            return bounded(
+                Unnumbered(supplier, type, record.conform(columns), len(part), seq, time)
+            )
 
         return piecewise(range(len(table)), conform, _refuse)
     except Misfit as misfit:

@@ -19,6 +19,7 @@ import pyarrow as pa
 
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, EventRefused
 from activebroker.events import Batch, EventType, concat, encode, from_table
+from activebroker.events.unnumbered import Unnumbered, numbered
 from activebroker.runtime.waiting import Condition
 
 BATCH_ROWS = 8192  # single events that become one batch at most
@@ -193,7 +194,7 @@ class PublishBuffer:
                 self._taken_at = time.monotonic()
                 if self._rows <= self._limit // 2:
                     self._room.notify_all()
-            batch = self._encoded(part) if isinstance(part, _Rows) else concat(batches)
+            batch = self._encoded(part) if isinstance(part, _Rows) else _joined(batches)
             if batch is not None:
                 break
         # The size of single events is known when they are encoded; the next ones are expected to
@@ -362,6 +363,11 @@ def _anew(error: ActiveBrokerError) -> ActiveBrokerError:
     again = copy.copy(error)
     again.__cause__ = error.__cause__
     return again
+
+
+def _joined(batches: list[Batch]) -> Batch:
+    tables = [each for each in batches if isinstance(each, Unnumbered)]
+    return numbered(tables) if len(tables) == len(batches) else concat(batches)
 
 
 def _cut(batch: Batch) -> list[Batch]:

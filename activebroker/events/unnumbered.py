@@ -1,0 +1,82 @@
+"""A table as it was published: the columns of its header are made when someone asks for them.
+
+Arrow and numpy let go of the interpreter while they make a column. In the publishing thread that
+would hand each table to the node's thread at once; so tables gather, and get one header for all.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+import pyarrow as pa
+
+from activebroker.events.batch import Batch, int_column
+from activebroker.events.columns.sizes import size
+from activebroker.events.types import EventType
+
+
+class Unnumbered(Batch):
+    """`content` has the columns of the type's fields; all rows have one `time`."""
+
+    __slots__ = ("_columns", "_first_seq", "_rows", "content", "time")
+
+    content: list[pa.Array]
+    time: int
+    _columns: pa.RecordBatch | None
+    _first_seq: int
+    _rows: int
+
+    def __init__(
+        self,
+        supplier: str,
+        type: EventType,
+        content: list[pa.Array],
+        rows: int,
+        first_seq: int,
+        time: int,
+    ) -> None:
+        set_ = object.__setattr__  # a batch is frozen
+        set_(self, "supplier", supplier)
+        set_(self, "type", type)
+        set_(self, "content", content)
+        set_(self, "time", time)
+        set_(self, "_rows", rows)
+        set_(self, "_first_seq", first_seq)
+        set_(self, "_columns", None)
+        set_(
+            self,
+            "_nbytes",
+            rows * type.fixed_width + sum(size(content[at - 2]) for at in type.varying),
+        )
+        set_(self, "_shared", None)
+        set_(self, "_whole", None)
+
+    @property
+    def columns(self) -> pa.RecordBatch:
+        if self._columns is None:
+            object.__setattr__(self, "_columns", numbered([self]).columns)
+        return self._columns
+
+    @property
+    def num_rows(self) -> int:
+        return self._rows
+
+    def __len__(self) -> int:
+        return self._rows
+
+    @property
+    def first_seq(self) -> int:
+        return self._first_seq
+
+
+def numbered(tables: Sequence[Unnumbered]) -> Batch:
+    """One batch of tables of one supplier and type, whose numbers follow on each other."""
+    first, counts = tables[0], list(map(len, tables))
+    seqs = np.arange(first.first_seq, first.first_seq + sum(counts))
+    times = np.repeat([each.time for each in tables], counts)
+    parts = zip(*(each.content for each in tables), strict=True)
+    content = first.content if len(tables) == 1 else map(pa.concat_arrays, parts)
+    arrays = [int_column(seqs), int_column(times), *content]
+    columns = pa.RecordBatch.from_arrays(arrays, schema=first.type.batch_schema)
+    return Batch(first.supplier, first.type, columns)
