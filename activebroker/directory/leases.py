@@ -32,9 +32,10 @@ class Leases:
         """After a change: begin the leases of channels that nobody holds now, and stop the
         others."""
         for channel in list(self._orphans):
-            if channel.closed or channel.owned:
+            there = self._graph.channels.get(channel.name) is channel
+            if channel.closed or channel.owned or not there:
                 del self._orphans[channel]
-            if channel.lease is None or self._graph.channels.get(channel.name) is not channel:
+            if channel.lease is None or not there:
                 continue
             runs = not (channel.closed or channel.owned or self.taken(channel))
             if runs and channel.runs_out is None:

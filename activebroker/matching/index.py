@@ -130,18 +130,15 @@ class Index(Generic[K]):
         return ((key, Selected(each, key not in raised)) for key, each in rows.items())
 
     def _of_columns(self, batch: Batch) -> Iterator[tuple[K, Selected]]:
-        table, columns = self.table, Columns(batch)
-        true, maybe, unknown = table.match(columns)
+        table = self.table
+        true, maybe, unknown = table.match(Columns(batch))
         rows = _by_predicate(np.concatenate([true, maybe]))
-        doubtful = set(np.unique(maybe >> 32).tolist()).difference(unknown)
-        for number in unknown:
-            rows[number] = np.arange(len(batch))
-        everywhere = set(unknown)
+        rows.update(dict.fromkeys(unknown, np.arange(len(batch))))
+        doubtful = {*np.unique(maybe >> 32).tolist(), *unknown}
         for number, its in rows.items():
             key, certain = table.keys[number], True
-            if number in doubtful or number in everywhere:
-                on = columns if number in everywhere else Columns(batch.take(its))
-                found = on.mask(self._predicates[key])
+            if number in doubtful:
+                found = Columns(batch.take(its)).mask(self._predicates[key])
                 its, certain = its[found.keep], found.raised is None or not found.raised.any()
             if len(its):
                 yield key, Selected(its, certain)

@@ -3,8 +3,9 @@ whose predicate is exact sees none."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from functools import cached_property
 from typing import Any
 
 import numpy as np
@@ -15,7 +16,7 @@ from activebroker.events.batch import int_column
 from activebroker.events.match import matches_of
 from activebroker.filters import Failure, FilterRunner, FunctionFilter, Payload, RunResult
 from activebroker.filters.definitions import is_live
-from activebroker.filters.each import Each, Member
+from activebroker.filters.each import Each
 from activebroker.filters.filter import refuse_unrun, truth
 from activebroker.filters.runner import check_itself
 from activebroker.matching.index import Index
@@ -40,9 +41,19 @@ class EachRunner(FilterRunner):
             only_looks=True,
         )
         self._names = pa.array([member.name for member in members], pa.string())
-        predicates = [_predicate(member) for member in members]
-        self._exact = [m.exact and p is not None for m, p in zip(members, predicates, strict=True)]
-        self._index = Index({number: each or TRUE for number, each in enumerate(predicates)})
+        self._exact = [member.exact for member in members]
+
+    @cached_property
+    def _index(self) -> Index[int]:
+        """Made for the first batch: loading has a deadline, and this may take seconds."""
+        index: Index[int] = Index()
+        for number, member in enumerate(self._members):
+            try:
+                index.add(number, Predicate.from_json(member.predicate))
+            except PredicateFormatError:  # it is of another release
+                index.add(number, TRUE)
+                self._exact[number] = False
+        return index
 
     def _run(self, batch: Batch, result: RunResult) -> None:
         each = self._instance(batch.supplier, result)
@@ -66,7 +77,7 @@ class EachRunner(FilterRunner):
         if numbers:
             result.batches.append(self._matches(batch, numbers, rows))
 
-    def _events(self, batch: Batch, asked: Any, result: RunResult) -> dict[int, Event]:
+    def _events(self, batch: Batch, asked: Iterable[Any], result: RunResult) -> dict[int, Event]:
         """The events of the rows that a filter has to see, as far as they can be built."""
         rows = np.unique(np.concatenate(list(asked))).tolist()
         _, events, unreadable = batch.take(rows).shared()
@@ -118,11 +129,3 @@ def _enqueue(each: Each, number: int, event: Event) -> bool:
     if forwarded:
         check_itself(event, forwarded)
     return bool(forwarded)
-
-
-def _predicate(member: Member) -> Predicate | None:
-    """None if it is of another release."""
-    try:
-        return Predicate.from_json(member.predicate)
-    except PredicateFormatError:
-        return None

@@ -22,7 +22,7 @@ from predicate_extract.backends.compiled import compiled
 
 K = TypeVar("K", bound=Hashable)
 
-MOST_KEYS = 200  # of a dict whose layout is looked up
+MOST_KEYS, LONGEST_KEY = 200, 100  # of a dict whose layout is looked up
 MOST_LAYOUTS = 1000  # that are counted, and that have a shortcut
 COMMON = 50  # dicts of one layout since the last change, after which it gets a shortcut
 
@@ -78,6 +78,8 @@ class Tree(Generic[K]):
 
     def _meet(self, layout: Layout) -> tuple[Node[K], dict[K, bool | None]]:
         """Where to begin for a layout that has no shortcut yet."""
+        if not all(type(key) is str and len(key) <= LONGEST_KEY for key in layout):
+            return self._root, {}
         if len(self._seen) >= MOST_LAYOUTS:
             self._seen.clear()
         self._seen[layout] += 1

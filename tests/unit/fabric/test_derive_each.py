@@ -8,6 +8,7 @@ import signal
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import detections
@@ -158,6 +159,29 @@ def test_a_subtype_stays_one_and_channels_are_derived_by_name(fabric: ab.Fabric)
         channel.close()
         found = [(each.content.content.minutes, each.content.names) for each in events]
     assert found == [(5, ["a", "late"]), (6, ["late"])]
+
+
+def test_matches_are_logged(fabric: ab.Fabric, tmp_path: Path) -> None:
+    channel = fabric.channel("quotes", Quote)
+    log = channel.derive_each(FILTERS).log(tmp_path, at="atlanta")
+    matches, _ = expected(FILTERS, quotes(0, 100))
+    with channel.supplier() as source:
+        source.publish_batch(quotes(0, 100))
+    until(lambda: len(log.positions()) == len(matches), "the log has them")
+    with log.subscribe(since=0, follow=False) as events:
+        assert [(event.seq, event.content) for event in events] == matches
+
+
+def test_a_subscription_switches_to_other_filters(fabric: ab.Fabric) -> None:
+    channel = fabric.channel("quotes", Quote)
+    old, new = (channel.derive_each({name: named("a")}) for name in ("old", "new"))
+    with old.subscribe() as events, channel.supplier() as source:
+        source.publish(Quote("a", 1.0))
+        source.flush()
+        events.switch(new)
+        source.publish(Quote("a", 2.0))
+        channel.close()
+        assert [event.content.names for event in events] == [["old"], ["new"]]
 
 
 class Spoiling(ab.FIFOFilter):
