@@ -71,7 +71,7 @@ def rate(source: ab.Supplier, count: Count, names: list[str], in_batches: bool) 
     quotes = [Quote(draw.choice(names), 1.0) for _ in range(10_000)]
     tables = [pa.RecordBatch.from_pylist(list(map(vars, quotes[n::10]))) for n in range(10)]
     thousands = 1
-    while True:
+    while True:  # the first round builds the index, and does not count
         due, begin = count.events + thousands * 1000, time.perf_counter()
         for number in range(thousands):
             if in_batches:
@@ -81,7 +81,7 @@ def rate(source: ab.Supplier, count: Count, names: list[str], in_batches: bool) 
                     source.publish(quote)
         count.wait(due)
         assert count.events == due, "an event has come twice"
-        if (took := time.perf_counter() - begin) > SECONDS / 2:
+        if (took := time.perf_counter() - begin) > SECONDS / 2 and thousands > 1:
             return thousands * 1000 / took
         thousands *= 2
 

@@ -123,13 +123,15 @@ def _by_literals(condition: Predicate) -> list[list[Step]]:
             return []
     if type(number) is not int or not compiles(pattern, number, how):
         return []
-    texts, ignores_case = literals(pattern, number)
-    is_text = Probe(How.TEXT, term), YES
-    if not texts or not ignores_case:
-        return [[is_text, (Probe(How.PART, term), texts)]] if texts else []
+    choices, ignores_case = literals(pattern, number)
+    if not choices:
+        return []
+    part = Probe(How.PART, Call("lower", (term,)) if ignores_case else term)
+    is_text: Step = Probe(How.TEXT, term), YES
+    found = [is_text, *((part, choice) for choice in choices)]
     # Beyond ASCII, letters are alike that `lower` leaves different.
     beyond = Probe(How.TEST, Not(Truthy(Call("isascii", (term,))))), YES
-    return [[is_text, (Probe(How.PART, Call("lower", (term,))), texts)], [is_text, beyond]]
+    return [found, [is_text, beyond]] if ignores_case else [found]
 
 
 def _alternatives(either: Or) -> list[list[Step]]:

@@ -26,8 +26,8 @@ from predicate_extract import Call, Const, Field, Truthy
         (r"(?i)Größe: XL", ("e: xl",)),
     ],
 )
-def test_the_texts(pattern: str, texts: tuple[str, ...]) -> None:
-    assert literals(pattern, 0)[0] == texts
+def test_the_best_choice(pattern: str, texts: tuple[str, ...]) -> None:
+    assert next(iter(literals(pattern, 0)[0]), ()) == texts
 
 
 PATTERNS = st.recursive(
