@@ -11,14 +11,18 @@ from __future__ import annotations
 import keyword
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import lru_cache
+from types import SimpleNamespace
 from typing import Any, NoReturn, TypeGuard
 
 from predicate_extract.algebra.constants import Member
+from predicate_extract.algebra.cost import Undecided
 from predicate_extract.algebra.functions import FUNCTIONS, ISINSTANCE, PLAIN
 from predicate_extract.algebra.header import HEADER, IS
+from predicate_extract.algebra.lists import ITEM, inner
 from predicate_extract.algebra.predicate import (
     COMPARISONS,
     Always,
@@ -33,6 +37,7 @@ from predicate_extract.algebra.predicate import (
     Truthy,
 )
 from predicate_extract.algebra.terms import Call, Const, Field, Term
+from predicate_extract.errors import PredicateFormatError
 
 KEYS = frozenset(
     (str, int, float, bool, type(None), bytes, date, datetime, time, timedelta, Decimal, Member)
@@ -199,6 +204,8 @@ class Source:
         inline = _INLINE.get(term.function)
         if term.function == "isinstance" and _names_types(names := term.args[1:]):
             inline = "in PLAIN", f"type({{0}}) in {self.bind(_subclasses(names))}"
+        elif term.function == "some" and (some := _some(term.args[1:])) is not None:
+            inline = "is list", f"{self.bind(some)}({{0}})"
         if inline is None or not _fits(term):
             return f"{run}({', '.join(map(self.value, term.args))})"
         first, name = self._named(term.args[0])
@@ -258,6 +265,17 @@ def _fits(call: Call) -> bool:
     count = {"get": 3, "contains": 2, "item": 2, "len": 1, "str": 1, "float": 1}.get(call.function)
     fits = len(call.args) == count if count else bool(call.args)
     return fits and all(constant(each) is not None for each in call.args[1:])
+
+
+def _some(args: tuple[Term, ...]) -> Callable[[list[object]], bool] | None:
+    """`some` as a function of the list, if its condition needs no more than an item."""
+    match args:
+        case (Const(str() as text),):
+            with suppress(PredicateFormatError, Undecided):  # then it raises for each event
+                if all(field.path[:1] == (ITEM,) for field in inner(text).fields()):
+                    test = compiled(inner(text))
+                    return lambda items: any(test(SimpleNamespace(**{ITEM: x})) for x in items)
+    return None
 
 
 def _names_types(terms: tuple[Term, ...]) -> TypeGuard[tuple[Const, ...]]:

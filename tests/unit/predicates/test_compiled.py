@@ -57,6 +57,16 @@ def test_on_the_filters_of_the_corpus() -> None:
             assert agree(predicate, content := case.events(draw)), f"{case.name}: {content}"
 
 
+@pytest.mark.parametrize(
+    "text", ["item['s'] = 1", "item > 1 OR item.real = 0", "other", "(", "item"]
+)
+@pytest.mark.parametrize(
+    "items", [[], [{"s": 1}, None], [None, {"s": 1}], [0, 2], (0,), {2}, "ab", None]
+)
+def test_some_item(text: str, items: object) -> None:
+    assert agree(Truthy(Call("some", (Field(()), Const(text)))), items)
+
+
 def test_predicates_of_one_shape_share_their_code() -> None:
     one, two = (Predicate.parse(f"content['{n}'] = 'x{n}' AND price > {n}") for n in (1, 2))
     assert compiled(one).__code__ is compiled(two).__code__
