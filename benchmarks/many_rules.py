@@ -3,8 +3,8 @@
     uv run python benchmarks/many_rules.py [--rules 300] [--at broker] [--json FILE]
 
 Every rule is a channel derived from one stream, with a subscription that counts what it gets.
-What arrives is compared with what the loop finds. The index over predicates is another matter:
-here each event is looked at by each rule.
+What arrives is compared with what the loop finds. `detection_rules.py` measures the index by
+itself.
 """
 
 from __future__ import annotations
