@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import numpy as np
 import pyarrow as pa
 import pytest
+from agreement_for_tests import agreed, rule_of, shown
 from filters_for_tests import FIFOFilter
-from rules_for_tests import agreed, rule_of, shown
 from test_filter_fuzz import Thing
 
 from predicate_extract import extract

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Any
 
 import pytest
+from agreement_for_tests import ODD, agreed, rule_of, shown
 from library_programs_for_tests import Exchange, Venue
-from rules_for_tests import ODD, agreed, rule_of, shown
 from test_filter_fuzz import NOTES, Thing
 
 from activebroker.events import EventType

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pyarrow as pa
 import pytest
-from rules_for_tests import agreed, rule_of, shown
+from agreement_for_tests import agreed, rule_of, shown
 from test_filter_fuzz import Thing
 
 from predicate_extract import Call, Const, Field, Predicate, Truthy, extract

@@ -369,6 +369,7 @@ def test_what_could_go_on_at_a_node_and_does_not_is_found() -> None:
     stage.outlet.end()
     assert list(checkers.forgotten(host)) == [
         "forgotten: filter 7 at east can go on",
+        "forgotten: filter 7 at east does not rest, and gets no ticks",
         "forgotten: outlet 1 at east has ended",
         "forgotten: outlet 7 at east has ended",
         "forgotten: subscription 9 at east has ended",
