@@ -101,7 +101,9 @@ class EachRunner(FilterRunner):
         own = map(events.__getitem__, rows) if member.only_looks else batch.take(rows).events()
         for row, event in zip(rows, own, strict=True):
             try:
-                answer = function(event.content) if function else _enqueue(each, number, event)
+                answer = (
+                    _enqueue(each, number, event) if function is None else function(event.content)
+                )
                 if answer is True or (answer is not False and truth(answer)):
                     forwarded.append(row)
             except BaseException as error:  # noqa: BLE001 - even SystemExit must not end a broker

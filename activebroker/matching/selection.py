@@ -71,10 +71,6 @@ class Audience:
         self._names: dict[Interest, dict[str, None]] = {}
         self._index: Index[Interest] = Index()
 
-    def __len__(self) -> int:
-        """The number of different interests."""
-        return len(self._names)
-
     def add(self, name: str, interest: Interest) -> None:
         """Note what a subscriber wants from now on."""
         if self._interests.get(name) == interest:
@@ -99,7 +95,7 @@ class Audience:
         for interest, selected in self._index.select(chunk.batch, shared).items():
             part = chunk if interest == EVERYTHING else _part(chunk, interest, selected)
             if part is not None and (
-                interest.onward != EVERYTHING.onward or not interest.predicate
+                interest.onward != EVERYTHING.onward or interest.predicate is None
             ):
                 part = select(part, interest)
             if part is not None:
