@@ -9,6 +9,7 @@ from functools import partial
 
 from activebroker.core.errors import InvalidFilter, MissingExtra, UnknownPlace, with_extra
 from activebroker.fabric import Fabric
+from activebroker.protocol.specs import DIRECT
 from ray_deploy.placement import Placement, host_of
 from ray_deploy.scaling import Scaling
 
@@ -25,7 +26,7 @@ class RayFabric(Fabric):
     serves, else RAY_ADDRESS, else a cluster that runs on this machine; else a local one is
     started. What a fabric connected or started ends with the last fabric that uses it.
     `key` is the fabric's key; a new one by default. `reconnect`: as of `connect`; the fabric ends
-    when its first broker does, and then that is raised.
+    when its first broker does, and then that is raised. `routing`: as of `Fabric`.
 
     Raises Unreachable, AccessDenied, UnknownPlace, MissingExtra.
     """
@@ -37,6 +38,7 @@ class RayFabric(Fabric):
         address: str | None = None,
         key: str | None = None,
         reconnect: bool = True,
+        routing: str = DIRECT,
     ) -> None:
         try:
             from ray_deploy.host import RayHost
@@ -54,7 +56,7 @@ class RayFabric(Fabric):
         )
         if not places:
             raise InvalidFilter("A RayFabric needs the name of at least one broker.")
-        self._ray = RayHost(places, address, key)
+        self._ray = RayHost(places, address, key, routing)
         super().__init__(host=self._ray, reconnect=reconnect)
 
     def start_broker(self, name: str, placement: Placement | None = None) -> None:

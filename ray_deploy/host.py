@@ -28,6 +28,8 @@ from activebroker.core.errors import (
 from activebroker.fabric import JoinedHost, serve
 from activebroker.fabric.hosting import OnFailures, step_down
 from activebroker.fabric.keys import signing_key
+from activebroker.protocol.specs import DIRECT
+from activebroker.routing.policies import check_policy
 from activebroker.runtime import Runtime, Succession
 from activebroker.transport import generate_key
 from ray_deploy import session
@@ -48,10 +50,12 @@ class BrokerActor:
     this constructor is all that runs.
     """
 
-    def __init__(self, name: str, key: str, first: str) -> None:
+    def __init__(self, name: str, key: str, first: str, zone: str, routing: str) -> None:
         self._name = name
         self._key = key
         self._first = first
+        self._zone = zone
+        self._routing = routing
         self._runtime: Runtime | None = None
         self._stopped = threading.Event()
         if ray.get_runtime_context().was_current_actor_reconstructed:
@@ -61,7 +65,13 @@ class BrokerActor:
         """Listen, and return where."""
         listen = f"tcp://{ray.util.get_node_ip_address()}:*"
         self._runtime = serve(
-            self._name, listen, self._key, join_address=join_address, replace=replace
+            self._name,
+            listen,
+            self._key,
+            join_address=join_address,
+            replace=replace,
+            zone=self._zone,
+            routing=self._routing,
         )
         threading.Thread(target=self._keep, args=(self._runtime,), daemon=True).start()
         return self.address()
@@ -108,8 +118,14 @@ class RayHost:
     local one that is started now and ends with the fabric."""
 
     def __init__(
-        self, brokers: Mapping[str, Placement], address: str | None, key: str | None
+        self,
+        brokers: Mapping[str, Placement],
+        address: str | None,
+        key: str | None,
+        routing: str = DIRECT,
     ) -> None:
+        check_policy(routing)
+        self._routing = routing
         self.key = key or generate_key()
         self.signing_key = signing_key(self.key)
         self.address = ""
@@ -143,7 +159,7 @@ class RayHost:
         # All processes start at once, which takes a while; the first serves, the others join it.
         first, *others = options
         for name, each in options.items():
-            self._create(name, each)
+            self._create(name, each, self._brokers[name].zone)
         (self.address,) = self._serve([first], None)
         self._serve(others, self.address)
 
@@ -152,7 +168,7 @@ class RayHost:
         if name in self._actors:
             raise NameTaken(f"There is a broker {name!r} already: choose another name.")
         self._check_connected()
-        self._create(name, placement.options(ray.nodes()))
+        self._create(name, placement.options(ray.nodes()), placement.zone)
         try:
             self._serve([name], self.address)
         except ActiveBrokerError:
@@ -208,7 +224,7 @@ class RayHost:
                 "the fabric's brokers with it: make a new RayFabric."
             )
 
-    def _create(self, name: str, options: dict[str, Any]) -> None:
+    def _create(self, name: str, options: dict[str, Any], zone: str) -> None:
         shown = f"{name} (broker {next(self._numbers)} of fabric {self._fabric})"
         if not self._actors:
             self._first = shown
@@ -217,7 +233,7 @@ class RayHost:
             kind = ray.remote(BrokerActor).options(**options, name=shown)
         except ValueError as error:
             raise UnknownPlace(f"Ray takes no such Placement for {name!r}: {error}") from error
-        self._actors[name] = kind.remote(name, self.key, self._first)
+        self._actors[name] = kind.remote(name, self.key, self._first, zone, self._routing)
 
     def _serve(self, names: list[str], join_address: str | None) -> list[str]:
         return self._answers([self._actors[name].serve.remote(join_address) for name in names])

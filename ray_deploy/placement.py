@@ -21,6 +21,8 @@ class Placement:
     `restarts`: how often Ray starts it again when its process or its node dies, by default always.
     It comes back without filters: they have gone on elsewhere, or do so now. The first broker of a
     fabric is never started again: with it the directory is gone.
+
+    `zone` is the broker's zone for routing; it does not choose a node.
     """
 
     node: str | None = None
@@ -29,6 +31,7 @@ class Placement:
     labels: dict[str, str] = field(default_factory=dict)
     cpus: float = 0
     restarts: int = -1
+    zone: str = ""
 
     def options(self, nodes: list[dict[str, Any]]) -> dict[str, Any]:
         """Ray's actor options for this placement, given `ray.nodes()`.

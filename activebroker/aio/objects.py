@@ -217,6 +217,10 @@ class Channel(Wrapper[blocking.Channel]):
         return self.sync.parent
 
     @property
+    def routing(self) -> str:
+        return self.sync.routing
+
+    @property
     def extraction(self) -> Extraction | None:
         return self.sync.extraction
 

@@ -15,6 +15,8 @@ from activebroker.core.errors import Closed, DeadlineExceeded, Unreachable
 from activebroker.directory.deaths import Budget
 from activebroker.fabric import find_key, serve
 from activebroker.fabric.hosting import step_down
+from activebroker.protocol.specs import DIRECT
+from activebroker.routing.policies import POLICIES
 from activebroker.runtime import Runtime
 
 log = logging.getLogger(__name__)
@@ -61,6 +63,17 @@ def broker(
     deaths_in_a_minute: Annotated[
         int, typer.Option(min=1, help="The same, with how many deaths of any cause in a minute.")
     ] = BUDGET.in_a_minute,
+    zone: Annotated[
+        str, typer.Option(help="Where it is, for routing; clients take a broker of their zone.")
+    ] = "",
+    routing: Annotated[
+        str,
+        typer.Option(
+            metavar="POLICY",
+            help=f"Of the first broker: the routing of channels that name none: "
+            f"{', '.join(POLICIES)} or auto.",
+        ),
+    ] = DIRECT,
     key: Annotated[
         str | None,
         typer.Option(
@@ -77,7 +90,16 @@ def broker(
     key = find_key(key, address=listen)
     name = platform.node() if name is None else name
     budget = Budget(deaths_by_one_event, deaths_in_a_minute)
-    node = serve(name, listen, key, join_address=join, replace=replace, budget=budget)
+    node = serve(
+        name,
+        listen,
+        key,
+        join_address=join,
+        replace=replace,
+        budget=budget,
+        zone=zone,
+        routing=routing,
+    )
     try:
         with contextlib.suppress(KeyboardInterrupt):
             typer.echo(_welcome(node.name, node.transport.address or listen))
@@ -89,13 +111,13 @@ def broker(
                 if node.orphaned:
                     log.warning("%s This broker joins anew.", node.orphaned)
                     node.stop()
-                    node = join_anew(name, listen, key, join)
+                    node = join_anew(name, listen, key, join, zone)
         _leave(node)
     finally:
         node.stop()
 
 
-def join_anew(name: str, listen: str, key: str, join: str | None) -> Runtime:
+def join_anew(name: str, listen: str, key: str, join: str | None, zone: str = "") -> Runtime:
     """Start a node that takes the place of one that was lost, as soon as the fabric lets it; but
     not that of a successor: of two, one would always end the other.
 
@@ -104,7 +126,7 @@ def join_anew(name: str, listen: str, key: str, join: str | None) -> Runtime:
     end = time.monotonic() + REJOINING
     while True:
         try:
-            return serve(name, listen, key, join_address=join, again=True)
+            return serve(name, listen, key, join_address=join, again=True, zone=zone)
         except (Unreachable, DeadlineExceeded) as error:
             if time.monotonic() >= end:
                 raise

@@ -7,6 +7,7 @@ import logging
 from activebroker.core.errors import (
     ActiveBrokerError,
     InvalidFilter,
+    InvalidOption,
     InvalidSubscription,
     LogUnavailable,
     NameTaken,
@@ -43,6 +44,7 @@ from activebroker.directory.parts import (
 )
 from activebroker.directory.placing import Placing
 from activebroker.directory.requests import Change
+from activebroker.directory.routing import Routing
 from activebroker.directory.versions import add_version, share_versions
 from activebroker.directory.wiring import Wiring
 from activebroker.protocol.orders import CloseOutlet, OpenOutlet, ReportLog
@@ -57,6 +59,7 @@ from activebroker.protocol.requests import (
     Unsubscribe,
 )
 from activebroker.protocol.specs import LOG, Since
+from activebroker.routing.policies import AUTO, check_policy
 
 log = logging.getLogger(__name__)
 
@@ -71,6 +74,7 @@ class Channels:
         endings: Endings,
         placing: Placing,
         leases: Leases,
+        routing: Routing,
     ) -> None:
         self._context = context
         self._graph = context.graph
@@ -79,8 +83,11 @@ class Channels:
         self._endings = endings
         self._placing = placing
         self._leases = leases
+        self._routing = routing
 
     def open(self, body: OpenChannel) -> Change:
+        if body.routing is not None:
+            check_policy(body.routing)
         channel = self._graph.channels.get(body.name)
         if channel is None or (channel.closed and body.type is not None):
             if body.type is None:
@@ -91,8 +98,14 @@ class Channels:
                     "channel(name, object) for any picklable object."
                 )
             channel = self._graph.channels[body.name] = Root(body.name, body.type)
+            self._routing.adopt(channel, body.routing)
         else:
             channel = channel_named(self._graph, body.name)
+            if body.routing not in (None, AUTO, has := channel.info.routing):
+                raise InvalidOption(
+                    f"Channel {body.name!r} has the routing {has!r}, not {body.routing!r}: open it "
+                    "without routing=, or close it first."
+                )
         if body.type is not None:
             add_version(channel, body.type)
         return channel.info

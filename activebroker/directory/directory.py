@@ -32,6 +32,7 @@ from activebroker.directory.requests import (
     Obstacle,
     RequestQueue,
 )
+from activebroker.directory.routing import Routing
 from activebroker.directory.sharing import Sharing
 from activebroker.directory.stories import Stories
 from activebroker.directory.switching import switch
@@ -41,6 +42,7 @@ from activebroker.protocol.flows import FlowDropped
 from activebroker.protocol.messages import (
     CheckpointTaken,
     FlowRefused,
+    News,
     OutletDrained,
     PeerSuspected,
 )
@@ -68,6 +70,7 @@ from activebroker.protocol.requests import (
     TellStory,
     Unsubscribe,
 )
+from activebroker.protocol.routing import RoutesChanged
 from activebroker.protocol.sharing import JoinHome, ToHome
 from activebroker.protocol.specs import Member
 from derivation.initiator import DeadlinePassed
@@ -93,10 +96,11 @@ class Directory:
             context, wiring, queue, self._checkpoints, self._recoveries
         )
         self._moves = Moves(context, wiring, queue, self._checkpoints, endings)
-        self._trees = Trees(context, queue, self._moves)
+        self.routing = routing = Routing(context)
+        self._trees = Trees(context, queue, self._moves, routing)
         placing = Placing(context, wiring, queue, self._moves, endings, self._recoveries)
-        self._channels = Channels(context, wiring, endings, placing, self._leases)
-        self._membership = Membership(context, queue, endings, self._leases)
+        self._channels = Channels(context, wiring, endings, placing, self._leases, routing)
+        self._membership = Membership(context, queue, endings, self._leases, routing)
 
     def request(self, body: Question | ChangeRequest, done: Done) -> None:
         """Answer a question, or queue a change; `done` gets the result or the error.
@@ -130,6 +134,8 @@ class Directory:
         # A request to give something up is carried out, however late.
         gives_up = isinstance(body, Unsubscribe | CloseSupplier | CloseChannel)
         patience = math.inf if gives_up else PATIENCE
+        if isinstance(body, Subscribe):
+            done = self.routing.expect(body, done)
         submit = partial(self._queue.submit, change, done, self._obstacle(body), patience)
         if isinstance(body, Move):
             self._moves.before_its_turn(body, submit, done)
@@ -176,6 +182,8 @@ class Directory:
         self._sharing.review()
         if self._trees.rested():
             self._grow_trees()
+        if self.routing.coming:
+            self._queue.go_on()
 
     def timer_fired(self, kind: str, name: str) -> None:
         """A timer that was set with this kind and name has run out."""
@@ -200,6 +208,7 @@ class Directory:
             match facts.popleft():
                 case ChangeEnded():
                     self._leases.review()
+                    self.routing.tell_brokers()
                     self._grow_trees()
                 case MoveEnded(planned, finish, late):
                     self._stories.ended(planned, finish)
@@ -209,8 +218,9 @@ class Directory:
         return True
 
     def _grow_trees(self) -> None:
-        for tree, change in list(self._trees.review()):
-            self._queue.submit(change, lambda result, error: None, self._obstacle(tree), math.inf)
+        for root, change in list(self._trees.review()):
+            obstacle = self._obstacle(CloseChannel(root.name))  # it needs the whole channel, too
+            self._queue.submit(change, lambda result, error: None, obstacle, math.inf)
 
     def _obstacle(self, body: ChangeRequest) -> Obstacle:
         """What a request has to wait for: a channel changes only while none of its filters
@@ -222,6 +232,8 @@ class Directory:
                 name = body.name
             if name is None or (channel := self.graph.channels.get(name)) is None:
                 return None
+            if isinstance(body, Subscribe | Unsubscribe) and self.routing.holds_up(body.inlet):
+                return f"The brokers look for routes of channel {name!r}"
             root, family = channel.root, self.graph.family(channel)
             if isinstance(body, Derive):  # with several parents
                 others = (self.graph.channels.get(each) for each, _ in body.branches)
@@ -270,7 +282,7 @@ class Directory:
     def told(
         self,
         source: str,
-        body: CheckpointTaken | OutletDrained | FlowRefused | PeerSuspected | JoinHome | ToHome,
+        body: News,
     ) -> None:
         """Take news from a node. One that has left goes on for a while, and its filters are
         elsewhere by then."""
@@ -288,6 +300,10 @@ class Directory:
                 self._sharing.told(source, body)
             case PeerSuspected():
                 self._membership.judge(source, body)
+            case RoutesChanged():
+                self.routing.reported(source, body)
+                self._grow_trees()
+                self._queue.go_on()
 
     def answered(self, body: Prepared | Refused | Started) -> None:
         """Take an answer of a party to a move."""

@@ -177,6 +177,10 @@ class Graph:
         if own.tree is not None and inlet.makes is None:
             branches = self.branches(channel, own)
             return attach(branches, inlet.node, own.tree.fan_out, own.tree.equal).outlet
+        if isinstance(channel, Root) and channel.routes is not None and inlet.makes is None:
+            path = channel.routes.path(own.node, inlet.node) or ()
+            outlets = [each.outlet for each in self.branches(channel, own)]
+            return next((each for at in reversed(path) for each in outlets if each.node == at), own)
         newcomers = (relay.outlet for relay in relays if relay.newcomers)
         return next(newcomers, None) or own
 

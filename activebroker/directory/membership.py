@@ -20,6 +20,7 @@ from activebroker.directory.endings import Endings
 from activebroker.directory.leases import Leases
 from activebroker.directory.parts import Derived
 from activebroker.directory.requests import Change, RequestQueue
+from activebroker.directory.routing import Routing
 from activebroker.protocol.messages import GRACE, MembersChanged, PeerSuspected
 from activebroker.protocol.orders import ReportNode, StepDown
 from activebroker.protocol.requests import (
@@ -42,7 +43,12 @@ SOON = 3.0
 
 class Membership:
     def __init__(
-        self, context: Context, queue: RequestQueue, endings: Endings, leases: Leases
+        self,
+        context: Context,
+        queue: RequestQueue,
+        endings: Endings,
+        leases: Leases,
+        routing: Routing,
     ) -> None:
         self._context = context
         self._outside = context.outside
@@ -52,9 +58,11 @@ class Membership:
         self._queue = queue
         self._endings = endings
         self._leases = leases
+        self._routing = routing
         self._joining: dict[str, Member] = {}  # processes whose request to join waits
         self._answered: dict[tuple[str, str], float] = {}  # when, by accuser and accused
         self._cut_off: Member | None = None  # the last one that was expelled though it answers
+        self._ranks = [self._me] if context.members[self._me].is_broker else []
 
     # --- names --------------------------------------------------------------------------------
 
@@ -130,6 +138,9 @@ class Membership:
         if self._outside.incarnation(member.name) != member.incarnation:
             raise Unreachable(f"{member.name!r} was lost before its turn came.")
         self._members[member.name] = member
+        if member.is_broker and member.name not in self._ranks:
+            free = (*self._ranks, "").index("")
+            self._ranks[free : free + 1] = [member.name]
         what, where = "broker" if member.is_broker else "process", member.address
         log.info("%s %r joined, at %s", what, member.name, where or "no address")
         self._tell_members()
@@ -179,11 +190,13 @@ class Membership:
         for pair in [pair for pair in self._answered if name in pair]:
             del self._answered[pair]
         if self._members.pop(name, None) is not None:
+            self._ranks = ["" if each == name else each for each in self._ranks]
             self._leases.disown(name)
+            self._routing.lost(name)
             self._tell_members()
 
     def _tell_members(self) -> None:
-        changed = MembersChanged(tuple(self._members.values()))
+        changed = MembersChanged(tuple(self._members.values()), tuple(self._ranks))
         for name in self._members:
             self._context.tell(name, changed)
 

@@ -10,12 +10,14 @@ from dataclasses import KW_ONLY, dataclass, field
 from typing import ClassVar
 
 from activebroker.directory.homes import Home
+from activebroker.directory.routes import Routes
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
 from activebroker.filters.joins import branch_prefix
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.requests import Distribute
 from activebroker.protocol.specs import (
+    DIRECT,
     ChannelInfo,
     Checkpoint,
     FlowSpec,
@@ -169,6 +171,9 @@ class Root(_Channel):
     absent: dict[str, frozenset[str]] = field(default_factory=dict)
     # Of those that have come back: up to here they may publish such events again.
     repeated: Offsets = field(default_factory=dict)
+    routing: str = DIRECT
+    chosen: str = ""  # why, if the fabric has chosen that policy
+    routes: Routes | None = None  # unless it is direct
 
     @property
     def root(self) -> Root:
@@ -176,7 +181,7 @@ class Root(_Channel):
 
     @property
     def info(self) -> ChannelInfo:
-        return ChannelInfo(self.name, self.type, None)
+        return ChannelInfo(self.name, self.type, None, self.routing)
 
     def offsets_at(self, node: str, offsets: Offsets) -> Offsets:
         """The offsets without those of suppliers at other nodes, which may be thousands."""

@@ -29,7 +29,10 @@ def report(context: Context, stories: Stories, done: Done, lacks_broker: bool = 
     members, graph, now = context.members, context.graph, context.now
     nodes: dict[str, NodeStatus] = {}
     status = Status(
-        [MemberStatus(each.name, each.address, each.is_broker) for each in members.values()],
+        [
+            MemberStatus(each.name, each.address, each.is_broker, each.zone)
+            for each in members.values()
+        ],
         [_channel(channel, graph, now) for channel in graph.channels.values()],
         stories.under_way(),
         stories.last_ended(),
@@ -72,7 +75,7 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
         ],
     )
     if isinstance(channel, Root):
-        return told
+        return structs.replace(told, routing=channel.routing, chosen=channel.chosen)
     return structs.replace(
         told,
         parent=next((each.name for each in channel.sources), None),

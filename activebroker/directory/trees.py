@@ -1,5 +1,6 @@
-"""Trees of relays that keep themselves in shape: whenever a branch has too many links, and there is
-a broker to spare, some of them are offloaded (see `shapes.py`)."""
+"""Trees of relays that keep themselves in shape. Subscriptions are offloaded whenever a branch has
+too many links and there is a broker to spare (`shapes.py`); on a routed channel, whenever their
+paths go on to further brokers (`routing.py`)."""
 
 from __future__ import annotations
 
@@ -7,7 +8,6 @@ import logging
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import NamedTuple
 
 from activebroker.core.errors import ActiveBrokerError, InvalidOption
 from activebroker.directory.context import Context
@@ -15,29 +15,26 @@ from activebroker.directory.moves import Moves
 from activebroker.directory.names import broker_named, brokers, channel_named, supplier_named
 from activebroker.directory.parts import Outlet, Root
 from activebroker.directory.requests import Change, RequestQueue
+from activebroker.directory.routing import Growth, Routing
 from activebroker.directory.shapes import equal_share, excess
 from activebroker.protocol.requests import Distribute, Offload
 
 log = logging.getLogger(__name__)
 REST = 2.0  # seconds in which a broker is not asked again after an offload to it has failed
-
-
-class Growth(NamedTuple):
-    """A relay that a tree lacks."""
-
-    below: Outlet
-    broker: str
-    takes: tuple[str, ...]  # the nodes whose subscriptions it serves
+PATIENCE = 30.0  # seconds for each phase of an offload on a routed channel
 
 
 class Trees:
     """The bounds of a tree are at its supplier's outlet, and end with that."""
 
-    def __init__(self, context: Context, queue: RequestQueue, moves: Moves) -> None:
+    def __init__(
+        self, context: Context, queue: RequestQueue, moves: Moves, routing: Routing
+    ) -> None:
         self._context = context
         self._graph = context.graph
         self._queue = queue
         self._moves = moves
+        self._routing = routing
         self._trees: dict[int, tuple[Root, Outlet]] = {}  # by supplier's outlet
         self._growing: set[int] = set()  # those with a change in the queue
         self._rests: dict[str, float] = {}  # by broker: until when
@@ -59,14 +56,14 @@ class Trees:
         if not body.again:
             yield from self._grow(channel.root, own)
 
-    def review(self) -> Iterator[tuple[Distribute, Change]]:
-        """After a change: the changes that let trees grow, each with the bounds of its tree."""
-        for id, (root, own) in list(self._trees.items()):
-            if id not in root.outlets:
-                del self._trees[id]
-            elif own.tree and id not in self._growing and self._lacks(root, own):
-                self._growing.add(id)
-                yield own.tree, self._grow_unasked(root, own)
+    def review(self) -> Iterator[tuple[Root, Change]]:
+        """After a change: the changes that let trees grow, each with its channel."""
+        self._trees = {id: each for id, each in self._trees.items() if id in each[0].outlets}
+        routed = [(root, own) for root in self._routing.stirred() for own in root.outlets.values()]
+        for root, own in (*self._trees.values(), *routed):
+            if own.id not in self._growing and self._lacks(root, own):
+                self._growing.add(own.id)
+                yield root, self._grow_unasked(root, own)
 
     def lack_broker(self) -> bool:
         """Whether a tree would grow if one more broker joined, and cannot now."""
@@ -83,28 +80,35 @@ class Trees:
         """Whether a broker may be asked again, since the last call."""
         before, now = len(self._rests), self._context.now
         self._rests = {broker: until for broker, until in self._rests.items() if now < until}
+        if len(self._rests) < before:
+            self._routing.stir()
         return len(self._rests) < before
 
     def _grow_unasked(self, root: Root, own: Outlet) -> Change:
         self._growing.remove(own.id)
+        self._routing.stir()  # what has changed since the review, and while it grows
         with suppress(ActiveBrokerError):  # it is logged, and tried again
             yield from self._grow(root, own)
 
     def _grow(self, root: Root, own: Outlet) -> Change:
-        while own.tree and (growth := self._lacks(root, own)):
-            tree, (below, broker, takes) = own.tree, growth
-            request = Offload(root.name, tree.supplier, broker, tree.patience, takes)
+        supplier = own.supplier or ""
+        while growth := self._lacks(root, own):
+            below, broker, takes = growth
+            patience = PATIENCE if own.tree is None else own.tree.patience
+            request = Offload(root.name, supplier, broker, patience, takes)
             try:
                 yield from self._moves.hand_over(root, own, below, broker, request)
             except ActiveBrokerError as error:
-                log.warning("the tree of supplier %r cannot grow now: %s", tree.supplier, error)
+                log.warning("the tree of supplier %r cannot grow now: %s", supplier, error)
                 self._rests[broker] = self._context.now + REST
                 raise
             yield from self._queue.catch_up()
 
     def _lacks(self, root: Root, own: Outlet) -> Growth | None:
-        if own.tree is None or own.id not in root.outlets:
+        if own.id not in root.outlets:
             return None
+        if own.tree is None:
+            return self._routing.lacks(root, own, self._rests)
         spare = self._spare(root, own, own.tree)
         found = self._too_full(root, own, own.tree, len(spare)) if spare else None
         return found and Growth(found[0], spare[0], found[1])

@@ -53,7 +53,7 @@ class Channel(Bound):
     `channel.derive(filter)`.
 
     `extraction` is what the analysis found in a derived channel's filter: its predicate, whether
-    that is exact, and why not.
+    that is exact, and why not. `routing` is the channel's policy; a derived one's is "direct".
     """
 
     def __init__(
@@ -62,11 +62,13 @@ class Channel(Bound):
         name: str,
         type: EventType,
         parent: str | None,
+        routing: str,
         extraction: Extraction | None = None,
     ) -> None:
         self.name = name
         self.type = type
         self.parent = parent
+        self.routing = routing
         self.extraction = extraction
         self._membership = membership
         self._derived: tuple[FilterSpec, EventType] | None = None  # set by `derive`
@@ -160,8 +162,10 @@ class Channel(Bound):
         supplier, `{"NYSE": 41}`; of suppliers that are not named, all events come. What is in the
         log comes first, and then, without a gap or a repetition, what is published. With `until`,
         a position, or without `follow`, which stands for the position that the log has now,
-        iteration ends there; from one position until another, all events have to be left. With
-        `where`, a predicate or its text, events for which it is false stay at the log's broker.
+        iteration ends there; from one position until another, all events have to be left.
+
+        With `where`, a predicate or its text, events for which it is false stay at their supplier,
+        or at the log's broker. Those for which it raises, as `price > 100` does for None, come.
 
         With a callback, a thread calls it for each event; otherwise iterate over the subscription.
         `timeout`: see Subscription.
@@ -178,11 +182,8 @@ class Channel(Bound):
         Raises InvalidSubscription, UnknownField, Closed; iteration raises NotInLog if the events
         that come next are no longer kept.
         """
-        if since is None and (until is not None or not follow or where is not None):
-            raise InvalidSubscription(
-                "until, follow and where are about a log: give since, too. To select from what is "
-                "published, derive a channel."
-            )
+        if since is None and (until is not None or not follow):
+            raise InvalidSubscription("until and follow are about a log: give since, too.")
         start = None if since is None else place(since, until)
         if start is not None and until is None and not follow:
             start = structs.replace(start, until=self.positions().stop)

@@ -25,6 +25,8 @@ from activebroker.fabric.hosting import EmbeddedHost, Host, JoinedHost
 from activebroker.fabric.joining import derive_from
 from activebroker.fabric.membership import PATIENCE, Membership
 from activebroker.protocol.requests import OpenChannel, TellStory
+from activebroker.protocol.specs import DIRECT
+from activebroker.routing.policies import check_policy
 from activebroker.spark import SparkPlace
 from derivation.balance import Balance, Policy
 
@@ -41,7 +43,7 @@ class Fabric(Closing, Bound):
 
     `brokers` are names of places where filters can run; in an embedded fabric each is a thread.
     `lease` is how many seconds a channel derived here lives without this process and without
-    consumers.
+    consumers. `routing` is the policy of channels that name none; see `channel`.
     """
 
     def __init__(
@@ -51,8 +53,9 @@ class Fabric(Closing, Bound):
         host: Host | None = None,
         lease: float = LEASE,
         reconnect: bool = False,
+        routing: str = DIRECT,
     ) -> None:
-        self._membership = Membership(host or EmbeddedHost(brokers), lease, reconnect)
+        self._membership = Membership(host or EmbeddedHost(brokers, routing), lease, reconnect)
         self._policies: list[Closing] = []  # threads that change the fabric by themselves
         atexit.register(self.close)
 
@@ -66,20 +69,29 @@ class Fabric(Closing, Bound):
         """The address for `connect(address, key)`; None for an embedded fabric."""
         return self._membership.address
 
-    def channel(self, name: str, type: type | pa.Schema | None = None) -> Channel:
+    def channel(
+        self, name: str, type: type | pa.Schema | None = None, *, routing: str | None = None
+    ) -> Channel:
         """Open a channel; it is created with the first type given.
 
         `type` is a dataclass, a `pyarrow.Schema`, or `object` for any picklable content. Without it
         the channel must exist. Processes may have different versions of a class, if all fields that
         these do not share have defaults; events come with the fields of the reader's version.
 
-        Raises UnknownChannel, ChannelTypeConflict, EventTypeError, Closed.
+        `routing` says how events get from suppliers to subscriptions: "direct", or from broker to
+        broker by "hierarchical", "rendezvous", "ring_tree" or "zones"; "auto" chooses by the
+        brokers that there are now. It is set when the channel is created, by default as the
+        fabric's. See docs/routing.md.
+
+        Raises UnknownChannel, ChannelTypeConflict, EventTypeError, InvalidOption, Closed.
         """
+        if routing is not None:
+            check_policy(routing)
         event_type: EventType | None = None
         if type is not None:
             event_type = type_of(type)
             self._membership.register(event_type)
-        opening = OpenChannel(name, None if event_type is None else describe(event_type))
+        opening = OpenChannel(name, None if event_type is None else describe(event_type), routing)
         channel = Channel(self._membership, *self._membership.open_channel(opening))
         if event_type is not None and event_type != channel.type:
             channel.type = event_type  # this process's version
@@ -214,13 +226,15 @@ def connect(
     listen: bool = True,
     lease: float = LEASE,
     reconnect: bool = True,
+    zone: str = "",
 ) -> Fabric:
     """Join a running fabric at `tcp://host:port`, the address of any of its brokers.
 
     `key` is the fabric's key; for a fabric on this machine, the default is the user's key file.
     `name` is this process's name in the fabric. With `listen=False` this process dials the others,
     which cannot dial it (a device behind a NAT). `lease` is how many seconds a channel derived here
-    lives without this process and without consumers.
+    lives without this process and without consumers. On routed channels, this process is the client
+    of a broker in its `zone`.
 
     With `reconnect`, this process joins the fabric again when it has lost it (because its broker
     restarts, the network is cut, or the machine sleeps). Until then publishing and iterating wait.
@@ -229,5 +243,5 @@ def connect(
 
     Raises Unreachable, AccessDenied, NameTaken.
     """
-    host = JoinedHost(address, key, name=name, listen=listen)
+    host = JoinedHost(address, key, name=name, listen=listen, zone=zone)
     return Fabric(host=host, lease=lease, reconnect=reconnect)

@@ -16,7 +16,8 @@ from activebroker.filters import Envelope, Payload, Runner
 from activebroker.node.logwriter import LogWriter
 from activebroker.protocol.messages import FailuresReported
 from activebroker.protocol.requests import Join, Leave
-from activebroker.protocol.specs import LOG, Member, StageSpec
+from activebroker.protocol.specs import DIRECT, LOG, Member, StageSpec
+from activebroker.routing.policies import check_policy
 from activebroker.runtime import (
     MakeRunner,
     Runtime,
@@ -69,7 +70,9 @@ class Host(Protocol):
 class EmbeddedHost:
     """A fabric in this process: no sockets, no server. This process's node has the directory."""
 
-    def __init__(self, brokers: Iterable[str]) -> None:
+    def __init__(self, brokers: Iterable[str], routing: str = DIRECT) -> None:
+        check_policy(routing)
+        self._routing = routing
         self.signing_key = secrets.token_bytes(32)
         self.address: None = None
         self.key: None = None
@@ -88,7 +91,7 @@ class EmbeddedHost:
         for broker in self._names:
             started = self._start(hub, broker, LOCAL, is_broker=True)
             self._brokers.append(started)
-            join(started, broker, f"local://{broker}", is_broker=True)
+            join(started, Member(broker, f"local://{broker}", True, 1))
         return runtime
 
     def close(self) -> None:
@@ -105,7 +108,7 @@ class EmbeddedHost:
         on_failures: OnFailures = lambda report: None,
     ) -> Runtime:
         return Runtime(
-            Member(name, f"local://{name}", is_broker, 1),
+            Member(name, f"local://{name}", is_broker, 1, routing=self._routing),
             LocalTransport(name, hub),
             directory=directory,
             key=self.signing_key,
@@ -121,7 +124,13 @@ class JoinedHost:
     """
 
     def __init__(
-        self, address: str, key: str | None, *, name: str | None = None, listen: bool = True
+        self,
+        address: str,
+        key: str | None,
+        *,
+        name: str | None = None,
+        listen: bool = True,
+        zone: str = "",
     ) -> None:
         self.address = address
         self.key: str = find_key(key, address=address)
@@ -130,6 +139,7 @@ class JoinedHost:
             check_text(name, "this process's name")
         self._name = name or f"client-{secrets.token_hex(4)}"
         self._listen = listen
+        self._zone = check_zone(zone)
 
     def open(self, on_failures: OnFailures, succession: Succession | None = None) -> Runtime:
         listen = f"tcp://{local_host(self.address)}:*" if self._listen else None
@@ -139,6 +149,7 @@ class JoinedHost:
             self.address,
             listen,
             is_broker=False,
+            zone=self._zone,
             on_failures=on_failures,
             succession=succession,
         )
@@ -156,6 +167,8 @@ def serve(
     replace: bool = False,
     again: bool = False,
     budget: Budget = Budget(),  # noqa: B008 - a frozen value
+    zone: str = "",
+    routing: str = DIRECT,
 ) -> Runtime:
     """Start a broker that listens at `listen`; its address is `runtime.transport.address`.
 
@@ -166,21 +179,24 @@ def serve(
     does so even if that one answers, which is taken for lost. With `again`, which says that this
     process had the name before, the other one has more time to answer.
 
-    `budget` is for recovery in the fabric; the first broker's counts.
+    `budget` is for recovery in the fabric, and `routing` is the policy of channels that name none;
+    the first broker's count. `zone` says where the broker is, for routing.
 
-    Raises Unreachable, AccessDenied, NameTaken.
+    Raises Unreachable, AccessDenied, NameTaken, InvalidOption.
     """
     check_name(name)
+    check_zone(zone)
+    check_policy(routing)
     if join_address is not None:
         return join_fabric(
-            name, key, join_address, listen, is_broker=True, replace=replace, again=again
+            name, key, join_address, listen, is_broker=True, zone=zone, replace=replace, again=again
         )
     transport = ZeroMQTransport(name, key, listen)
     assert transport.address is not None
     transport.address = _advertised(transport.address)
     transport.hello = Hello(name, name, transport.address)
     runtime = Runtime(
-        Member(name, transport.address, True, _incarnation()),
+        Member(name, transport.address, True, _incarnation(), zone, routing),
         transport,
         directory=None,
         key=signing_key(key),
@@ -198,6 +214,7 @@ def join_fabric(
     listen: str | None,
     *,
     is_broker: bool,
+    zone: str = "",
     replace: bool = False,
     again: bool = False,
     on_failures: OnFailures = lambda report: None,
@@ -214,9 +231,9 @@ def join_fabric(
     transport = ZeroMQTransport(name, key, listen, own)
     if transport.address is not None:
         transport.address = _advertised(transport.address)
-    incarnation = _incarnation()
+    member = Member(name, transport.address, is_broker, _incarnation(), zone)
     runtime = Runtime(
-        Member(name, transport.address, is_broker, incarnation),
+        member,
         transport,
         directory=hello.directory,
         directory_address=hello.directory_address,
@@ -227,7 +244,7 @@ def join_fabric(
     )
     transport.claimed = runtime.claim
     try:
-        join(runtime, name, transport.address, is_broker=is_broker, incarnation=incarnation)
+        join(runtime, member)
     except ActiveBrokerError:
         runtime.stop()
         raise
@@ -250,10 +267,15 @@ def check_name(name: str) -> None:
         )
 
 
-def join(
-    runtime: Runtime, name: str, address: str | None, *, is_broker: bool, incarnation: int = 1
-) -> None:
-    runtime.request(Join(Member(name, address, is_broker, incarnation)), JOINING)
+def check_zone(zone: str) -> str:
+    """Raise InvalidName for a bad name of a zone."""
+    if zone != "":
+        check_text(zone, "zone")
+    return zone
+
+
+def join(runtime: Runtime, member: Member) -> None:
+    runtime.request(Join(member), JOINING)
 
 
 def leave(runtime: Runtime, patience: float) -> None:

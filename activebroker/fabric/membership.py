@@ -72,6 +72,7 @@ class Described(NamedTuple):
     name: str
     type: EventType
     parent: str | None
+    routing: str
 
 
 class Membership:
@@ -174,7 +175,7 @@ class Membership:
     def open_channel(self, body: OpenChannel) -> Described:
         def open_channel() -> Described:
             described = self._described(self.request(body))
-            self._program.opened(body)
+            self._program.opened(structs.replace(body, routing=described.routing))
             return described
 
         return self.steadily(open_channel)
@@ -189,7 +190,9 @@ class Membership:
 
     def _described(self, info: ChannelInfo) -> Described:
         self._program.knows(info.name, info.parent)
-        return Described(info.name, self._runtime.registry.resolve(info.type), info.parent)
+        return Described(
+            info.name, self._runtime.registry.resolve(info.type), info.parent, info.routing
+        )
 
     def derive_elsewhere(self, body: Move | Offload | Distribute) -> None:
         """Ask for a move or an offload; copying ahead and each of the two phases may take the

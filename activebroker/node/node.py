@@ -78,6 +78,7 @@ from activebroker.node.links.calls import Calls
 from activebroker.node.links.peers import Peers
 from activebroker.node.moves import Moves
 from activebroker.node.orders import Orders
+from activebroker.node.routers import Routers
 from activebroker.protocol.blocks import Block, BlocksHeld, FetchBlock, HoldBlocks
 from activebroker.protocol.flows import (
     Acknowledged,
@@ -98,20 +99,19 @@ from activebroker.protocol.messages import (
     Call,
     CallBody,
     CheckpointStored,
-    CheckpointTaken,
     ExpectFlow,
     Expelled,
     FailuresReported,
-    FlowRefused,
     Greet,
     Heard,
     MembersChanged,
-    OutletDrained,
+    News,
     PeerSuspected,
 )
 from activebroker.protocol.orders import Order
 from activebroker.protocol.requests import Join
-from activebroker.protocol.sharing import FromHome, JoinHome, ToHome
+from activebroker.protocol.routing import ClientsChanged, ToRouter
+from activebroker.protocol.sharing import FromHome
 from activebroker.protocol.specs import UNPLACED, Member
 from derivation.protocol import Prepared, Refused, Started
 
@@ -158,6 +158,7 @@ class Node:
         self.departing = Departing(
             self.plane, self.outlets, self.inlets, self.stages, self.peers, before
         )
+        self.routers = Routers(context, self.peers)
         self.directory: Directory | None = None
         if directory == me.name:
             outside = Outside(
@@ -315,10 +316,17 @@ class Node:
             case Prepared() | Refused() | Started():
                 if self.directory is not None:
                     self.directory.answered(body)
-            case MembersChanged() | ExpectFlow() | Greet() if source != self._context.directory:
+            case MembersChanged() | ExpectFlow() | Greet() | ClientsChanged() if (
+                source != self._context.directory
+            ):
                 raise ProtocolError(f"{source!r} sent {body!r}, which only the directory says.")
-            case MembersChanged(members):
+            case MembersChanged(members, ranks):
                 self._members_changed(members)
+                self.routers.members_changed(ranks)
+            case ClientsChanged():
+                self.routers.clients_changed(body)
+            case ToRouter():
+                self.routers.receive(source, body)
             case ExpectFlow(spec, recovers):
                 self.inlets.expect(spec, recovers)
                 self.peers.greet(spec.source, self._context.now)
@@ -326,14 +334,7 @@ class Node:
                 self.peers.greet(peer, self._context.now)
             case FailuresReported():
                 self._context.effects.append(ShowFailures(body))
-            case (
-                CheckpointTaken()
-                | OutletDrained()
-                | FlowRefused()
-                | PeerSuspected()
-                | JoinHome()
-                | ToHome()
-            ):
+            case _ if isinstance(body, News):
                 if self.directory is not None:
                     self.directory.told(source, body)
             case Heard():

@@ -52,6 +52,7 @@ from activebroker.protocol.requests import (
     ReadShared,
     ReportStatus,
 )
+from activebroker.protocol.routing import ClientsChanged, RoutesChanged, ToRouter
 from activebroker.protocol.sharing import FromHome, JoinHome, ToHome
 from activebroker.protocol.specs import (
     ChannelInfo,
@@ -123,6 +124,7 @@ class MembersChanged(Message, frozen=True):
     """Directory to all: the fabric's members now."""
 
     members: tuple[Member, ...]
+    ranks: tuple[str, ...] = ()  # the names of the brokers by their ranks; "" where one has gone
 
 
 class Greet(Message, frozen=True):
@@ -228,6 +230,17 @@ class Expelled(Message, frozen=True):
     """The receiver was taken for lost and is no longer a member. Outside the sequence of frames."""
 
 
+# What the directory is told, and does not answer.
+News = (
+    CheckpointTaken
+    | OutletDrained
+    | FlowRefused
+    | PeerSuspected
+    | JoinHome
+    | ToHome
+    | RoutesChanged
+)
+
 Body = (
     FlowOpened
     | Events
@@ -264,6 +277,9 @@ Body = (
     | OutletDrained
     | FlowRefused
     | PeerSuspected
+    | ClientsChanged
+    | ToRouter
+    | RoutesChanged
     | Greet
     | ExpectFlow
     | Heard

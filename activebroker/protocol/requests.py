@@ -38,11 +38,12 @@ class Dismiss(Message, frozen=True):
     name: str
 
 
-class OpenChannel(Message, frozen=True):
+class OpenChannel(Message, frozen=True, omit_defaults=True):
     """Open a channel, or make it."""
 
     name: str
     type: TypeDescription | None  # None: only open it, with the type that it has
+    routing: str | None = None  # None: the policy that it has, or the fabric's
 
 
 class CloseChannel(Message, frozen=True):

@@ -14,24 +14,28 @@ from derivation.protocol import State
 
 NOWHERE: Offset = (-1, 0)  # before the first event of any stream
 UNPLACED = ""  # instead of a node's name: the place of a filter that waits for one
+DIRECT = "direct"  # the routing policy in which every outlet feeds its subscribers itself
 LOG = "log"  # the engine of the stage that keeps a channel's events on disk
 
 
-class Member(msgspec.Struct, frozen=True):
+class Member(msgspec.Struct, frozen=True, omit_defaults=True):
     """A node of the fabric."""
 
     name: str
     address: str | None  # None if it cannot be dialled
     is_broker: bool
     incarnation: int
+    zone: str = ""
+    routing: str = DIRECT  # of the node with the directory: the policy of channels that name none
 
 
-class ChannelInfo(msgspec.Struct, frozen=True):
+class ChannelInfo(msgspec.Struct, frozen=True, omit_defaults=True):
     """How the directory describes a channel."""
 
     name: str
     type: TypeDescription
     parent: str | None
+    routing: str = DIRECT
 
 
 class LogSpec(msgspec.Struct, frozen=True):

@@ -75,6 +75,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
     name: str
     address: str | None
     broker: bool
+    zone: str = ""
 
 
 class StagePlace(msgspec.Struct, frozen=True):
@@ -116,6 +117,8 @@ class ChannelStatus(msgspec.Struct, frozen=True):
     consumers: int = 0
     stages: list[StagePlace] = []
     relays: list[RelayStatus] = []
+    routing: str = "direct"
+    chosen: str = ""  # why, if the fabric has chosen that policy
 
 
 class MoveStatus(msgspec.Struct, frozen=True):

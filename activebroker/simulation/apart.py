@@ -32,6 +32,8 @@ STATELESS = (1, 5)  # of the filters that are derived: one that is exact, and on
 # Seeds from 1, 2, 3 and 4 times this on all have one kind of filter: with several parents, and with
 # an eventual, a sequential and a leased object.
 AIMED = 1_000_000_000
+# Those from 5 to 8 times this on have routed channels.
+ROUTED = {5: "hierarchical", 6: "rendezvous", 7: "ring_tree", 8: "zones"}
 Drawn = tuple[tuple[Step, ...], tuple[Fault, ...]]
 
 
@@ -44,6 +46,24 @@ def vary(scenario: Scenario) -> Scenario:
             replace(scenario, options=replace(scenario.options, roots=2 if kind == 1 else 1)),
             kind - 1,
         )
+    if (policy := ROUTED.get(kind)) is not None:
+        return routed(random.Random(f"routed {scenario.seed}"), scenario, policy)
+    return _of_any_kind(scenario)
+
+
+def routed(rng: random.Random, scenario: Scenario, policy: str) -> Scenario:
+    """A scenario whose channels are routed; mostly one with many subscriptions."""
+    if rng.random() < 0.6:
+        scenario = with_a_tree(rng, scenario)
+        asked = ("distribute", "offload") if rng.random() < 0.85 else ()
+        scenario = replace(scenario, steps=tuple(s for s in scenario.steps if s.do not in asked))
+    else:
+        scenario = _of_any_kind(scenario)
+    options = replace(scenario.options, routing=policy, zones=rng.choice((1, 2, 2, 3)))
+    return replace(scenario, options=options)
+
+
+def _of_any_kind(scenario: Scenario) -> Scenario:
     plain, scenario = scenario, _vary(scenario)
     rng = random.Random(f"chained {scenario.seed}")
     if (scenario.steps, scenario.faults) == (plain.steps, plain.faults) and rng.random() < 0.3:

@@ -145,6 +145,7 @@ def leftovers(node: Node) -> dict[str, object]:
         "blocks": plane.blocks.here,
         "holds on blocks": plane.blocks.holds,
         "copying": node.stages.keeping.copying,
+        "routes": {} if node.orphaned else node.routers.routes,
     }
     if node.directory is not None:
         graph = node.directory.graph
@@ -152,6 +153,8 @@ def leftovers(node: Node) -> dict[str, object]:
         left["recoveries that wait"] = node.directory._recoveries._waiting
         left["recoveries remembered"] = node.directory._recoveries._records
         left["replicas"] = node.directory._sharing.homes
+        left["routes in the picture"] = node.directory.routing.routes
+        left["subscriptions that wait"] = node.directory.routing.coming
         left["flows in the picture"] = graph.flows
         left["relays in the picture"] = graph.relays
         for channel in graph.channels.values():

@@ -78,6 +78,8 @@ class Options:
     supervised: float = 0.0  # seconds until a broker that a filter has killed starts again
     noticed: float = 0.0  # seconds until the directory hears of a death; 0: of none
     block: int = 0  # bytes of the blocks of states, so that small ones count as large; 0: as usual
+    routing: str = "direct"  # the policy of all channels
+    zones: int = 1  # over which the hosts are spread, in turn
 
     @property
     def brief(self) -> float:

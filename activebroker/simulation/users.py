@@ -170,7 +170,7 @@ class Users:
     def open_roots(self) -> None:
         for name in ("x", "y")[: self.options.roots]:
             self.ask("opens", self.world.hosts[HUB], OpenChannel(name, describe(ITEM)))
-            self.channels.append(Channel(name, Content()))
+            self.channels.append(Channel(name, Content(), relayed=self.options.routing != "direct"))
         self.world.settle()
 
     def do(self, step: Step, _: object = None) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 import simpy
+from msgspec import structs
 from simpy.events import Event
 
 from activebroker.node import effects as fx
@@ -71,9 +72,10 @@ class World(Surroundings):
         self.homes: dict[str, None] = {}  # brokers with a log, which always come back
         self.ended: list[Host] = []  # processes that ended when they were told that they are lost
         self.hosts: dict[str, Host] = {}
-        for name in (HUB, *names):
+        for number, name in enumerate((HUB, *names)):
             address = None if name in tuple(undialable) else name
-            member = Member(name, address, name in (HUB, *brokers), 1)
+            zone = "z" * (number % options.zones)
+            member = Member(name, address, name in (HUB, *brokers), 1, zone, options.routing)
             again = options.rejoining and not member.is_broker
             self.hosts[name] = Host(self, member, NOTHING if again else None)
         self.inspect: Callable[[Host], Iterable[str]] | None = None
@@ -232,7 +234,7 @@ class World(Surroundings):
         old = self.hosts[name].member
         self.network.forget(name)
         self.note("fault", name, "restart")
-        member = Member(name, old.address, old.is_broker, old.incarnation + 1)
+        member = structs.replace(old, incarnation=old.incarnation + 1)
         host = self.hosts[name] = Host(self, member, before)
         return host
 

@@ -58,10 +58,12 @@ _PAIRS: dict[tuple[str, str], Callable[[Any, Any], bool]] = {
 
 def covers(wide: Predicate, narrow: Predicate, schema: pa.Schema | None) -> bool:
     """Whether `wide` surely matches every content that `narrow` matches."""
-    return _by_rules(wide, narrow, schema) or Solver([wide, narrow], schema).covers(wide, narrow)
+    return covers_by_rules(wide, narrow, schema) or Solver([wide, narrow], schema).covers(
+        wide, narrow
+    )
 
 
-def _by_rules(wide: Predicate, narrow: Predicate, schema: pa.Schema | None) -> bool:
+def covers_by_rules(wide: Predicate, narrow: Predicate, schema: pa.Schema | None) -> bool:
     if type(wide) is Compare and type(narrow) is Compare:
         a, b = wide.right, narrow.right
         if type(a) is Const and type(b) is Const and type(a.value) is type(b.value) in (int, str):
@@ -70,7 +72,7 @@ def _by_rules(wide: Predicate, narrow: Predicate, schema: pa.Schema | None) -> b
     if narrow == FALSE:
         return True
     if isinstance(narrow, Or):
-        return wide == narrow or all(_by_rules(wide, part, schema) for part in narrow.parts)
+        return wide == narrow or all(covers_by_rules(wide, part, schema) for part in narrow.parts)
     reached = tuple(_reached(narrow.parts, schema)) if isinstance(narrow, And) else ()
     return _covers(wide, narrow, reached, schema)
 
@@ -86,7 +88,7 @@ def _covers(
     if isinstance(wide, Or) and any(_covers(part, narrow, reached, schema) for part in wide.parts):
         return True
     if isinstance(narrow, And):
-        return any(_by_rules(wide, part, schema) for part in reached)
+        return any(covers_by_rules(wide, part, schema) for part in reached)
     of = subject(narrow)
     if of is None or of != subject(wide):
         return False

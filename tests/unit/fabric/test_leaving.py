@@ -45,7 +45,7 @@ class OneOf:
             on_failures=on_failures,
         )
         if self._directory is not None:
-            join(runtime, self._name, f"local://{self._name}", is_broker=True)
+            join(runtime, Member(self._name, f"local://{self._name}", True, 1))
         return runtime
 
     def close(self) -> None:

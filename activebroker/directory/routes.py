@@ -1,0 +1,75 @@
+"""The routes of a channel as its brokers have reported them, and the paths that these make."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from dataclasses import dataclass, field
+
+from activebroker.protocol.routing import Route
+
+Path = tuple[str, ...]  # of brokers
+
+
+@dataclass(slots=True)
+class Routes:
+    """`homes` has the broker of each process; all channels share it."""
+
+    homes: dict[str, str]
+    clients: dict[str, tuple[bool, bool]] = field(default_factory=dict)  # as brokers were told
+    reported: dict[str, tuple[Route, ...]] = field(default_factory=dict)  # by broker
+    version: int = 0
+    _paths: dict[str, dict[str, Path]] = field(default_factory=dict)  # by first and last broker
+
+    def report(self, broker: str, routes: tuple[Route, ...]) -> None:
+        self.reported[broker] = routes
+        if not routes:
+            del self.reported[broker]
+        self.version += 1
+        self._paths.clear()
+
+    def keep(self, brokers: Container[str]) -> None:
+        """Forget the brokers that are gone."""
+        self.clients = {name: each for name, each in self.clients.items() if name in brokers}
+        for name in [each for each in self.reported if each not in brokers]:
+            self.report(name, ())
+
+    def path(self, source: str, target: str) -> Path | None:
+        """The brokers between a supplier's process and a consumer's; None while the routers have
+        not found a way."""
+        if source == target or not self.homes:
+            return ()
+        if (first := self.homes.get(source)) is None:
+            return None
+        if first not in self._paths:
+            self._paths[first] = self._search(first)
+        path = self._paths[first].get(self.homes.get(target, ""))
+        return (
+            None if path is None else tuple(each for each in path if each not in (source, target))
+        )
+
+    def _search(self, first: str) -> dict[str, Path]:
+        """The shortest way to the clients of each broker; if it passes a broker twice, without what
+        is between."""
+        found: dict[str, Path] = {}
+        ways = {(first, ""): (first,)}
+        for broker, lane in (ahead := [(first, "")]):
+            way = ways[broker, lane]
+            for route in self.reported.get(broker, ()):
+                if route.lane != lane:
+                    continue
+                if route.broker is None:
+                    found.setdefault(broker, way)
+                elif (next := (route.broker, route.onward)) not in ways:
+                    before = way[: way.index(route.broker)] if route.broker in way else way
+                    ways[next] = (*before, route.broker)
+                    ahead.append(next)
+        return found
+
+
+def rest_of(path: Path, passed: Container[str]) -> Path:
+    """The part of a path after the last of its brokers that events have passed.
+
+    >>> rest_of(("a", "b", "c"), ["b", "x"])
+    ('c',)
+    """
+    return path[max((n + 1 for n, each in enumerate(path) if each in passed), default=0) :]

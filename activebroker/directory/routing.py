@@ -1,0 +1,175 @@
+"""Channels with a routing policy: each process is the client of one broker, and subscriptions are
+served by relays along the paths that the brokers' routers find.
+
+A subscription begins at the last relay that there is on its path, and is handed down from there,
+one new relay at a time (`trees.py`). So routing has no way of its own to move events, and a path
+that is late, or wrong, costs no event.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Container, Iterator
+from typing import NamedTuple
+
+from activebroker.core.errors import ActiveBrokerError
+from activebroker.directory.context import Context, Done
+from activebroker.directory.parts import Outlet, Root
+from activebroker.directory.routes import Routes, rest_of
+from activebroker.protocol.requests import Subscribe
+from activebroker.protocol.routing import ClientsChanged, RoutesChanged
+from activebroker.protocol.specs import DIRECT
+from activebroker.routing.policies import AUTO, choose
+
+log = logging.getLogger(__name__)
+WAIT = 2.0  # seconds that a new subscription waits for its paths
+
+
+class Growth(NamedTuple):
+    """A relay that a tree lacks."""
+
+    below: Outlet
+    broker: str
+    takes: tuple[str, ...]  # the nodes whose subscriptions it serves
+
+
+class Routing:
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._graph = context.graph
+        self._members = context.members
+        self._homes: dict[str, str] = {}
+        # By policy and channel. They outlive a channel until its routers have heard of its end.
+        self.routes: dict[tuple[str, str], Routes] = {}
+        self._roots: dict[str, Root] = {}
+        self.coming: dict[int, tuple[Subscribe, float]] = {}  # by inlet: waits until when
+        self._reviewed: dict[str, object] = {}  # by channel: all that its trees depend on
+
+    def adopt(self, root: Root, policy: str | None) -> None:
+        """Route a new channel by a policy; None: by the fabric's."""
+        root.routing = policy or self._members[self._context.me].routing
+        if root.routing == AUTO:
+            zones = [each.zone for each in self._members.values() if each.is_broker]
+            root.routing, root.chosen = choose(zones)
+            log.info("channel %r has the routing %r: %s", root.name, root.routing, root.chosen)
+        if root.routing != DIRECT:
+            root.routes = self._routes(root.routing, root.name)
+            self._roots[root.name] = root
+
+    def reported(self, broker: str, body: RoutesChanged) -> None:
+        if self._members[broker].is_broker:
+            self._routes(body.policy, body.channel).report(broker, body.routes)
+            self._drop_unused(body.policy, body.channel)
+
+    def expect(self, body: Subscribe, done: Done) -> Done:
+        """Let the routers look for the paths of a subscription that waits for its turn. Returns
+        what is to be called in place of `done`."""
+        if body.channel not in self._roots or body.since is not None:
+            return done
+
+        def came(result: object, error: ActiveBrokerError | None) -> None:
+            self.coming.pop(body.inlet, None)
+            self.tell_brokers()
+            done(result, error)
+
+        self.coming[body.inlet] = body, self._context.now + WAIT
+        self.tell_brokers()
+        return came
+
+    def holds_up(self, inlet: int) -> bool:
+        """Whether a subscription has to wait for its paths. It does, since later it can only be
+        handed down to new relays, and not over to those that there are."""
+        body, until = self.coming.get(inlet, (None, 0.0))
+        root = None if body is None else self._roots.get(body.channel)
+        if body is None or root is None or root.routes is None or self._context.now >= until:
+            return False
+        return any(root.routes.path(own.node, body.node) is None for own in root.outlets.values())
+
+    def tell_brokers(self) -> None:
+        """Tell the brokers what has changed about their clients."""
+        self._roots = {name: each for name, each in self._roots.items() if not each.closed}
+        if not self.routes:
+            return
+        self._attach()
+        for (policy, name), routes in list(self.routes.items()):
+            root = self._roots.get(name)
+            in_use = root is not None and root.routes is routes
+            before, routes.clients = routes.clients, self._clients(root) if root and in_use else {}
+            for broker in {**before, **routes.clients}:
+                if (now := routes.clients.get(broker, (False, False))) != before.get(broker):
+                    self._context.tell(broker, ClientsChanged(policy, name, *now))
+            self._drop_unused(policy, name)
+
+    def lost(self, node: str) -> None:
+        """A process is no member any more."""
+        for name in [name for name, home in self._homes.items() if node in (name, home)]:
+            del self._homes[name]
+        for routes in self.routes.values():
+            routes.keep(self._members)
+
+    def stirred(self) -> Iterator[Root]:
+        """The channels whose trees may lack a relay, since the last call."""
+        before, self._reviewed = self._reviewed, {}
+        for name, root in self._roots.items():
+            assert root.routes is not None
+            relays = [[*each.stages] for each in self._graph.relays_of(root)]
+            self._reviewed[name] = root.routes.version, [*root.outlets], [*root.inlets], relays
+            if self._reviewed[name] != before.get(name):
+                yield root
+
+    def stir(self) -> None:
+        self._reviewed.clear()
+
+    def lacks(self, root: Root, own: Outlet, resting: Container[str]) -> Growth | None:
+        """The next relay on the paths of a supplier's subscriptions. None before all paths are
+        known: those that share a broker have to be handed over together."""
+        assert root.routes is not None
+        found: Growth | None = None
+        for branch in self._graph.branches(root, own):
+            relay = self._graph.relay_at(branch.outlet)
+            passed = [] if relay is None else [each.at for each in relay.lineage]
+            onward: dict[str, list[str]] = {}
+            for node in branch.movable:
+                if (path := root.routes.path(own.node, node)) is None:
+                    return None
+                if (rest := rest_of(path, passed)) and rest[0] not in resting:
+                    onward.setdefault(rest[0], []).append(node)
+            for broker, nodes in onward.items():
+                if broker in self._members:
+                    found = found or Growth(branch.outlet, broker, tuple(nodes))
+        return found
+
+    # --- inside -------------------------------------------------------------------------------
+
+    def _routes(self, policy: str, channel: str) -> Routes:
+        return self.routes.setdefault((policy, channel), Routes(self._homes))
+
+    def _drop_unused(self, policy: str, channel: str) -> None:
+        routes, root = self.routes[policy, channel], self._roots.get(channel)
+        if not (routes.reported or routes.clients or (root and root.routes is routes)):
+            del self.routes[policy, channel]
+
+    def _attach(self) -> None:
+        """A broker is its own. Another process keeps its broker while that lives; it gets the one
+        of its zone with the fewest clients, of any zone if there is none."""
+        members, homes = self._members, self._homes
+        brokers = [each for each in members.values() if each.is_broker]
+        homes.update((each.name, each.name) for each in brokers)
+        clients = Counter(homes.values())
+        for each in members.values() if brokers else ():
+            if each.name not in homes:
+                near = [one.name for one in brokers if one.zone == each.zone]
+                choice = near or [one.name for one in brokers]
+                home = min(choice, key=lambda name: (clients[name], name == self._context.me))
+                homes[each.name] = home
+                clients[home] += 1
+
+    def _clients(self, root: Root) -> dict[str, tuple[bool, bool]]:
+        """By broker: whether it has suppliers, and subscribers."""
+        nodes = [each.node for each in root.inlets.values() if each.makes is None]
+        nodes += [each.node for each, _ in self.coming.values() if each.channel == root.name]
+        subscribing = {self._homes.get(each): None for each in nodes}
+        supplying = {self._homes.get(each.node): None for each in root.outlets.values()}
+        brokers = filter(None, {**supplying, **subscribing})
+        return {each: (each in supplying, each in subscribing) for each in brokers}

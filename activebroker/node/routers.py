@@ -1,0 +1,133 @@
+"""A broker's routers: one for each policy in use, with the fabric's other brokers as neighbours.
+
+Their messages go over the node's links. Their routes go to the directory, which lays relays along
+them (`directory/routing.py`); the predicates of those relays are the directory's, too, since it has
+to change them in step with the events. So a router is told only that there are clients.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from functools import cache, reduce
+from operator import or_
+
+import msgspec
+
+from activebroker.core.decoding import UNDECODABLE
+from activebroker.core.errors import ProtocolError
+from activebroker.node.context import Context
+from activebroker.node.links.peers import Peers
+from activebroker.protocol.routing import ClientsChanged, Route, RoutesChanged, ToRouter
+from activebroker.routing.policies import POLICIES
+from activebroker.routing.router import Router
+from activebroker.routing.vocabulary import (
+    Advertised,
+    Advertisements,
+    Broker,
+    Carry,
+    Drop,
+    Input,
+    MessageArrived,
+    NeighbourDown,
+    NeighboursUp,
+    Subscribed,
+    Subscriptions,
+    Tell,
+    Withdrawn,
+)
+from derivation.protocol import Message
+
+CLIENTS = ""  # all clients of a broker; no broker has this name
+MOST_EARLY = 100_000  # messages of brokers that the directory has not announced here yet
+
+
+class Routers:
+    def __init__(self, context: Context, peers: Peers) -> None:
+        self._context = context
+        self._peers = peers
+        self._brokers: dict[str, tuple[Broker, int]] = {}  # with their incarnations
+        self._routers: dict[str, Router] = {}  # by policy
+        self.routes: dict[tuple[str, str], Counter[Route]] = {}  # by policy and channel
+        self._early: list[tuple[str, int, str, Message]] = []  # (sender, incarnation, policy, _)
+
+    def members_changed(self, ranks: Sequence[str]) -> None:
+        """The node has new members; `ranks`: see `MembersChanged`."""
+        members, before = self._peers.members, self._brokers
+        self._brokers = {
+            name: (Broker(name, rank, members[name].zone), members[name].incarnation)
+            for rank, name in enumerate(ranks)
+            if name in members
+        }
+        gone = [name for name, each in before.items() if self._brokers.get(name) != each]
+        new = tuple(each[0] for name, each in self._brokers.items() if before.get(name) != each)
+        for policy in self._routers:
+            for name in gone:
+                self._give(policy, NeighbourDown(name))
+            if new:
+                self._give(policy, NeighboursUp(new))
+        early, self._early = self._early, []
+        for each in early:
+            self._arrived(*each)
+
+    def clients_changed(self, body: ClientsChanged) -> None:
+        """Raises ProtocolError for a policy that this release does not have."""
+        _decoder(body.policy)
+        for there, kind in (body.supplies, Advertised), (body.subscribes, Subscribed):
+            said = kind(CLIENTS, body.channel)
+            self._give(body.policy, said if there else Withdrawn(said))
+
+    def receive(self, source: str, body: ToRouter) -> None:
+        """Raises ProtocolError for what is no message of a policy."""
+        try:
+            message = _decoder(body.policy).decode(body.message)
+        except UNDECODABLE as error:
+            raise ProtocolError(
+                f"{source!r} sent no message of {body.policy!r}: {error}"
+            ) from error
+        if len(self._early) >= MOST_EARLY and source not in self._brokers:
+            raise ProtocolError(f"{source!r} is no broker, and sends messages of a router.")
+        if body.incarnation == self._peers.me.incarnation:
+            self._arrived(source, self._peers.incarnation(source), body.policy, message)
+
+    def _arrived(self, sender: str, incarnation: int, policy: str, message: Message) -> None:
+        known = self._brokers.get(sender)
+        if known is not None and known[1] == incarnation and self._context.here in self._brokers:
+            self._give(policy, MessageArrived(sender, message))
+        elif self._peers.incarnation(sender) == incarnation:  # else it is lost by now
+            self._early.append((sender, incarnation, policy, message))
+
+    def _give(self, policy: str, input: Input) -> None:
+        if (me := self._brokers.get(self._context.here)) is None:
+            return  # it is no broker, or has left
+        if policy not in self._routers:
+            self._routers[policy] = POLICIES[policy](me[0])
+            self._give(policy, NeighboursUp(tuple(each for each, _ in self._brokers.values())))
+        changed: dict[str, None] = {}
+        # No `Watch` is needed: the directory watches all brokers.
+        for effect in self._routers[policy].handle(input):
+            match effect:
+                case Tell(to, message) if to in self._brokers:
+                    told = ToRouter(policy, self._brokers[to][1], msgspec.msgpack.encode(message))
+                    self._context.send(to, told, ())
+                case (Carry() as carry) | Drop(carry):
+                    (channel, lane), (to, onward) = carry.key, carry.hop
+                    route = Route(lane, None) if onward is None else Route(lane, to, onward.lane)
+                    counts = self.routes.setdefault((policy, channel), Counter())
+                    counts[route] += 1 if effect is carry else -1
+                    changed[channel] = None
+        for channel in changed:
+            routes = self.routes[policy, channel] = +self.routes[policy, channel]
+            if not routes:
+                del self.routes[policy, channel]
+            self._context.send(
+                self._context.directory, RoutesChanged(policy, channel, (*routes,)), ()
+            )
+
+
+@cache
+def _decoder(policy: str) -> msgspec.msgpack.Decoder[Message]:
+    if policy not in POLICIES:
+        raise ProtocolError(f"There is no routing policy {policy!r} in this release.")
+    kinds = Subscriptions, Advertisements, *POLICIES[policy].messages
+    return msgspec.msgpack.Decoder(reduce(or_, kinds))

@@ -1,0 +1,1 @@
+"""Routing policies: which broker passes which events to which; see docs/routing.md."""

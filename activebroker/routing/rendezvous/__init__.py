@@ -1,0 +1,1 @@
+"""A tree for each event type, on an overlay like Pastry (Hermes)."""

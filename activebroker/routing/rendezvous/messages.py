@@ -1,0 +1,23 @@
+"""How brokers find their places in the overlay."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from derivation.protocol import Message
+
+Names = Annotated[tuple[str, ...], msgspec.Meta(max_length=1024)]  # a full table has 496
+
+
+class Hello(Message, frozen=True):
+    """The sender and its leaves live; it asks whom the receiver knows."""
+
+    leaves: Names
+
+
+class Known(Message, frozen=True):
+    """The answer to `Hello`."""
+
+    brokers: Names

@@ -1,0 +1,1 @@
+"""Rings of subscribers, each the root of a binary tree."""

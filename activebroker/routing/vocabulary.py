@@ -1,0 +1,140 @@
+"""What goes into a router and what comes out of it, whatever its policy."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from activebroker.matching import EVERYTHING, Interest
+from derivation.protocol import Message
+
+
+class Broker(NamedTuple):
+    """A broker as routers know it."""
+
+    name: str
+    rank: int = 0  # the lowest number that no other broker had when it joined
+    zone: str = ""
+
+
+class Key(NamedTuple):
+    """What events are routed by. They enter at their supplier's broker without a lane.
+
+    A lane is a label that a policy gives events on their way, so that what a broker does with an
+    event can depend on how the event has come.
+    """
+
+    topic: str  # the name of an event type, or of a channel
+    lane: str = ""
+
+
+class Hop(NamedTuple):
+    """The other end of a route: a client, or a key at a broker, which may be this broker."""
+
+    neighbour: str
+    key: Key | None = None  # None at a client
+
+
+# --- inputs -----------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class Advertised:
+    """A client of this broker will publish events of a topic that satisfy a predicate."""
+
+    client: str
+    topic: str
+    interest: Interest = EVERYTHING
+
+
+@dataclass(frozen=True, slots=True)
+class Subscribed:
+    """A client of this broker wants the events of a topic that satisfy a predicate."""
+
+    client: str
+    topic: str
+    interest: Interest = EVERYTHING
+
+
+@dataclass(frozen=True, slots=True)
+class Withdrawn:
+    what: Advertised | Subscribed
+
+
+@dataclass(frozen=True, slots=True)
+class NeighboursUp:
+    """These brokers live. `complete`: with them, the router has heard of all that it needs."""
+
+    brokers: tuple[Broker, ...]
+    complete: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class NeighbourDown:
+    """The link to a broker or a client is broken, and with it the lease of all that the two have
+    told each other. A broker that lives gets the same input before any further message."""
+
+    neighbour: str
+
+
+@dataclass(frozen=True, slots=True)
+class MessageArrived:
+    """Messages of one sender arrive once and in order, until its link breaks."""
+
+    sender: str
+    message: Message
+
+
+Input = Advertised | Subscribed | Withdrawn | NeighboursUp | NeighbourDown | MessageArrived
+
+
+# --- effects ----------------------------------------------------------------------------------
+
+
+class Tell(NamedTuple):
+    neighbour: str
+    message: Message
+
+
+class Watch(NamedTuple):
+    """Keep a link to a broker, so that its loss is noticed. `Tell` and `Carry` do that, too."""
+
+    neighbour: str
+
+
+class Carry(NamedTuple):
+    """Pass the events of a key that satisfy a predicate on to a hop, unless they came from there.
+
+    A route may be asked for twice; it ends with as many `Drop`.
+    """
+
+    key: Key
+    hop: Hop
+    interest: Interest = EVERYTHING
+
+
+class Drop(NamedTuple):
+    route: Carry
+
+
+Effect = Tell | Watch | Carry | Drop
+
+
+# --- messages of all policies -----------------------------------------------------------------
+
+
+class Change(Message, frozen=True):
+    """What the sender's key `origin` has for the receiver's `key`, compared with before."""
+
+    key: Key
+    origin: Key
+    added: tuple[Interest, ...] = ()
+    removed: tuple[Interest, ...] = ()
+
+
+class Subscriptions(Change, frozen=True):
+    """The events that the sender wants."""
+
+
+class Advertisements(Change, frozen=True):
+    """The events that the sender can deliver."""

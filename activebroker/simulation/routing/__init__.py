@@ -1,0 +1,2 @@
+"""Bare routers in virtual time, by thousands: seeds with checkers, and the figures of the
+papers."""

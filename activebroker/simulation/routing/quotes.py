@@ -1,0 +1,32 @@
+"""The events and predicates of the simulated clients."""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import NamedTuple
+
+import pyarrow as pa
+
+from activebroker.matching import Interest
+from activebroker.routing.table import Algebra
+from predicate_extract import Predicate
+
+
+class Quote(NamedTuple):
+    symbol: int
+    price: int
+
+
+_ALGEBRA = Algebra(
+    pa.schema([pa.field(each, pa.int64(), nullable=False) for each in Quote._fields])
+)
+
+
+def algebras(topic: str) -> Algebra:
+    """All topics have the same fields."""
+    return _ALGEBRA
+
+
+@cache
+def interest(text: str) -> Interest:
+    return Interest(Predicate.parse(text).to_json())
