@@ -11,25 +11,31 @@ from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Annotated, Any
 
-import msgspec
 import typer
 from rich import box
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeElapsedColumn
 from rich.table import Table
 
+from activebroker.cli import experiments
 from activebroker.cli.console import console
-from activebroker.core.errors import MissingExtra, with_extra
+from activebroker.cli.simulating import (
+    FAILED,
+    SHOWN,
+    check_output,
+    need,
+    show_findings,
+    show_violations,
+    write_json,
+)
 
 if TYPE_CHECKING:
     from activebroker.simulation.outcome import Outcome
-    from activebroker.simulation.pool import Failure, Tally
     from activebroker.simulation.scenario import Scenario
 
-FAILED, INTERRUPTED = 1, 130  # exit codes
+INTERRUPTED = 130  # the exit code
 SEEDS = 1000
 ENDLESS = sys.maxsize // 2
-SHOWN = 20  # seeds of a kind, and lines of a violation
 _KEEP = (
     """(printf '{{"why": "WHAT WAS WRONG", "scenario": '; tr -d '\\n' < {}; echo '}}')"""
     " >> tests/unit/simulation/regressions.jsonl"
@@ -40,7 +46,7 @@ simulate = typer.Typer(name="simulate", add_completion=False, no_args_is_help=Tr
 
 @simulate.callback()
 def _simulate() -> None:
-    """Run the real nodes in virtual time, on a network that fails."""
+    """Run the real nodes, or their routers alone, in virtual time, on a network that fails."""
 
 
 @simulate.command("3pd")
@@ -75,7 +81,7 @@ def third_party_derivation(
     Each seed is a scenario of its own: hosts, suppliers, consumers, moves and faults. The exit code
     is 1 where a consumer saw anything that the contract of a move forbids.
     """
-    _need_simpy()
+    need("simpy")
     single = seed is not None or replay is not None
     if seed is not None and replay is not None:
         raise typer.BadParameter("--seed and --replay exclude each other.")
@@ -83,11 +89,7 @@ def third_party_derivation(
         raise typer.BadParameter("--seeds and --minutes do not go with --seed or --replay.")
     if move is not None and not single:
         raise typer.BadParameter("--move needs --seed or --replay.")
-    for path in (html, as_json):
-        if path is not None and not path.parent.is_dir():
-            raise typer.BadParameter(f"There is no directory {path.parent}.")
-        if path is not None and path.is_dir():
-            raise typer.BadParameter(f"{path} is a directory; expected a file to write.")
+    check_output(html, as_json)
     out = console()
     if single:
         good = _one(out, seed, replay, move, html, as_json)
@@ -98,11 +100,9 @@ def third_party_derivation(
         raise typer.Exit(FAILED)
 
 
-def _need_simpy() -> None:
-    try:
-        import simpy  # noqa: F401
-    except ImportError as error:
-        raise MissingExtra(f"The simulator needs SimPy. {with_extra('simulation')}") from error
+simulate.command()(experiments.routing)
+for _name, (_module, _function, _help) in experiments.EXPERIMENTS.items():
+    simulate.command(_name, help=_help)(experiments.command(_module, _function))
 
 
 # --- one seed -------------------------------------------------------------------------------------
@@ -126,10 +126,10 @@ def _one(
     outcome = run(scenario)
     _tell_story(out, outcome, move, html)
     typer.echo()
-    _show_violations(outcome.violations, limit=None)
+    show_violations(outcome.violations, limit=None)
     typer.echo(f"Seed {scenario.seed}, trace {outcome.trace_hash}: {_verdict(outcome)}")
     if as_json is not None:
-        _write_json(
+        write_json(
             as_json,
             {
                 "scenario": scenario,
@@ -200,7 +200,7 @@ def _many(
     out.print(kinds_table(total.carried))
     if other := of_no_kind(total.carried):
         out.print(f"Not foreseen in kinds.py: {other}", style="red", markup=False)
-    found = _show_findings(total)
+    found = show_findings(total, "3pd --seed")
     typer.echo(
         f"{total.seeds:,} seeds in {spent:.1f} s, {total.seeds / spent:.1f} seeds/s in {jobs} "
         f"processes{', interrupted' if interrupted else ''}: {found}"
@@ -209,7 +209,7 @@ def _many(
     if total.failures and not interrupted:
         shrunk = _explain(out, min(failure.seed for failure in total.failures), html)
     if as_json is not None:
-        _write_json(
+        write_json(
             as_json,
             {
                 "first": seeds.start,
@@ -246,35 +246,6 @@ def _progress(out: Console, seeds: range) -> Iterator[tuple[Progress, TaskID]]:
         yield progress, progress.add_task("seeds", total=known, rate=0.0, failing=0)
 
 
-def _show_findings(total: Tally) -> str:
-    """Print what failed, one seed of each kind in full; return it in a few words."""
-    from activebroker.simulation.shrink import kind
-
-    for death in total.deaths:
-        typer.secho(str(death), fg="red")
-    by_kind: dict[str, list[Failure]] = {}
-    for failure in sorted(total.failures, key=lambda failure: failure.seed):
-        by_kind.setdefault(kind(failure.violations[0]), []).append(failure)
-    for what, failures in by_kind.items():
-        seeds = " ".join(str(each.seed) for each in failures[:SHOWN])
-        more = " ..." if len(failures) > SHOWN else ""
-        typer.secho(f"\n{what}, {len(failures)} seeds: {seeds}{more}", bold=True)
-        typer.echo(f"activebroker simulate 3pd --seed {failures[0].seed}")
-        _show_violations(failures[0].violations, limit=SHOWN)
-    if total.clean:
-        return "the contract is kept."
-    return (
-        f"{len(total.failures)} seeds broke the contract, {len(total.deaths)} worker processes "
-        "were lost."
-    )
-
-
-def _show_violations(violations: tuple[str, ...], limit: int | None) -> None:
-    for violation in violations:
-        shown = violation.splitlines()[:limit]
-        typer.secho("  " + "\n    ".join(shown), fg="red")
-
-
 def _explain(out: Console, seed: int, html: Path | None) -> Scenario:
     """Shrink a failing seed's scenario, keep it in a file, and tell its story."""
     from activebroker.simulation.drawing import draw
@@ -298,7 +269,7 @@ def _explain(out: Console, seed: int, html: Path | None) -> Scenario:
     )
     outcome = run(shrunk)
     _tell_story(out, outcome, None, html)
-    _show_violations(outcome.violations, limit=SHOWN)
+    show_violations(outcome.violations, limit=SHOWN)
     return shrunk
 
 
@@ -316,7 +287,3 @@ def _counts_table(counts: Counter[str]) -> Table:
 
 def _cells(covered: Counter[Any]) -> list[tuple[Any, ...]]:
     return [(*cell, times) for cell, times in sorted(covered.items())]
-
-
-def _write_json(path: Path, result: dict[str, Any]) -> None:
-    path.write_bytes(msgspec.json.format(msgspec.json.encode(result)) + b"\n")

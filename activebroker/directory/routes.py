@@ -51,7 +51,7 @@ class Routes:
         """The shortest way to the clients of each broker; if it passes a broker twice, without what
         is between."""
         found: dict[str, Path] = {}
-        ways = {(first, ""): (first,)}
+        ways: dict[tuple[str, str], Path] = {(first, ""): (first,)}
         for broker, lane in (ahead := [(first, "")]):
             way = ways[broker, lane]
             for route in self.reported.get(broker, ()):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable
+from functools import partial
 
 import simpy
 
@@ -32,7 +33,11 @@ class Links:
     def later(self, after: float, action: Callable[[], object]) -> None:
         callbacks = self.env.timeout(after).callbacks
         assert callbacks is not None
-        callbacks.append(lambda _: action())
+
+        def act(_: object) -> None:
+            action()
+
+        callbacks.append(act)
 
     def reaches(self, one: str, other: str) -> bool:
         living = one in self.brokers and other in self.brokers
@@ -89,7 +94,7 @@ class Links:
             return
         for pair in (one, other), (other, one):
             self._broken[pair] = session
-            self.later(self._random.uniform(*NOTICED), lambda p=pair: self._notice(*p, session))  # type: ignore[misc]
+            self.later(self._random.uniform(*NOTICED), partial(self._notice, *pair, session))
 
     def _notice(self, me: str, other: str, session: int) -> None:
         """An end hears that a session is broken, unless it has gone on to a later one."""
@@ -102,7 +107,7 @@ class Links:
     def _reconnect(self, pairs: Iterable[tuple[str, str]] | None = None) -> None:
         for pair in self._missed if pairs is None else pairs:
             if self.reaches(*pair):
-                self.later(self._random.random(), lambda p=pair: self._found(*p))  # type: ignore[misc]
+                self.later(self._random.random(), partial(self._found, *pair))
 
     def _found(self, me: str, other: str) -> None:
         if (me, other) in self._missed and self.reaches(me, other):

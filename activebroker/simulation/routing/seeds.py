@@ -46,7 +46,7 @@ def simulate(policy: str, seed: int) -> Outcome:
     except Exception:  # noqa: BLE001 - whatever a router raises is what is looked for
         run.violations.append(f"crash: {traceback.format_exc()}")
     counts = run.counts + run.network.told
-    return Outcome(Scenario(seed), tuple(run.violations), (), Counter(), counts, Counter(), "")
+    return Outcome(Scenario(seed), tuple(run.violations), (), counts=counts)
 
 
 def _options(policy: str, rng: random.Random) -> dict[str, Any]:
