@@ -108,6 +108,7 @@ class Flow:
         began: Offsets | None = None,
         log: Since | None = None,
     ) -> FlowSpec:
+        before = self.channel.root.absent.get(self.outlet.supplier or "", ())
         return FlowSpec(
             self.id,
             self.outlet.id,
@@ -124,6 +125,7 @@ class Flow:
             follows,
             began or {},
             self.inlet.log or log,
+            self.inlet.makes is None and self.inlet.subscriber in before,
         )
 
 
@@ -167,7 +169,8 @@ class Root(_Channel):
     recovers: ClassVar[bool] = False
     sequenced: ClassVar[bool] = True
 
-    # By supplier whose process was lost: the subscribers below for which it had selected events.
+    # By supplier whose process was lost: the subscribers below for which it had selected events,
+    # and the subscriptions of its relays.
     absent: dict[str, frozenset[str]] = field(default_factory=dict)
     # Of those that have come back: up to here they may publish such events again.
     repeated: Offsets = field(default_factory=dict)

@@ -63,7 +63,10 @@ class Pushdown:
             below = self._graph.below(root) if suppliers else ()
             served = frozenset(name for each in below for name in each.subscribers)
             for supplier in filter(None, suppliers):
-                root.absent.setdefault(supplier, served)
+                relays = self._graph.relays_of(root, supplier)
+                inlets = (inlet for each in relays for inlet in each.wanting)
+                relayed = (each.subscriber for each in inlets if each.makes is None)
+                root.absent.setdefault(supplier, served.union(relayed))
             while len(root.absent) > MOST_ABSENT:
                 del root.absent[next(iter(root.absent))]
 

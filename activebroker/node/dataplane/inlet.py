@@ -40,6 +40,8 @@ class InFlow:
     supplier: str | None = None  # None if it comes from a filter
     recovers: bool = False  # it comes from a filter that is replaced if it is lost
     repeats: bool = False  # some of its events may be here already
+    # `begins` and `began` of its `FlowOpened`, until they count.
+    start: tuple[Offset | None, Offset | None] = None, None
     begun: bool = True  # False: only the directory's notice of it has come
     lost: bool = False  # its source is gone
     held: list[Item] = field(default_factory=list)
@@ -162,21 +164,16 @@ class Inlet:
             self.leaving.pop(outlet, None)
         flow = self.flows[flow_id] = InFlow(flow_id, source, outlet, set(), supplier, recovers)
         self.direct |= supplier is not None
-        if supplier is not None:
-            goes_on = not self.anew or self.announced.setdefault(supplier, outlet) != outlet
-            if began is not None and (goes_on or begins is None):
-                self._begin(supplier, began)
-            if begins is not None:
-                flow.repeats = True
-                came = self.came.pop(supplier, begins)
-                self._begin(supplier, came if came[0] == begins[0] else begins)
-                if self.received.get(supplier, NOWHERE)[0] != begins[0]:
-                    self.received[supplier] = self.since[supplier]
         for earlier in after:
             if earlier in self._lost:
                 self._break(flow)
             elif earlier not in self._ended:
                 flow.after.add(earlier)
+        flow.start = begins, began
+        # A relay does not know where the stream began for a subscriber that was handed over to it.
+        # The flow that it follows does, and may open later.
+        if not (recovers and flow.after):
+            self._start(flow)
         if follows:  # not those that were made later: they may follow this one
             flow.after |= {
                 each.id
@@ -269,6 +266,21 @@ class Inlet:
             free += self.arrived(flow.id, FlowEnded(flow.id, self.id))
         return free
 
+    def _start(self, flow: InFlow) -> None:
+        """Note where a supplier's stream begins with a flow, and whether events are repeated."""
+        (begins, began), flow.start, supplier = flow.start, (None, None), flow.supplier
+        if supplier is None:
+            return
+        goes_on = not self.anew or self.announced.setdefault(supplier, flow.outlet) != flow.outlet
+        if began is not None and (goes_on or begins is None):
+            self._begin(supplier, began)
+        if begins is not None:
+            flow.repeats = True
+            came = self.came.pop(supplier, begins)
+            self._begin(supplier, came if came[0] == begins[0] else begins)
+            if self.received.get(supplier, NOWHERE)[0] != begins[0]:
+                self.received[supplier] = self.since[supplier]
+
     def _begin(self, supplier: str, at: Offset) -> None:
         """Note where a stream began, unless that is known already."""
         if self.since.get(supplier, NOWHERE)[0] != at[0]:
@@ -322,6 +334,7 @@ class Inlet:
             if ended in flow.after:
                 flow.after.discard(ended)
                 if not flow.after:
+                    self._start(flow)
                     held, flow.held = flow.held, []
                     free += self._pass(flow, held)
         return free

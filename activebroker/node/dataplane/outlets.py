@@ -134,6 +134,7 @@ class Outlets:
         before = {} if outlet is None else dict(outlet.offsets)
         retains = retains or spec.recovers
         tracks = outlet is not None and (retains or outlet.tracks)
+        stage = self._plane.stages.get(spec.outlet)
         opened = FlowOpened(
             spec.id,
             spec.inlet,
@@ -141,7 +142,7 @@ class Outlets:
             spec.after,
             spec.supplier,
             spec.subscriber if tracks else "",
-            (stage := self._plane.stages.get(spec.outlet)) is not None and stage.saving.recovers,
+            stage is not None and stage.saving.recovers,
             spec.follows,
             None if outlet is None else outlet.begins,
             before.get(spec.supplier) if spec.supplier is not None else None,
@@ -160,7 +161,13 @@ class Outlets:
             finished = error is not None or spec.supplier is not None
             end = FlowEnded(spec.id, spec.inlet, finished, error)
             self._carry(OutFlow(spec), end)
-        return before if spec.log is None else {}  # else the subscriber begins before
+        if spec.log is not None:
+            return {}  # the subscriber begins before
+        # A relay that has had no event yet has begun somewhere all the same. One above it, which
+        # takes over when it is recovered, may go back further than that.
+        return (
+            before if stage is None or spec.supplier is None else later(stage.inlet.since, before)
+        )
 
     def _leads_to(self, first: int, last: int) -> bool:
         """Whether events get from one stage to the outlet of another, within this node."""
@@ -180,7 +187,7 @@ class Outlets:
         if outlet is None or spec.supplier is None:
             return None
         if outlet.supplier is not None:
-            return outlet.began(spec.subscriber)
+            return outlet.began(spec.subscriber) or ((outlet.stream, 0) if spec.relayed else None)
         relay = self._plane.stages.get(spec.outlet)  # if nothing has come yet: where it began
         since = relay.inlet.since if relay is not None else {}
         return before.get(spec.supplier, since.get(spec.supplier))
