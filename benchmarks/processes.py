@@ -116,9 +116,11 @@ def workers(preload: Sequence[str] = ()) -> Iterator[Callable[..., Worker]]:
             worker.end()
 
 
-def broker(pipe: Connection, key: str, name: str = "broker", join: str | None = None) -> None:
+def broker(
+    pipe: Connection, key: str, name: str = "broker", join: str | None = None, zone: str = ""
+) -> None:
     """The role of a broker, which says its address; without `join` it keeps the directory."""
-    runtime = serve(name, "tcp://127.0.0.1:*", key, join_address=join)
+    runtime = serve(name, "tcp://127.0.0.1:*", key, join_address=join, zone=zone)
     pipe.send(runtime.transport.address)
     pipe.recv()
     runtime.stop()

@@ -12,7 +12,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Protocol
@@ -38,7 +38,8 @@ class Brokers(Protocol):
 class Plain:
     """Of the command `activebroker broker`."""
 
-    def __init__(self, folder: Path, *names: str) -> None:
+    def __init__(self, folder: Path, *names: str, zones: Mapping[str, str] = {}) -> None:
+        self._zones = zones
         self.key = ab.generate_key()
         self._folder = folder
         self._script = folder / "broker.py"
@@ -84,6 +85,7 @@ class Plain:
 
     def _spawn(self, name: str, *more: str) -> subprocess.Popen[str]:
         arguments = ["broker", "--listen", "tcp://127.0.0.1:*", "--name", name, *more]
+        arguments += ["--zone", self._zones.get(name, "")]
         with Path(self._folder, f"{name}.log").open("a") as log:
             self._running[name] = subprocess.Popen(
                 [sys.executable, self._script, *arguments],

@@ -136,7 +136,9 @@ class Directory:
         patience = math.inf if gives_up else PATIENCE
         if isinstance(body, Subscribe):
             done = self.routing.expect(body, done)
-        submit = partial(self._queue.submit, change, done, self._obstacle(body), patience)
+        submit = partial(
+            self._queue.submit, change, done, self._obstacle(body), patience, _channel_of(body)
+        )
         if isinstance(body, Move):
             self._moves.before_its_turn(body, submit, done)
         else:
@@ -206,9 +208,9 @@ class Directory:
             return False
         while facts:
             match facts.popleft():
-                case ChangeEnded():
+                case ChangeEnded(channel):
                     self._leases.review()
-                    self.routing.tell_brokers()
+                    self.routing.changed(channel)
                     self._grow_trees()
                 case MoveEnded(planned, finish, late):
                     self._stories.ended(planned, finish)
@@ -220,16 +222,14 @@ class Directory:
     def _grow_trees(self) -> None:
         for root, change in list(self._trees.review()):
             obstacle = self._obstacle(CloseChannel(root.name))  # it needs the whole channel, too
-            self._queue.submit(change, lambda result, error: None, obstacle, math.inf)
+            self._queue.submit(change, lambda result, error: None, obstacle, math.inf, root.name)
 
     def _obstacle(self, body: ChangeRequest) -> Obstacle:
         """What a request has to wait for: a channel changes only while none of its filters
         moves."""
 
         def obstacle() -> str | None:
-            name = getattr(body, "channel", None)
-            if isinstance(body, CloseChannel):
-                name = body.name
+            name = _channel_of(body)
             if name is None or (channel := self.graph.channels.get(name)) is None:
                 return None
             if isinstance(body, Subscribe | Unsubscribe) and self.routing.holds_up(body.inlet):
@@ -322,3 +322,9 @@ class Directory:
     def ended(self, node: str) -> None:
         """The process of a member has ended."""
         self._membership.ended(node)
+
+
+def _channel_of(body: ChangeRequest) -> str | None:
+    if isinstance(body, OpenChannel | CloseChannel):
+        return body.name
+    return getattr(body, "channel", None)

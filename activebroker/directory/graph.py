@@ -33,7 +33,7 @@ class Graph:
 
     def __init__(self, era: int = 0) -> None:
         self.channels: Indexed[str, Channel] = Indexed(_ties)
-        self.relays: dict[str, Relay] = {}
+        self.relays: Indexed[str, Relay] = Indexed(_suppliers)
         self.flows: Indexed[int, Flow] = Indexed(_ends)
         self.changing: list[Derived] = []  # only these may have a `next` envelope
         self._era = era
@@ -155,15 +155,12 @@ class Graph:
     def relays_of(self, channel: Channel, supplier: str | None = None) -> list[Relay]:
         """The relays of all suppliers of a channel, or of one, in the order in which they were
         made."""
-        return [
-            each
-            for each in self.relays.values()
-            if each.parent is channel and supplier in (None, each.supplier)
-        ]
+        return self.relays.under((channel, supplier))
 
     def relay_at(self, outlet: Outlet) -> Relay | None:
         """The relay whose outlet this is."""
-        return next((each for each in self.relays.values() if outlet.id in each.outlets), None)
+        relay = self.relays.get(outlet.relay)
+        return relay if relay is not None and outlet.id in relay.outlets else None
 
     def serving(self, channel: Channel, own: Outlet, inlet: Inlet) -> Outlet:
         """The outlet that sends an inlet the events of a channel's outlet `own`: `own` itself, or
@@ -252,7 +249,9 @@ class Graph:
         id = self.new_id()
         stage = Stage(id, node, engine, self.stream(id))
         made.stages[stage.id] = stage
-        made.outlets[stage.id] = Outlet(stage.id, node, made.supplier)
+        made.outlets[stage.id] = Outlet(
+            stage.id, node, made.supplier, relay=made.name if isinstance(made, Relay) else ""
+        )
         self.input(made, stage)
         return stage
 
@@ -380,6 +379,10 @@ def _ties(channel: Channel) -> list[Hashable]:
     if not isinstance(channel, Derived):
         return []
     return [channel.parent, *channel.branches, *[_BRANCH] * bool(channel.junction)]
+
+
+def _suppliers(relay: Relay) -> list[Hashable]:
+    return [(relay.parent, None), (relay.parent, relay.supplier)]
 
 
 def _ends(flow: Flow) -> list[Hashable]:

@@ -192,8 +192,8 @@ class Membership:
         if self._members.pop(name, None) is not None:
             self._ranks = ["" if each == name else each for each in self._ranks]
             self._leases.disown(name)
-            self._routing.lost(name)
             self._tell_members()
+            self._routing.lost(name)
 
     def _tell_members(self) -> None:
         changed = MembersChanged(tuple(self._members.values()), tuple(self._ranks))

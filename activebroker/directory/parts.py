@@ -41,6 +41,7 @@ class Outlet:
     supplier: str | None = None  # None at a filter
     drained: bool = False  # it has ended, and retains nothing
     tree: Distribute | None = None  # of a supplier
+    relay: str = field(default="", compare=False)  # the relay whose outlet it is, if any
 
 
 @dataclass(slots=True)

@@ -202,7 +202,7 @@ def plan_offload(
     # A relay may be behind its subscribers, or have events with gaps on their way.
     begun = {} if above is None else above.subscribers
     relay.subscribers = {f.inlet.subscriber: begun.get(f.inlet.subscriber, {}) for f in moved}
-    outlet = Outlet(stage.id, node, own.supplier)
+    outlet = Outlet(stage.id, node, own.supplier, relay=relay.name)
     inlet = Inlet(stage.id, node, wanted, relay, recovers=True)
     feed = Flow(graph.new_id(), channel, source, inlet)
     out_flows = [Flow(graph.new_id(), channel, outlet, flow.inlet) for flow in moved]

@@ -48,12 +48,15 @@ class Waiting:
     done: Done
     obstacle: Obstacle
     patience: float
+    channel: str | None = None
     held_since: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class ChangeEnded:
     """The picture of the fabric may be another."""
+
+    channel: str | None = None  # the only one that it was about; None: it may concern any
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +80,7 @@ class RequestQueue:
         self._happened: deque[Change] = deque()
         self._queue: deque[Waiting] = deque()
         self._busy = False
+        self._channel: str | None = None  # of the current change
         self.planned: dict[int, PlannedMove] = {}  # by their numbers, with those that are overdue
         self._awaited: tuple[PlannedMove, Done] | None = None  # by the current change
 
@@ -86,13 +90,15 @@ class RequestQueue:
         done: Done,
         obstacle: Obstacle = lambda: None,
         patience: float = PATIENCE,
+        channel: str | None = None,
     ) -> None:
         """Queue a change; `done` gets its result or its error.
 
         `obstacle` returns what the change has to wait for, if anything; others may overtake it
         meanwhile. It is refused once its obstacle has held it up for `patience` seconds.
+        `channel`: see `ChangeEnded`.
         """
-        self._queue.append(Waiting(change, done, obstacle, patience))
+        self._queue.append(Waiting(change, done, obstacle, patience, channel))
         self.go_on()
 
     def submit_first(self, change: Change) -> None:
@@ -105,6 +111,7 @@ class RequestQueue:
         whether there were any."""
         more = bool(self._happened)
         while self._happened:
+            self._channel = None
             yield from self._happened.popleft()
         return more
 
@@ -148,13 +155,13 @@ class RequestQueue:
         for index, waiting in enumerate(self._queue):
             if waiting.obstacle() is None:
                 del self._queue[index]
-                self._begin(waiting.change, waiting.done)
+                self._begin(waiting.change, waiting.done, waiting.channel)
                 return
             if waiting.held_since is None:
                 waiting.held_since = self._context.now
 
-    def _begin(self, change: Change, done: Done) -> None:
-        self._busy = True
+    def _begin(self, change: Change, done: Done, channel: str | None = None) -> None:
+        self._busy, self._channel = True, channel
         self._resume(change, done, None, None)
 
     def expire(self) -> None:
@@ -208,7 +215,7 @@ class RequestQueue:
 
     def _end(self, done: Done, result: Any, error: ActiveBrokerError | None) -> None:
         self._busy = False
-        self.facts.append(ChangeEnded())
+        self.facts.append(ChangeEnded(self._channel))
         done(result, error)
         self.go_on()
 

@@ -17,21 +17,18 @@ class Routes:
     homes: dict[str, str]
     clients: dict[str, tuple[bool, bool]] = field(default_factory=dict)  # as brokers were told
     reported: dict[str, tuple[Route, ...]] = field(default_factory=dict)  # by broker
-    version: int = 0
     _paths: dict[str, dict[str, Path]] = field(default_factory=dict)  # by first and last broker
 
     def report(self, broker: str, routes: tuple[Route, ...]) -> None:
         self.reported[broker] = routes
         if not routes:
             del self.reported[broker]
-        self.version += 1
         self._paths.clear()
 
-    def keep(self, brokers: Container[str]) -> None:
-        """Forget the brokers that are gone."""
-        self.clients = {name: each for name, each in self.clients.items() if name in brokers}
-        for name in [each for each in self.reported if each not in brokers]:
-            self.report(name, ())
+    def forget(self, node: str) -> None:
+        self.clients.pop(node, None)
+        if node in self.reported:
+            self.report(node, ())
 
     def path(self, source: str, target: str) -> Path | None:
         """The brokers between a supplier's process and a consumer's; None while the routers have

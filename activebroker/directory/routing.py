@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Container, Iterator
+from collections.abc import Container
 from typing import NamedTuple
 
 from activebroker.core.errors import ActiveBrokerError
@@ -44,7 +44,7 @@ class Routing:
         self.routes: dict[tuple[str, str], Routes] = {}
         self._roots: dict[str, Root] = {}
         self.coming: dict[int, tuple[Subscribe, float]] = {}  # by inlet: waits until when
-        self._reviewed: dict[str, object] = {}  # by channel: all that its trees depend on
+        self._stirred: dict[str, None] = {}
 
     def adopt(self, root: Root, policy: str | None) -> None:
         """Route a new channel by a policy; None: by the fabric's."""
@@ -56,11 +56,13 @@ class Routing:
         if root.routing != DIRECT:
             root.routes = self._routes(root.routing, root.name)
             self._roots[root.name] = root
+            self._attach()
 
     def reported(self, broker: str, body: RoutesChanged) -> None:
         if self._members[broker].is_broker:
             self._routes(body.policy, body.channel).report(broker, body.routes)
             self._drop_unused(body.policy, body.channel)
+            self._stirred[body.channel] = None
 
     def expect(self, body: Subscribe, done: Done) -> Done:
         """Let the routers look for the paths of a subscription that waits for its turn. Returns
@@ -70,11 +72,11 @@ class Routing:
 
         def came(result: object, error: ActiveBrokerError | None) -> None:
             self.coming.pop(body.inlet, None)
-            self.tell_brokers()
+            self.changed(body.channel)
             done(result, error)
 
         self.coming[body.inlet] = body, self._context.now + WAIT
-        self.tell_brokers()
+        self.changed(body.channel)
         return came
 
     def holds_up(self, inlet: int) -> bool:
@@ -86,40 +88,28 @@ class Routing:
             return False
         return any(root.routes.path(own.node, body.node) is None for own in root.outlets.values())
 
-    def tell_brokers(self) -> None:
-        """Tell the brokers what has changed about their clients."""
-        self._roots = {name: each for name, each in self._roots.items() if not each.closed}
-        if not self.routes:
-            return
-        self._attach()
-        for (policy, name), routes in list(self.routes.items()):
-            root = self._roots.get(name)
-            in_use = root is not None and root.routes is routes
-            before, routes.clients = routes.clients, self._clients(root) if root and in_use else {}
-            for broker in {**before, **routes.clients}:
-                if (now := routes.clients.get(broker, (False, False))) != before.get(broker):
-                    self._context.tell(broker, ClientsChanged(policy, name, *now))
-            self._drop_unused(policy, name)
+    def changed(self, channel: str | None) -> None:
+        """The clients or the relays of a channel may be others; None: of any channel."""
+        if (known := self._graph.channels.get(channel or "")) is not None:
+            channel = known.root.name
+        if channel is None and self._roots:
+            self._attach()
+        for name in list(self._roots) if channel is None else self._roots.keys() & {channel}:
+            self._tell_brokers(self._roots[name])
 
     def lost(self, node: str) -> None:
         """A process is no member any more."""
         for name in [name for name, home in self._homes.items() if node in (name, home)]:
             del self._homes[name]
-        for routes in self.routes.values():
-            routes.keep(self._members)
+        for key, routes in list(self.routes.items()):
+            routes.forget(node)
+            self._drop_unused(*key)
+        self.changed(None)
 
-    def stirred(self) -> Iterator[Root]:
+    def stirred(self) -> list[Root]:
         """The channels whose trees may lack a relay, since the last call."""
-        before, self._reviewed = self._reviewed, {}
-        for name, root in self._roots.items():
-            assert root.routes is not None
-            relays = [[*each.stages] for each in self._graph.relays_of(root)]
-            self._reviewed[name] = root.routes.version, [*root.outlets], [*root.inlets], relays
-            if self._reviewed[name] != before.get(name):
-                yield root
-
-    def stir(self) -> None:
-        self._reviewed.clear()
+        stirred, self._stirred = self._stirred, {}
+        return [self._roots[name] for name in stirred if name in self._roots]
 
     def lacks(self, root: Root, own: Outlet, resting: Container[str]) -> Growth | None:
         """The next relay on the paths of a supplier's subscriptions. None before all paths are
@@ -145,9 +135,21 @@ class Routing:
     def _routes(self, policy: str, channel: str) -> Routes:
         return self.routes.setdefault((policy, channel), Routes(self._homes))
 
+    def _tell_brokers(self, root: Root) -> None:
+        """Tell them what has changed about their clients."""
+        routes = self._routes(root.routing, root.name)
+        before, routes.clients = routes.clients, {} if root.closed else self._clients(root)
+        for broker in {**before, **routes.clients}:
+            if (now := routes.clients.get(broker, (False, False))) != before.get(broker):
+                self._context.tell(broker, ClientsChanged(root.routing, root.name, *now))
+        self._stirred[root.name] = None
+        if root.closed:
+            del self._roots[root.name]
+            self._drop_unused(root.routing, root.name)
+
     def _drop_unused(self, policy: str, channel: str) -> None:
         routes, root = self.routes[policy, channel], self._roots.get(channel)
-        if not (routes.reported or routes.clients or (root and root.routes is routes)):
+        if not routes.reported and (root is None or root.routes is not routes):
             del self.routes[policy, channel]
 
     def _attach(self) -> None:

@@ -81,12 +81,11 @@ class Trees:
         before, now = len(self._rests), self._context.now
         self._rests = {broker: until for broker, until in self._rests.items() if now < until}
         if len(self._rests) < before:
-            self._routing.stir()
+            self._routing.changed(None)
         return len(self._rests) < before
 
     def _grow_unasked(self, root: Root, own: Outlet) -> Change:
         self._growing.remove(own.id)
-        self._routing.stir()  # what has changed since the review, and while it grows
         with suppress(ActiveBrokerError):  # it is logged, and tried again
             yield from self._grow(root, own)
 

@@ -166,6 +166,7 @@ class Channel(Bound):
 
         With `where`, a predicate or its text, events for which it is false stay at their supplier,
         or at the log's broker. Those for which it raises, as `price > 100` does for None, come.
+        It does not hold for a channel to which the subscription switches.
 
         With a callback, a thread calls it for each event; otherwise iterate over the subscription.
         `timeout`: see Subscription.

@@ -18,6 +18,7 @@ from activebroker.core.errors import (
 )
 from activebroker.events import EventType
 from activebroker.fabric.membership import Membership
+from activebroker.matching import EVERYTHING
 from activebroker.protocol.requests import SwitchChannel
 from activebroker.runtime import EventQueue
 from activebroker.spark import SparkPlace
@@ -111,3 +112,4 @@ class Switching:
         with self._lock:
             new = self._source = self._asked.pop(inlet)
             self._queue.inlet, self._queue.channel, self._queue.type = inlet, new.name, new.type
+            self._queue.interest = EVERYTHING

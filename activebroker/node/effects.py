@@ -265,6 +265,7 @@ class Deliver(Struct, frozen=True):
     flow: int
     batch: Batch
     nbytes: int
+    certain: bool = True  # False: the subscription's predicate may be false for some rows
 
 
 class SwitchSubscription(Struct, frozen=True):

@@ -15,6 +15,7 @@ from activebroker.protocol.status import (
     MemberStatus,
     MoveStatus,
     NodeStatus,
+    RelayStatus,
     Status,
 )
 
@@ -64,6 +65,9 @@ class Channel(msgspec.Struct, frozen=True):
     wants: str | None = None
     why: str = ""
     branches: list[str] = []  # of a filter with several parents; `parent` is the first
+    routing: str = "direct"
+    chosen: str = ""  # why, if the fabric has chosen that policy
+    relays: list[RelayStatus] = []
 
 
 class Derivation(msgspec.Struct, frozen=True):

@@ -19,6 +19,7 @@ from activebroker.observe.report import (
     Rates,
     Report,
 )
+from activebroker.protocol.specs import DIRECT
 from activebroker.protocol.status import EndedMove
 
 RIGHT = ">"  # in front of the heading of a column of numbers
@@ -29,6 +30,8 @@ def tables(report: Report) -> RenderableType:
     parts = [_nodes(report.nodes), _channels(report.channels)]
     if instead := [channel for channel in report.channels if channel.instead]:
         parts.append(_instead(instead))
+    if routed := [each for each in report.channels if each.routing != DIRECT or each.chosen]:
+        parts.append(_routed(routed))
     if report.derivations:
         parts.append(_derivations(report.derivations))
     if report.moves:
@@ -94,6 +97,17 @@ def _instead(channels: list[Channel]) -> Table:
         "Filters that are not where they were asked to be",
         ("channel", "asked for", "place", "why"),
         ((channel.name, channel.asked, channel.at, channel.instead) for channel in channels),
+    )
+
+
+def _routed(channels: list[Channel]) -> Table:
+    def hops(channel: Channel) -> str:
+        return ", ".join({f"{each.feeder} → {each.node}": None for each in channel.relays})
+
+    return _table(
+        "Routing",
+        ("channel", "policy", "chosen since", "relays"),
+        ((each.name, each.routing, each.chosen, hops(each)) for each in channels),
     )
 
 

@@ -14,6 +14,7 @@ from operator import length_hint
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded
 from activebroker.events import Batch, Event, EventType, Unreadable
 from activebroker.matching import EVERYTHING, Interest
+from activebroker.matching.judging import Objects
 from activebroker.protocol.specs import Since
 from activebroker.runtime.backlog import SlowPolicy, Waiting, backlog_of
 from activebroker.runtime.waiting import Condition
@@ -36,7 +37,7 @@ class EventQueue:
         self.inlet = 0  # from which batches come now
         self.switched: Callable[[int], None] = lambda inlet: None  # called with the next one
         self.since = since  # where in the channel's log it begins
-        self.interest = interest  # in the events of the log
+        self.interest = interest  # what it wants of the channel
         self.type = type
         self.policy = policy
         # The events of the batch in hand that nobody has taken yet. An iterator over a list: its
@@ -65,7 +66,14 @@ class EventQueue:
 
     # --- for the node's thread ----------------------------------------------------------------
 
-    def put(self, flow: int, batch: Batch, nbytes: int) -> None:
+    def put(self, flow: int, batch: Batch, nbytes: int, certain: bool = True) -> None:
+        """Unless the batch is `certain`, its sender could not tell by columns whether all rows are
+        wanted: they are asked as objects here."""
+        if not certain and self.interest != EVERYTHING:
+            if not (rows := sorted(Objects(batch).answers(self.interest.whole))):
+                self._consumed(flow, nbytes)
+                return
+            batch = batch.take(rows)
         with self._lock:
             self._backlog.put(Waiting(flow, batch, nbytes, time.monotonic()))
             self._changed.notify_all()

@@ -475,9 +475,9 @@ class Runtime:
         match effect:
             case Transmit(peer, address, frames):
                 self.transport.transmit(peer, address, frames)
-            case Deliver(inlet, flow, batch, nbytes):
+            case Deliver(inlet, flow, batch, nbytes, certain):
                 if (queue := self._queues.get(inlet)) is not None:
-                    queue.put(flow, self.registry.conform(batch, queue.type), nbytes)
+                    queue.put(flow, self.registry.conform(batch, queue.type), nbytes, certain)
                     if queue.policy.disconnects and inlet not in self._timers:
                         self._timers.set(inlet, queue.policy.patience)
             case LoadStage(stage):

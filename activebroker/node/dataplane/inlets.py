@@ -284,9 +284,8 @@ class Inlets:
     def _deliver(self, inlet: Inlet, flow: InFlow, item: Item) -> None:
         switch = inlet.switch
         if isinstance(item, Chunk):
-            batch = Deliver(
-                inlet.id, flow.id, self._context.registry.renew(item.batch), item.nbytes
-            )
+            events = self._context.registry.renew(item.batch)
+            batch = Deliver(inlet.id, flow.id, events, item.nbytes, item.certain)
             flow.unpaid += batch.nbytes
             if switch is None:
                 self._context.effects.append(batch)

@@ -6,6 +6,7 @@ Place `i` of a ring is the parent of the places `2i` and `2i + 1` of the next ri
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from itertools import islice
 
 from activebroker.routing.ring_tree.messages import Guard, Place, Ring
 from activebroker.routing.vocabulary import Tell
@@ -118,7 +119,5 @@ class Group:
         ring, i = at
         yield from filter(None, (self._at(ring + 1, 2 * i + n) for n in (0, 1)))
         for level, j in ((ring, i), (ring - 1, i // 2)):
-            yield from (
-                name for name, _ in zip(self._walk(level, j + 1, -1), range(3), strict=False)
-            )
-            yield from (name for name, _ in zip(self._walk(level, j, 1), range(1), strict=False))
+            yield from islice(self._walk(level, j + 1, -1), 3)
+            yield from islice(self._walk(level, j, 1), 1)

@@ -29,7 +29,7 @@ from derivation.protocol import Message
 MakeRouter = Callable[[Broker], Router]
 Views = Callable[[list[Broker]], dict[str, Iterable[Broker]]]
 ACROSS, WITHIN = 0.1, 0.002  # seconds: the side of the square with the zones, and of one zone
-LONGEST = 600.0  # virtual seconds in which routers have to fall silent
+LONGEST = 120.0  # virtual seconds in which routers have to fall silent
 
 
 class Restless(Exception):

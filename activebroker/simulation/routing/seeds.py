@@ -24,7 +24,7 @@ from activebroker.routing.vocabulary import (
 from activebroker.simulation.outcome import Outcome
 from activebroker.simulation.routing import checkers
 from activebroker.simulation.routing.checkers import Client, Setting
-from activebroker.simulation.routing.network import Flight, Network
+from activebroker.simulation.routing.network import Flight, Network, Restless
 from activebroker.simulation.routing.quotes import Quote, algebras, interest
 from activebroker.simulation.scenario import Scenario
 
@@ -43,6 +43,8 @@ def simulate(policy: str, seed: int) -> Outcome:
     run = Run(policy, random.Random(f"{policy} {seed}"))
     try:
         run.play()
+    except Restless as error:
+        run.violations.append(f"restless: {error}")
     except Exception:  # noqa: BLE001 - whatever a router raises is what is looked for
         run.violations.append(f"crash: {traceback.format_exc()}")
     counts = run.counts + run.network.told

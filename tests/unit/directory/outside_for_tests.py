@@ -20,6 +20,7 @@ from activebroker.directory.moves import Moves
 from activebroker.directory.placing import Placing
 from activebroker.directory.recoveries import Recoveries
 from activebroker.directory.requests import Change, RequestQueue
+from activebroker.directory.routing import Routing
 from activebroker.directory.stories import Stories
 from activebroker.directory.wiring import Wiring
 from activebroker.protocol.messages import Body, CallBody
@@ -186,9 +187,15 @@ class Fabric:
         return Placing(self.context, *parts)
 
     @cached_property
+    def routing(self) -> Routing:
+        return Routing(self.context)
+
+    @cached_property
     def channels(self) -> Channels:
-        return Channels(self.context, self.wiring, self.endings, self.placing, self.leases)
+        return Channels(
+            self.context, self.wiring, self.endings, self.placing, self.leases, self.routing
+        )
 
     @cached_property
     def membership(self) -> Membership:
-        return Membership(self.context, self.queue, self.endings, self.leases)
+        return Membership(self.context, self.queue, self.endings, self.leases, self.routing)

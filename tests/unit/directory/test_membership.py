@@ -152,7 +152,7 @@ def test_all_are_told_who_has_joined(fabric: Fabric) -> None:
     fabric.incarnations["d"] = 1
     members = join(fabric, fabric.member("d"))
     assert [each.name for each in members] == ["hub", "b1", "b2", "a", "c", "d"]
-    assert fabric.told == [(each.name, MembersChanged(members)) for each in members]
+    assert fabric.told == [(each.name, MembersChanged(members, ("hub",))) for each in members]
 
 
 def test_another_process_cannot_join_under_a_taken_name(fabric: Fabric) -> None:

@@ -243,7 +243,7 @@ def test_flush_waits_for_the_acknowledgement_no_longer_than_it_is_told(
         (lambda c, p: c.subscribe(since={"A": "1"}), InvalidSubscription, "sequence"),
         (lambda c, p: c.subscribe(until=3), InvalidSubscription, "give since"),
         (lambda c, p: c.subscribe(follow=False), InvalidSubscription, "give since"),
-        (lambda c, p: c.subscribe(where="n > 1"), InvalidSubscription, "derive a channel"),
+        (lambda c, p: c.subscribe(until=1), InvalidSubscription, "give since, too"),
         (lambda c, p: c.subscribe(since=0, until="3"), InvalidSubscription, "got '3'"),
         (lambda c, p: c.subscribe(since=0, where=Doubled), InvalidSubscription, "predicate_of"),
         (lambda c, p: c.subscribe(since=0, where="nn > 1"), UnknownField, "Did you mean 'n'"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import random
+from collections.abc import Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -75,12 +76,21 @@ def _shown(event: Event) -> str:
 
 
 class Scene:
-    """Hosts hub (keeps the directory), east, west, atlanta and dallas (brokers); a channel x."""
+    """Hosts hub (keeps the directory), east, west, atlanta and dallas (brokers); a channel x.
+    `options` are those of the simulation."""
 
-    def __init__(self, seed: int = 0, patience: float = 20.0) -> None:
-        names = ("east", "west", "atlanta", "dallas")
-        options = Options(slowest=0.05, jitter=1.0, work=0.02)
-        self.net = World(random.Random(seed), names, brokers=("atlanta", "dallas"), options=options)
+    def __init__(
+        self,
+        seed: int = 0,
+        patience: float = 20.0,
+        clients: Sequence[str] = ("east", "west"),
+        brokers: Sequence[str] = ("atlanta", "dallas"),
+        **options: Any,
+    ) -> None:
+        setting = Options(slowest=0.05, jitter=1.0, work=0.02, **options)
+        self.net = World(
+            random.Random(seed), (*clients, *brokers), brokers=brokers, options=setting
+        )
         self.net.begin()
         self.patience = patience
         self._inlets = itertools.count(1_000_000)

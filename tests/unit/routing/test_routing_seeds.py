@@ -1,0 +1,92 @@
+"""Seeds of each policy are clean, and find faults that are planted into the routers."""
+
+# ruff: noqa: E501 - a fault a line
+
+from __future__ import annotations
+
+import inspect
+import textwrap
+from typing import Any
+
+import pytest
+
+from activebroker.routing.direct.router import DirectRouter
+from activebroker.routing.hierarchical import router as hierarchical
+from activebroker.routing.policies import POLICIES
+from activebroker.routing.rendezvous.overlay import Pastry
+from activebroker.routing.rendezvous.router import RendezvousRouter
+from activebroker.routing.ring_tree.overlay import Group
+from activebroker.routing.ring_tree.router import RingTreeRouter
+from activebroker.routing.router import Router
+from activebroker.routing.station import Entries, Station
+from activebroker.routing.table import Cover
+from activebroker.routing.zones.router import ZonesRouter
+from activebroker.simulation.routing.seeds import simulate
+
+Tree = hierarchical.HierarchicalRouter
+SEEDS = 400  # within which a planted fault has to be found
+# By policy and fault: a function, a part of its source, and what is there instead.
+PLANTS: dict[str, dict[str, tuple[Any, str, str, str]]] = {
+    "direct": {
+        "a newcomer is not met": (DirectRouter, "meet", "in brokers)", "in brokers if len(brokers) > 1)"),
+        "own clients are forgotten": (DirectRouter, "__init__", "{me.name: None}", "{}"),
+        "advertisements cannot be withdrawn": (Station, "advertise", "self.offered.remove(hop, each)", "pass"),
+        "a new advertisement lets nothing more pass": (Entries, "pass_on", " or passage.gate != gate", ""),
+        "a lost neighbour keeps its routes": (Router, "_lose", "self.do(station.forget(neighbour))", "station.forget(neighbour)"),
+    },
+    "hierarchical": {
+        "what was covered is not passed on again": (Cover, "changes", "touched if each in tops and", "touched[:1] if each in tops and"),
+        "nothing is ever covered": (Cover, "_file", "if covers(top, interest, thorough)", "if False"),
+        "a subscription goes back to its sender": (Entries, "_covers", "to != hop and ", ""),
+        "the earlier parent is not told": (Entries, "pass_on", ".pop(hop).cover.clear()", ".pop(hop)"),
+        "a lost parent stays": (Tree, "lose", "self._view.remove(neighbour)", "pass"),
+        "without ancestors each is a root": (hierarchical, "parent", "min(above, default=None)", "None"),
+        "events are pushed for ever": (Station, "follow", "if hop not in self.pushed", "if False"),
+    },
+    "rendezvous": {
+        "a new leaf is not asked": (RendezvousRouter, "_learn", "if each not in (sender, *leaves)", "if False"),
+        "trees ignore a newcomer": (RendezvousRouter, "_learn", "self.touch_all()", "pass"),
+        "the table is followed among leaves": (Pastry, "next_hop", "*self.known]", "*self._table.values()]"),
+        "descendants are not referred to": (RendezvousRouter, "plan", "[self.here(parent)]", "[]"),
+        "replicas exchange nothing": (RendezvousRouter, "plan", "PUBLISHERS, self._replicas", "PUBLISHERS, [0]"),
+        "the dead are learned of again": (RendezvousRouter, "_learn", " if each not in self.down", ""),
+    },
+    "ring_tree": {
+        "nobody stands in for a hole": (RingTreeRouter, "_is_lost", "name is None or ", ""),
+        "orphans pass nothing to the right": (RingTreeRouter, "_bypass", "if orphan and", "if False and"),
+        "an empty ring stays": (Group, "update", " or not all(map(any, self.rings))", ""),
+        "publishers hear of the ring once": (Group, "update", "self._rings_told.get(each) != ring", "each not in self._rings_told"),
+        "a parent does not hear of its child": (Group, "_around", "((ring, i), (ring - 1, i // 2))", "((ring, i),)"),
+        "a place outlives its subscribers": (RingTreeRouter, "_pass_down", "self.places.pop(topic, None)", "pass"),
+    },
+    "zones": {
+        "a lost gateway stays": (ZonesRouter, "lose", "self._view.remove(neighbour)", "pass"),
+        "gateways send into their own zone": (ZonesRouter, "plan", " if zone != self.me.zone", ""),
+        "a gateway's clients miss their zone": (ZonesRouter, "_sources", ", self.here(topic, LEAVING)", ""),
+        "routers of other zones are asked": (ZonesRouter, "_sources", " if each.zone == self.me.zone", ""),
+        "the gateway is not told of topics": (ZonesRouter, "plan", "advertise=gateway, ", ""),
+    },
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("policy", POLICIES)
+def test_seeds(policy: str) -> None:
+    for seed in range(60):  # 20,000 are played by `.ci/nightly routers`
+        assert not simulate(policy, seed).violations, seed
+
+
+@pytest.mark.parametrize(("policy", "fault"), [(p, each) for p in PLANTS for each in PLANTS[p]])
+def test_a_planted_fault(policy: str, fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    owner, name, right, wrong = PLANTS[policy][fault]
+    function = getattr(owner, name)
+    source = textwrap.dedent(inspect.getsource(function))
+    assert source.count(right) == 1
+    made: dict[str, Any] = {}
+    source = source.replace(right, wrong).replace("super()", f"super({owner.__name__}, self)")
+    exec(f"from __future__ import annotations\n{source}", function.__globals__, made)
+    with monkeypatch.context() as planted:
+        planted.setattr(owner, name, made[name])
+        # A fault that makes a router raise is not found by a checker.
+        runs = ((seed, simulate(policy, seed).violations) for seed in range(SEEDS))
+        seed = next(seed for seed, found in runs if found and not found[0].startswith("crash"))
+    assert not simulate(policy, seed).violations
