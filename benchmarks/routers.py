@@ -95,7 +95,7 @@ def run(task: Task, fabric: ab.Fabric, sink: Worker) -> dict[str, float]:
     if not sink.hear():
         raise SystemExit(f"the counts are wrong: {task}")
     seconds = time.perf_counter() - ready
-    for each in channels:
+    for each in (*channels, *suppliers):
         each.close()
     sink.tell("done")
     events = task.batches * task.rows * task.types * task.consumers

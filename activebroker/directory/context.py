@@ -12,6 +12,7 @@ from activebroker.protocol.messages import Body, CallBody
 from activebroker.protocol.specs import Member
 
 PATIENCE = 10.0  # seconds that a node may take to carry out a call
+REPLICAS = 3  # of a registrar
 Done = Callable[[Any, ActiveBrokerError | None], None]
 
 
@@ -37,6 +38,12 @@ class Context:
         self.outside = outside
         self.graph = Graph(outside.era)
         self.members: dict[str, Member] = {me.name: me}
+        self.registrars: tuple[Member, ...] = ()  # the brokers that replicate this node, if any do
+
+    def is_vital(self, node: str) -> bool:
+        """Whether the directory would end with a node."""
+        living = [each.name for each in self.registrars if self.members.get(each.name) == each]
+        return node == self.me or (node in living and len(living) < REPLICAS)
 
     @property
     def now(self) -> float:

@@ -81,7 +81,7 @@ class Directory:
     """The directory. `budget` is what recovery may cost. Call `settle` after each input."""
 
     def __init__(self, me: Member, outside: Outside, budget: Budget) -> None:
-        self._context = context = Context(me, outside)
+        self.context = context = Context(me, outside)
         self.graph = context.graph
         self.members = context.members
         self._queue = queue = RequestQueue(context)
@@ -109,7 +109,7 @@ class Directory:
         """
         match body:
             case ReportStatus():
-                report(self._context, self._stories, done, self._trees.lack_broker())
+                report(self.context, self._stories, done, self._trees.lack_broker())
             case TellStory(channel):
                 self._stories.tell(channel, done)
             case ReadShared(channel):
@@ -166,7 +166,7 @@ class Directory:
             case Unsubscribe():
                 return self._channels.unsubscribe(body)
             case SwitchChannel():
-                return switch(self._context, self._wiring, body)
+                return switch(self.context, self._wiring, body)
             case Derive():
                 return self._channels.derive(body)
             case Move():
@@ -176,7 +176,7 @@ class Directory:
             case Distribute():
                 return self._trees.distribute(body)
             case Reconfigure():
-                return reconfigure(self._context, self._wiring, body)
+                return reconfigure(self.context, self._wiring, body)
 
     def tick(self) -> None:
         """Called several times a second."""
@@ -295,7 +295,7 @@ class Directory:
                 self._endings.drained(outlet, stopped)
             case FlowRefused(node, flow, outlet):
                 if node in self.members:
-                    self._context.tell(node, FlowDropped(flow, outlet))
+                    self.context.tell(node, FlowDropped(flow, outlet))
             case JoinHome() | ToHome():
                 self._sharing.told(source, body)
             case PeerSuspected():

@@ -83,7 +83,7 @@ class Membership:
             else:
                 done(None, None)
 
-        if body.replace and self._bears(body.name) and body.name != self._me:
+        if body.replace and self._bears(body.name) and not self._context.is_vital(body.name):
             self._outside.expel(body.name)
         self.prove(body.name, proved, SOON if body.again else AT_ONCE)
 
@@ -155,12 +155,13 @@ class Membership:
 
     def dismiss(self, name: str, done: Done) -> None:
         """Ask a broker to leave. It does so by itself, with what its process has to end."""
-        others = [each for each in self._members.values() if each.name != self._me]
+        is_vital = self._context.is_vital
+        others = [each for each in self._members.values() if not is_vital(each.name)]
         brokers = [each.name for each in others if each.is_broker]
         if name in brokers:
             self._context.call(name, StepDown(), PATIENCE, done)
             return
-        why = " It has the directory, and ends with the fabric." if name == self._me else ""
+        why = " It has the directory, and ends with the fabric." if is_vital(name) else ""
         done(
             None,
             UnknownPlace(f"There is no broker {name!r} to stop.{why}" + suggestion(name, brokers)),
@@ -241,7 +242,10 @@ class Membership:
         self._context.call(accused, ReportNode(), PATIENCE, answered)
 
     def _worse(self, accuser: str, accused: str) -> str:
-        """Which of the two to expel: rather a broker, since others can replace it."""
+        """Which of the two to expel: rather a broker, since others can replace it; but not one
+        with which the directory would end."""
+        if self._context.is_vital(accuser) != self._context.is_vital(accused):
+            return accuser if self._context.is_vital(accused) else accused
         if self._members[accuser].is_broker and not self._members[accused].is_broker:
             return accuser
         return accused

@@ -68,7 +68,6 @@ class Recovery:
 
     def __init__(self, context: Context, wiring: Wiring) -> None:
         self._context = context
-        self._me = context.me
         self._graph = context.graph
         self._members = context.members
         self._wiring = wiring
@@ -105,12 +104,13 @@ class Recovery:
         """
         if made.home:
             return [made.home] if made.home in self._members else []
+        is_vital = self._context.is_vital
         load = dict.fromkeys((m.name for m in self._members.values() if m.is_broker), 0)
         for each in self._graph.all_made():
             for stage in each.stages.values():
                 if stage.node in load:
                     load[stage.node] += 1
-        brokers = sorted(load, key=lambda at: (at != made.at, at == self._me, load[at]))
+        brokers = sorted(load, key=lambda at: (at != made.at, is_vital(at), load[at]))
         consumers = [inlet.node for inlet in made.wanting]
         match made:
             case Derived():
@@ -125,15 +125,15 @@ class Recovery:
                 places = dict.fromkeys([*brokers, *reversed(consumers), made.owner])
         found = [name for name in places if name in self._members and name not in avoid]
         if died:
-            last = [self._me] if made.owner == self._me else []
-            found = [name for name in found if name != self._me] + last
+            last = [made.owner] if is_vital(made.owner) else []
+            found = [name for name in found if not is_vital(name)] + last
         if suspect:
             found = [name for name in found if self.is_spare(name)]
         return found
 
     def is_spare(self, node: str) -> bool:
         """Whether a node is a broker that the fabric can do without."""
-        return self._members[node].is_broker and node != self._me
+        return self._members[node].is_broker and not self._context.is_vital(node)
 
     def recover(
         self, made: Made, places: list[str], refusals: Refusals, also: Stages = ()

@@ -131,5 +131,5 @@ class Trees:
         free = [each for each in brokers(self._context.members) if each not in taken]
         load = Counter(each.at for each in self._graph.relays.values())
         named = (each for each in free if tree.brokers is None or each in tree.brokers)
-        spare = sorted(named, key=lambda each: (each == self._context.me, load[each]))
+        spare = sorted(named, key=lambda each: (self._context.is_vital(each), load[each]))
         return spare if tree.most is None else spare[: max(0, tree.most - len(used))]

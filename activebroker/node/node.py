@@ -167,7 +167,7 @@ class Node:
                 expel=self._lose,
                 incarnation=self.peers.incarnation,
                 set_timer=self._set_timer,
-                now=lambda: context.now,
+                now=self._time,
                 era=era,
             )
             self.directory = Directory(me, outside, budget)
@@ -580,6 +580,9 @@ class Node:
     def active(self) -> bool:
         """Whether something is due by time alone, even without any peer."""
         return bool(self.inlets.acknowledging) or self.stages.active
+
+    def _time(self) -> float:
+        return self._context.now
 
     def _set_timer(self, key: str, after: float | None) -> None:
         self._context.effects.append(CancelTimer(key) if after is None else SetTimer(key, after))

@@ -15,6 +15,7 @@ from derivation.protocol import State
 NOWHERE: Offset = (-1, 0)  # before the first event of any stream
 UNPLACED = ""  # instead of a node's name: the place of a filter that waits for one
 DIRECT = "direct"  # the routing policy in which every outlet feeds its subscribers itself
+REGISTRAR = "registrar"  # the node with the directory, where brokers replicate that
 LOG = "log"  # the engine of the stage that keeps a channel's events on disk
 
 

@@ -154,3 +154,4 @@ class Status(msgspec.Struct, frozen=True):
     ended_moves: list[EndedMove]  # in the order in which they ended
     nodes: dict[str, NodeStatus]  # by name
     lacks_broker: bool = False  # a tree of relays would take one more
+    registrars: list[str] = []  # the living brokers with a copy of the directory, if it has copies

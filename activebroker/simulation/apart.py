@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from activebroker.simulation.chains import chained
+from activebroker.simulation.registrars import replicated
 from activebroker.simulation.scenario import (
     ADAPTING,
     DEADLY,
@@ -34,6 +35,7 @@ STATELESS = (1, 5)  # of the filters that are derived: one that is exact, and on
 AIMED = 1_000_000_000
 # Those from 5 to 8 times this on have routed channels.
 ROUTED = {5: "hierarchical", 6: "rendezvous", 7: "ring_tree", 8: "zones"}
+REPLICATED = 9  # and from so many times it on, brokers replicate the directory
 Drawn = tuple[tuple[Step, ...], tuple[Fault, ...]]
 
 
@@ -48,6 +50,10 @@ def vary(scenario: Scenario) -> Scenario:
         )
     if (policy := ROUTED.get(kind)) is not None:
         return routed(random.Random(f"routed {scenario.seed}"), scenario, policy)
+    if kind == REPLICATED:
+        rng = random.Random(f"replicated {scenario.seed}")
+        policy = rng.choice([*ROUTED.values(), *[None] * 16])
+        return replicated(rng, routed(rng, scenario, policy) if policy else _of_any_kind(scenario))
     return _of_any_kind(scenario)
 
 

@@ -21,7 +21,6 @@ from activebroker.simulation.host import Host, Intake
 from activebroker.simulation.machines import leftovers, served
 from activebroker.simulation.reference import REASON, Seen
 from activebroker.simulation.rows import seen_in
-from activebroker.simulation.scenario import HUB
 from activebroker.simulation.users import Consumer, Users
 
 MOST_SHOWN = 12
@@ -219,7 +218,9 @@ def nothing_left(host: Host) -> Iterator[str]:
         left["executors"] = host.executors
     if host.alive and (host.store.blocks or host.store.ahead):
         left["store"] = [*host.store.blocks, *host.store.ahead]
-    if timers := [key for key in host.timers if key != "tick" and not host.world.deaths]:
+    if timers := [
+        key for key in host.timers if key not in ("tick", "beat") and not host.world.deaths
+    ]:
         left["timers"] = timers
     for what, value in left.items():
         yield f"left: {what} at {host.name}: {value}"
@@ -242,7 +243,7 @@ def leases(users: Users) -> Iterator[str]:
     To be called when their leases have run out, and nothing was asked for since.
     """
     world = users.world
-    ended = served(world.hosts[HUB].node)
+    ended = served(world.directory)
     held: dict[str, None] = {}
     stopped: dict[str, None] = {}
     for channel in reversed(users.channels):  # those that are derived from others before these

@@ -24,7 +24,7 @@ from activebroker.simulation.histories import Eventual, Join, Leased, Read, Sequ
 from activebroker.simulation.host import Host, Intake
 from activebroker.simulation.machines import holds_back, home_of, replicas_at
 from activebroker.simulation.reference import ITEM, KEY, Grouped, Twice, envelope_of
-from activebroker.simulation.scenario import HUB, Step
+from activebroker.simulation.scenario import Step
 from activebroker.simulation.users import Channel, Consumer, Users, pick
 
 FILTERS: tuple[type[FIFOFilter], ...] = (Join, Eventual, Sequential, Leased)
@@ -213,7 +213,7 @@ class Committed:
         return marks
 
     def _final(self, one: Committing) -> tuple[histories.Update, ...]:
-        home, replicas = home_of(self._users.world.hosts[HUB].node, one.name), Replicas(one.filter)
+        home, replicas = home_of(self._users.world.directory, one.name), Replicas(one.filter)
         replicas.hear(home.base, [(False, entry) for _, entry in home.entries])
         final: tuple[histories.Update, ...] = replicas.values["updates"][0]
         return final

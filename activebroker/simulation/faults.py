@@ -10,6 +10,7 @@ from simpy.events import Event
 from activebroker.protocol.requests import Dismiss
 from activebroker.simulation import edge
 from activebroker.simulation.host import Host
+from activebroker.simulation.registrars import LEADER
 from activebroker.simulation.scenario import HUB, SHORT, Fault
 from activebroker.simulation.silence import HEARD
 from activebroker.simulation.world import World
@@ -73,7 +74,7 @@ class Faults:
         prompt = options.slowest <= PROMPT and not options.bandwidth
         quiet = world.silence.over(now, HUB, host.name)
         slow = max(host.slow_until, world.hosts[HUB].slow_until) > now - HEARD
-        return calm and prompt and quiet and not slow and not host.paused
+        return not options.replicated and calm and prompt and quiet and not slow and not host.paused
 
     def _strike(self, fault: Fault, base: int, _: Event) -> None:
         if self._over:
@@ -81,13 +82,20 @@ class Faults:
         world = self._world
         names = list(world.hosts)
         index = (base + fault.host) % len(names)
-        if fault.do == "crash" and names[index] == HUB:
+        replicated = world.options.replicated
+        if replicated and fault.host == LEADER:
+            index = names.index((world.leader or world.hosts[HUB]).name)
+        if fault.do == "crash" and names[index] == HUB and not replicated:
             index = (index + 1) % len(names)
         name = names[index]
         host = world.hosts[name]
         if not host.alive or (fault.do == "leave" and not self._can_leave(host)):
             return
+        if replicated and fault.do in ("crash", "leave") and not world.can_spare(host):
+            return
         world.counts[f"fault {fault.do}"] += 1
+        if replicated and host is world.leader:
+            world.counts[f"fault {fault.do} of the leader"] += 1
         seconds = fault.seconds
         match fault.do:
             case "crash":
@@ -99,7 +107,7 @@ class Faults:
                     world.soon(seconds, lambda _: world.start_at_once(name))
             case "leave":
                 world.leaving[name] = seconds
-                world.hosts[HUB].request(Dismiss(name))
+                world.asker.request(Dismiss(name), on_error=lambda: world.stays(name))
             case "claim":
                 self._claim(host)
             case "fail":
@@ -108,7 +116,7 @@ class Faults:
                 world.note("fault", name, f"sends nonsense for {seconds:g} s")
                 host.garbles_until = max(host.garbles_until, world.env.now + seconds)
             case "pause":
-                if name == HUB:
+                if name == HUB and not replicated:
                     seconds = min(seconds, SHORT)
                 if host.paused:
                     return
@@ -137,7 +145,9 @@ class Faults:
 
     def _can_leave(self, host: Host) -> bool:
         idle = host.has_users and not host.busy
-        return host.member.is_broker and host.name != HUB and idle
+        return (
+            host.member.is_broker and (host.name != HUB or self._world.options.replicated) and idle
+        )
 
     def _cut(self, source: str, target: str, seconds: float) -> None:
         world = self._world

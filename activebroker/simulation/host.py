@@ -20,6 +20,7 @@ from activebroker.node.effects import Legacy
 from activebroker.node.executor import Answer, Executor, MakeRunner, Work, python_runner
 from activebroker.node.logwriter import LogWriter
 from activebroker.node.node import TICK, Node
+from activebroker.node.registrar.node import ReplicatedNode
 from activebroker.node.store import Store, StoreWork
 from activebroker.protocol.messages import CallBody, FailuresReported
 from activebroker.protocol.requests import Join
@@ -105,6 +106,10 @@ class Surroundings(Course, ABC):
         """A host has handled an input."""
 
     @abstractmethod
+    def contact(self) -> Member | None:
+        """A broker for a new process to turn to; None for the first."""
+
+    @abstractmethod
     def departed(self, host: Host, left: Legacy) -> None:
         """A node has left behind all that it had."""
 
@@ -131,11 +136,15 @@ class Host:
         self.registry = TypeRegistry()
         for type_ in (ITEM, TOUCHY):  # what a program that uses the channel knows
             self.registry.register(type_)
-        self.node = Node(member, HUB, self.registry, before=before)
+        self.node: Node
+        if world.options.replicated:
+            self.node = ReplicatedNode(member, world.contact(), self.registry, before=before)
+            self.node.replica.compacts_from = 0  # so that even short runs have snapshots
+        else:
+            self.node = Node(member, HUB, self.registry, before=before)
+            self.node.peers.members.setdefault(HUB, Member(HUB, HUB, True, 0))
         self.rejoins = before is not None
         self.rejoining = False  # it has not laid yet all that it had
-        if member.name != HUB:
-            self.node.peers.members[HUB] = Member(HUB, HUB, True, 0)
         self.born = world.env.now
         self.alive = True
         self.joined = False

@@ -68,7 +68,8 @@ class Kinds:
     def entered(self, node: Node, move: int, state: str) -> None:
         """The initiator of a move, at `node`, is in another state."""
         if state == "COMPLETED" or state in UNDONE:
-            self.carried[self._begun.pop(move)._replace(outcome=state)] += 1
+            if move in self._begun:  # else another leader of the registrar has told it
+                self.carried[self._begun.pop(move)._replace(outcome=state)] += 1
         elif move not in self._begun and (found := planned(node, move)) is not None:
             self._begun[move] = self._seen(found)
 

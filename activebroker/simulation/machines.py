@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping
 
+from activebroker.directory.directory import Directory
 from activebroker.directory.homes import Home
 from activebroker.directory.parts import Derived, inputs_of
 from activebroker.directory.planning import PlannedMove
@@ -13,6 +14,7 @@ from activebroker.node.dataplane.states import StageState
 from activebroker.node.executor import Executor
 from activebroker.node.links.peers import LOST_AFTER
 from activebroker.node.node import TICK, Node
+from activebroker.node.registrar.node import ReplicatedNode
 from activebroker.protocol.specs import Member, Offsets
 from derivation.machine import Machine
 from derivation.protocol import Plan
@@ -20,9 +22,16 @@ from derivation.protocol import Plan
 Key = tuple[str, int, int]  # machine, move, and which one where a node has several
 
 
+def _led(node: Node) -> Directory | None:
+    """The directory, if this node has it, or leads its replicas."""
+    if isinstance(node, ReplicatedNode) and (registrar := node.replica.led) is not None:
+        return registrar.directory
+    return node.directory
+
+
 def machines(node: Node) -> dict[Key, Machine]:
     """The machines of the derivations that are under way at a node."""
-    moves, directory = node.moves, node.directory
+    moves, directory = node.moves, _led(node)
     if not (
         moves._origins
         or moves._destinations
@@ -45,14 +54,14 @@ def machines(node: Node) -> dict[Key, Machine]:
 
 def plans(node: Node) -> Iterator[Plan]:
     """The plans of the derivations that this node initiates and that have not ended."""
-    if node.directory is not None:
-        for planned in node.directory.planned.values():
+    if (directory := _led(node)) is not None:
+        for planned in directory.planned.values():
             yield planned.plan
 
 
 def planned(node: Node, move: int) -> PlannedMove | None:
     """A move that this node initiates and that has not ended."""
-    return None if node.directory is None else node.directory.planned.get(move)
+    return None if (directory := _led(node)) is None else directory.planned.get(move)
 
 
 def idle_ticks(node: Node, now: float) -> int:
@@ -147,6 +156,11 @@ def leftovers(node: Node) -> dict[str, object]:
         "copying": node.stages.keeping.copying,
         "routes": {} if node.orphaned else node.routers.routes,
     }
+    if isinstance(node, ReplicatedNode) and node.replica.led is not None and not node.orphaned:
+        left["at the registrar"] = leftovers(node.replica.led.node)
+        left["what prevents a snapshot"] = (
+            not left["at the registrar"] and not node.replica.led.snapshot()
+        )
     if node.directory is not None:
         graph = node.directory.graph
         left["checkpoints that wait"] = node.directory._checkpoints.waiting

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from activebroker.node.effects import FrameArrived
+from activebroker.node.registrar.messages import MARK
 from activebroker.protocol.messages import Heard
 from activebroker.protocol.specs import Member
 from activebroker.simulation.course import Course
@@ -125,7 +126,11 @@ class Network:
 
     def _send(self, source: Member, peer: str, after: float, frame: tuple[bytes, Any]) -> None:
         # Somewhere a heartbeat is always on its way: nobody waits for it. (Its tag is in its head.)
-        send = self._course.later if HEARTBEAT in frame[0] else self._course.soon
+        send = (
+            self._course.later
+            if HEARTBEAT in frame[0] or frame[0][:1] == MARK
+            else self._course.soon
+        )
         send(after if after > 0.0 else 0.0, lambda _: self._arrive(source, peer, frame))
 
     def _arrive(self, source: Member, peer: str, frame: tuple[bytes, Any]) -> None:

@@ -80,6 +80,7 @@ class Options:
     block: int = 0  # bytes of the blocks of states, so that small ones count as large; 0: as usual
     routing: str = "direct"  # the policy of all channels
     zones: int = 1  # over which the hosts are spread, in turn
+    replicated: bool = False  # brokers replicate the directory, and the hub is one like the others
 
     @property
     def brief(self) -> float:
@@ -133,7 +134,8 @@ class Fault:
     A "claim" is of another process for the host's name: for as long as that answers, in vain.
 
     The hub is not crashed, and stands still for no longer than `SHORT`. One that is cut off from
-    others for longer takes them for lost, and they it.
+    others for longer takes them for lost, and they it. Where the directory is replicated, the hub
+    has no such rights, and `host` -1 is the leader; but no fault takes the majority away.
     """
 
     at: float

@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+import msgspec
+
 from activebroker.events import Batch, load
 from activebroker.node.node import Node
+from activebroker.node.registrar.messages import MARK, FromRegistrar, Letter, ToRegistrar
 from activebroker.protocol.flows import CreditReturned, Events, FlowEnded, FlowOpened, TypeAnnounced
 from activebroker.protocol.frame import decode
 from activebroker.protocol.messages import Answer, Call, Heard, PrepareMove, SwapFlows
+from activebroker.replication.messages import Append, Appended
 from activebroker.simulation.edge import NONSENSE
 from activebroker.simulation.reference import ITEM
 from derivation.protocol import Plan
@@ -26,8 +30,17 @@ class Flows:
         for flow in (*flows, *(output.flow for output in plan.outputs)):
             self._moves[flow] = plan.move
 
+    def _letter(self, head: bytes) -> tuple[str, int | None]:
+        body = msgspec.msgpack.decode(head[1:], type=Letter).body
+        if isinstance(body, ToRegistrar | FromRegistrar):
+            told = (self.describe((first, rest)) for first, *rest in body.frames)
+            return next((each for each in told if each[0]), ("", None))
+        return "" if isinstance(body, Append | Appended) else type(body).__name__, None
+
     def describe(self, frame: tuple[bytes, Any]) -> tuple[str, int | None]:
         """What a frame says, and in which move; nothing for what is not worth a line."""
+        if frame[0][:1] == MARK:
+            return self._letter(frame[0])
         head = decode(frame[0])
         match head.body:
             case Heard() | TypeAnnounced() | CreditReturned():

@@ -290,7 +290,7 @@ class Users:
         supplier.channel.relayed = True
         name, consumers, what = supplier.channel.name, None, "all"
         if step.choice:
-            served = served_by(self.world.hosts[HUB].node, supplier.outlet)
+            served = served_by(self.world.directory, supplier.outlet)
             first = step.object % len(served) if served else 0
             consumers = tuple([*served, *served][first : first + min(step.choice, len(served))])
             what = f"what is at {', '.join(consumers)}"
@@ -332,7 +332,7 @@ class Users:
         """The suppliers that serve nobody anew now: the directory has lost their processes, or does
         not reach them, and loses them perhaps."""
         world = self.world
-        hub = world.hosts[HUB].node
+        hub = world.directory
         known = suppliers_of(hub, root.name)
 
         def was_there(supplier: Supplier) -> bool:  # whether or not it has heard that it was
@@ -341,7 +341,8 @@ class Users:
         def absent(supplier: Supplier) -> bool:
             if supplier.name not in known:
                 return was_there(supplier)
-            return not world.silence.hears(world.env.now, HUB, supplier.host.name)
+            now, name = world.env.now, supplier.host.name
+            return not all(world.silence.hears(now, each, name) for each in world.hubs)
 
         mine = [each for each in self.suppliers if each.channel is root]
         return {each.name: each.host for each in mine if absent(each)}

@@ -11,11 +11,14 @@ import simpy
 from msgspec import structs
 from simpy.events import Event
 
+from activebroker.directory.context import REPLICAS
 from activebroker.node import effects as fx
 from activebroker.node.effects import Legacy, PeerEnded
+from activebroker.node.node import Node
+from activebroker.node.registrar.machine import Registrar
 from activebroker.protocol.requests import ClaimName, Join, Leave
 from activebroker.protocol.specs import Member, Offset
-from activebroker.simulation import story
+from activebroker.simulation import registrars, story
 from activebroker.simulation.host import NOTHING, Host, Surroundings
 from activebroker.simulation.kinds import Kinds
 from activebroker.simulation.logs import MemoryLog
@@ -33,6 +36,7 @@ from derivation.machine import Machine
 
 DRAINS = 1.0  # seconds, at most, until a process that has left ends
 AGAIN = 1.0  # seconds after which a process that was told that it is lost starts again
+STALLED = 4.0  # seconds without a leader after which members may take the registrar for lost
 
 
 class Stuck(Exception):
@@ -72,6 +76,8 @@ class World(Surroundings):
         self.homes: dict[str, None] = {}  # brokers with a log, which always come back
         self.ended: list[Host] = []  # processes that ended when they were told that they are lost
         self.hosts: dict[str, Host] = {}
+        self._registrar: Registrar | None = None  # the copy that has come furthest
+        self._progress = 0, 0.0  # how far, and when
         for number, name in enumerate((HUB, *names)):
             address = None if name in tuple(undialable) else name
             zone = "z" * (number % options.zones)
@@ -86,6 +92,60 @@ class World(Surroundings):
         for host in self.hosts.values():
             self.join(host)
         self.run_until(lambda: all(host.joined for host in self.hosts.values()))
+        if self.options.replicated:
+            self.run_until(lambda: len(self.hubs) == REPLICAS)
+
+    # --- the directory ------------------------------------------------------------------------
+
+    @property
+    def directory(self) -> Node:
+        """The node with the directory."""
+        return self.hosts[HUB].node if self._registrar is None else self._registrar.node
+
+    @property
+    def hubs(self) -> list[str]:
+        """The hosts that have the directory, or a copy of it."""
+        return [HUB] if self._registrar is None else [each.name for each in self._registrar.voters]
+
+    @property
+    def leader(self) -> Host | None:
+        """The host that speaks for the directory."""
+        if not self.options.replicated:
+            return self.hosts[HUB]
+        node = registrars.leader(each.node for each in self.alive())
+        return None if node is None else self.hosts[node.name]
+
+    @property
+    def asker(self) -> Host:
+        """A broker that takes the requests of operators, and of processes that want to join."""
+        brokers = (each for each in self.alive() if each.member.is_broker and each.has_users)
+        return next((each for each in brokers if not is_orphan(each.node)), self.hosts[HUB])
+
+    def contact(self) -> Member | None:
+        return self.asker.member if self.hosts else None
+
+    def can_spare(self, host: Host | None) -> bool:
+        """Whether the registrar has a majority without a host, and without those that leave."""
+        others = (
+            each for each in self.alive() if each is not host and each.name not in self.leaving
+        )
+        members = (each.node for each in others if is_member(self.directory, each.member))
+        return registrars.have_majority(members)
+
+    def _watch_registrar(self, host: Host) -> None:
+        copy, (count, since) = registrars.foremost([host.node]), self._progress
+        if self.env.now - since > STALLED:
+            for name in self.hosts:
+                self.silence.excuse(name, self.env.now)
+        if copy is not None and copy.digest[0] > count:
+            self._registrar, self._progress = copy, (copy.digest[0], self.env.now)
+        elif is_orphan(host.node):
+            self._need_majority()
+
+    def _need_majority(self) -> None:
+        if self.options.replicated and not registrars.have_majority(h.node for h in self.alive()):
+            self.counts["majorities lost"] += 1
+            raise Over
 
     # --- time ---------------------------------------------------------------------------------
 
@@ -108,9 +168,10 @@ class World(Surroundings):
 
     def quiet(self) -> bool:
         """Whether nothing is under way but heartbeats."""
-        return self.under_way == 0 and not any(
-            link.unacknowledged for host in self.alive() for link in host.node.peers.links.values()
-        )
+        if self.under_way:
+            return False
+        nodes = (self.directory, *(host.node for host in self.alive()))
+        return not any(link.unacknowledged for each in nodes for link in each.peers.links.values())
 
     # --- hosts --------------------------------------------------------------------------------
 
@@ -119,7 +180,7 @@ class World(Surroundings):
 
     def crash(self, name: str) -> None:
         """A process dies, and none of its filters is the cause."""
-        for channel, inputs in checkpointed(self.hosts[HUB].node, self.hosts[name].node):
+        for channel, inputs in checkpointed(self.directory, self.hosts[name].node):
             self.crashes[channel, frozenset(inputs.items())] += 1
         self.kill(name)
 
@@ -143,6 +204,11 @@ class World(Surroundings):
 
         host.request(Leave(host.name), left, left)
 
+    def stays(self, name: str) -> None:
+        """A broker was not asked to leave after all: the directory needs it."""
+        if self.options.replicated:
+            self.leaving.pop(name, None)
+
     def _left(self, host: Host) -> None:
         seconds = self.leaving.pop(host.name, 0.0) or self.comes_back(host.name)
         if host.alive and self.hosts[host.name] is host:
@@ -152,10 +218,10 @@ class World(Surroundings):
 
     def _notice(self, host: Host) -> None:
         """The directory sees that nobody listens there, at the moment in which it looks."""
-        hub = self.hosts[HUB]
-        if not hub.alive or self.hosts[host.name] is not host:
+        hub = self.leader
+        if self.hosts[host.name] is not host or (hub is not None and not hub.alive):
             return
-        if hub.paused:
+        if hub is None or hub.paused:
             self.soon(self.options.noticed, lambda _: self._notice(host))
         else:
             hub.give(PeerEnded(host.name))
@@ -165,8 +231,10 @@ class World(Surroundings):
 
         The hub is spared by one that has killed before. That another one kills, nobody can know.
         """
-        if host.name == HUB:
-            if channel in self._killers:
+        directory = self.directory.directory
+        if directory is not None and directory.context.is_vital(host.name):
+            # With replicas, it may have come there while the directory could do without the broker.
+            if channel in self._killers and not self.options.replicated:
                 self.violated(
                     "hub", f"{channel} has killed before, and now the directory's process"
                 )
@@ -212,7 +280,17 @@ class World(Surroundings):
         """A process that is about to join asks for its name; some broker answers it."""
 
         def ask(_: Event) -> None:
-            self.hosts[HUB].request(ClaimName(name, again=again), granted, refused)
+            asker = self.asker
+            answer = asker.request(ClaimName(name, again=again), granted, refused)
+
+            def look(_: Event) -> None:
+                if not answer.done and asker.alive:
+                    self.soon(AGAIN, look)
+                elif not answer.done:
+                    refused()
+
+            if self.options.replicated:  # then that broker may die
+                self.soon(AGAIN, look)
 
         self.soon(self.options.slowest, ask)
 
@@ -228,6 +306,7 @@ class World(Surroundings):
         self.network.sever(host.member, self.hosts)
         self._machines.pop(host.name, None)
         self._attached.pop(host.name, None)
+        self._need_majority()
 
     def restart(self, name: str, before: Legacy | None = None) -> Host:
         """A new process of a dead one's name, or a new node of one that goes on."""
@@ -253,7 +332,7 @@ class World(Surroundings):
     def agreed(self) -> bool:
         """Whether all processes know who is in the fabric: themselves, at the least, and whoever
         wants to join has. The directory knows who has died."""
-        hub = self.hosts[HUB].node
+        hub = self.directory
 
         def knows(host: Host) -> bool:
             if host.rejoining:
@@ -296,6 +375,8 @@ class World(Surroundings):
         """Look whether machines of derivations came, went, or are in another state."""
         if self.inspect is not None:
             self.violations += [each for each in self.inspect(host) if each not in self.violations]
+        if self.options.replicated:
+            self._watch_registrar(host)
         if host.joined and not host.expelled and is_orphan(host.node):
             self._expelled(host)
         now = machines(host.node)
@@ -303,7 +384,7 @@ class World(Surroundings):
         if not now and not before:
             return
         before = before or {}
-        if host.name == HUB and any(key[0] == "initiator" for key in (*now, *before)):
+        if any(key[0] == "initiator" for key in (*now, *before)):
             self._watch_sources(host)
         after: dict[Key, tuple[Machine, str]] = {}
         for key, machine in now.items():

@@ -7,7 +7,6 @@ stage's own node need not keep them, and the next snapshot makes only those that
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import count
 
 from activebroker.core.errors import FilterStopped, ProtocolError, flatten
 from activebroker.node.dataplane.plane import Plane
@@ -27,7 +26,7 @@ class Keeping:
         self._plane = plane
         self._context = plane.context
         self._blocks = plane.blocks
-        self._numbers = count(1)
+        self._holds = 0  # that were asked for
         self.held: dict[int, None] = {}  # stages for which the directory's node holds blocks
         self.copying: dict[str, Callable[[], None]] = {}  # by channel: called when it has been read
 
@@ -38,7 +37,8 @@ class Keeping:
         id, saving = stage.spec.id, stage.saving
         if saving.blocks or id in self.held:
             self._blocks.hold(("stage", id), saving.blocks)
-            saving.unheld = next(self._numbers) if saving.blocks else 0
+            self._holds += bool(saving.blocks)
+            saving.unheld = self._holds if saving.blocks else 0
             self._hold_there(id, saving.blocks, saving.unheld)
 
     def confirmed(self, body: BlocksHeld) -> None:

@@ -73,6 +73,9 @@ class Peers:
         """Whether the frame is from an incarnation that was lost."""
         return (frame.sender, frame.incarnation) in self._gone
 
+    def was_lost(self, member: Member) -> bool:
+        return (member.name, member.incarnation) in self._gone
+
     def is_stale(self, frame: Frame) -> bool:
         """Whether the frame, with its acknowledgement, is for an earlier process of our name."""
         return frame.to not in (0, self.me.incarnation)

@@ -1,0 +1,136 @@
+"""The registrar: a node with the directory, its timers and its blocks, driven by a log alone.
+
+A node reads no clock and no socket, so copies that take the same commands stay alike, their links
+included. To the members, a change of leader is a few frames that were lost.
+"""
+
+from __future__ import annotations
+
+import heapq
+import logging
+import pickle
+import zlib
+from collections import deque
+
+from activebroker.core.errors import ActiveBrokerError, ProtocolError
+from activebroker.directory.deaths import Budget
+from activebroker.events import TypeRegistry
+from activebroker.node.effects import (
+    CancelTimer,
+    DropBlocks,
+    ForgetPeer,
+    FrameArrived,
+    Input,
+    Knock,
+    PeerAbsent,
+    PeerEnded,
+    PeerHeard,
+    PeerHungUp,
+    ReadBlock,
+    SetTimer,
+    StoreBlock,
+    TimerFired,
+    Transmit,
+)
+from activebroker.node.node import Node
+from activebroker.node.registrar.messages import Command, command_of
+from activebroker.node.store import Store
+from activebroker.protocol.specs import REGISTRAR, Member
+from activebroker.replication.messages import Entry, Voters
+
+log = logging.getLogger(__name__)
+Output = Transmit | Knock | ForgetPeer  # which only the leader carries out
+NEWS = {"heard": PeerHeard, "hung up": PeerHungUp, "ended": PeerEnded, "absent": PeerAbsent}
+
+
+class Registrar:
+    """Its time is the sum of the seconds in its commands: it stands still without a leader, and
+    nobody is taken for lost because of that."""
+
+    def __init__(self, founder: Member, budget: Budget, era: int) -> None:
+        me = Member(REGISTRAR, None, False, founder.incarnation, routing=founder.routing)
+        self.node = Node(me, REGISTRAR, TypeRegistry(), budget, era=era)
+        assert self.node.directory is not None
+        self.directory = self.node.directory
+        self.store = Store()
+        self.timers: dict[str, float] = {}  # when each runs out
+        self.digest = 0, 0  # how many entries it has taken, and a checksum of what it has sent
+        self._due: list[tuple[float, str]] = []  # a heap, with timers that were cancelled
+        self._now = 0.0
+        self.voters: Voters = ()
+        self._elect((founder,))
+
+    def apply(self, entry: Entry) -> list[Output]:
+        """Raises ActiveBrokerError if this copy is not like the leader's any more."""
+        outputs: list[Output] = []
+        if entry.voters is not None:
+            self._elect(entry.voters)
+        elif entry.command:
+            outputs = self._carry_out(command_of(entry.command))
+        else:  # there is a new leader: all links tell how far they are, and so what was lost
+            for peer in self.node.peers.links:
+                self.node.peers.greet_soon(peer)
+            outputs = self._give(TimerFired("tick"))
+        sent = [(each.peer, len(each.frames)) for each in outputs if isinstance(each, Transmit)]
+        self.digest = self.digest[0] + 1, zlib.crc32(ascii(sent).encode(), self.digest[1])
+        return outputs
+
+    def sees_off(self, peer: str) -> bool:
+        """Whether a process has left, and may still wait for the answer."""
+        return peer in self.node.peers.links and peer not in self.directory.members
+
+    def snapshot(self) -> bytes | None:
+        """None while a change or a call is under way: these are generators and closures."""
+        try:
+            return pickle.dumps(self, pickle.HIGHEST_PROTOCOL)
+        except (pickle.PicklingError, TypeError, AttributeError) as error:
+            log.debug("no snapshot of the registrar now: %s", error)
+            return None
+
+    @staticmethod
+    def restore(state: bytes) -> Registrar:
+        """Runs code, as loading a filter does: only for a state from a broker of the fabric."""
+        registrar: Registrar = pickle.loads(state)
+        return registrar
+
+    def _elect(self, voters: Voters) -> None:
+        self.voters = self.directory.context.registrars = voters
+
+    def _carry_out(self, command: Command) -> list[Output]:
+        if command.digest[0] == self.digest[0] and command.digest != self.digest:
+            raise ActiveBrokerError(
+                "This broker's copy of the directory is not like the leader's any more. Do all "
+                "brokers run the same releases of activebroker and Python?"
+            )
+        self._now += command.seconds
+        outputs: list[Output] = []
+        if command.kind in NEWS:
+            outputs += self._give(NEWS[command.kind](command.peer))
+        for head, *buffers in filter(None, command.frames):
+            try:
+                outputs += self._give(FrameArrived(head, buffers, command.peer))
+            except ProtocolError as error:
+                log.warning("the registrar ignores a frame: %s", error)
+        while self._due and self._due[0][0] <= self._now:
+            at, key = heapq.heappop(self._due)
+            if self.timers.get(key) == at:
+                del self.timers[key]
+                outputs += self._give(TimerFired(key))
+        return outputs
+
+    def _give(self, input: Input) -> list[Output]:
+        outputs: list[Output] = []
+        inputs = deque([input])
+        while inputs:
+            for effect in self.node.handle(inputs.popleft(), self._now):
+                match effect:
+                    case Transmit() | Knock() | ForgetPeer():
+                        outputs.append(effect)
+                    case SetTimer(key, after):
+                        self.timers[key] = self._now + after
+                        heapq.heappush(self._due, (self._now + after, key))
+                    case CancelTimer(key):
+                        self.timers.pop(key, None)
+                    case StoreBlock() | ReadBlock() | DropBlocks():
+                        inputs += self.store.carry_out(effect)
+        return outputs

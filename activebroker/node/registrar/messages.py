@@ -1,0 +1,80 @@
+"""What processes say to each other about the registrar, beside their links; and its log's
+commands."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+from activebroker.core.decoding import UNDECODABLE
+from activebroker.core.errors import ProtocolError
+from activebroker.protocol.frame import PROTOCOL_VERSION
+from activebroker.protocol.specs import Count, Member
+from activebroker.replication.messages import RaftMessage, Voters
+from derivation.protocol import Message
+
+MARK = b"\xc1"  # before a `Letter`; no frame begins with it
+Parts = tuple[bytes, ...]  # the head of a frame, and its buffers
+
+
+class ToRegistrar(Message, frozen=True):
+    """A process to the leader: frames of its link to the registrar."""
+
+    frames: tuple[Parts, ...]
+
+
+class FromRegistrar(Message, frozen=True):
+    """The leader to a process. Without frames it may come from any process, which is not the leader
+    and says what it has heard."""
+
+    term: Count
+    leader: Member
+    voters: Voters
+    frames: tuple[Parts, ...] = ()
+
+
+class Letter(msgspec.Struct, frozen=True, array_like=True):
+    """It is not in the sequence of a link, and may be lost."""
+
+    version: int
+    sender: Member
+    to: int  # the receiver's incarnation; 0: any
+    body: ToRegistrar | FromRegistrar | RaftMessage
+
+
+class Command(msgspec.Struct, frozen=True, array_like=True):
+    """Time has passed for the registrar, and then something may have happened at the leader."""
+
+    seconds: float
+    kind: Literal["tick", "frames", "heard", "hung up", "ended", "absent"] = "tick"
+    peer: str = ""
+    frames: tuple[Parts, ...] = ()
+    digest: tuple[int, int] = (0, 0)  # the leader's `Registrar.digest` when it made the command
+
+
+_letters, _commands = msgspec.msgpack.Decoder(Letter), msgspec.msgpack.Decoder(Command)
+
+
+def seal(sender: Member, to: int, body: ToRegistrar | FromRegistrar | RaftMessage) -> bytes:
+    return MARK + msgspec.msgpack.encode(Letter(PROTOCOL_VERSION, sender, to, body))
+
+
+def unseal(head: bytes | memoryview, source: str) -> Letter:
+    """Raises ProtocolError."""
+    try:
+        letter = _letters.decode(memoryview(head)[len(MARK) :])
+    except UNDECODABLE as error:
+        raise ProtocolError(f"{source!r} sent what is not of this protocol: {error}.") from error
+    if letter.version != PROTOCOL_VERSION:
+        raise ProtocolError(
+            f"{source!r} speaks protocol {letter.version}, this node {PROTOCOL_VERSION}. Use the "
+            "same activebroker release on both sides."
+        )
+    if letter.sender.name != source:
+        raise ProtocolError(f"{source!r} sent a frame in the name of {letter.sender.name!r}.")
+    return letter
+
+
+def command_of(data: bytes) -> Command:
+    return _commands.decode(data)

@@ -1,0 +1,224 @@
+"""The node of a process whose fabric has a registrar.
+
+To the node itself the registrar is a peer like any other. This class carries the frames of that
+link to the broker that leads now, and runs a broker's own replica.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from activebroker.core.errors import ProtocolError
+from activebroker.directory.deaths import Budget
+from activebroker.events import TypeRegistry
+from activebroker.node.effects import (
+    Effect,
+    ForgetPeer,
+    FrameArrived,
+    Input,
+    Knock,
+    Legacy,
+    PeerHeard,
+    SetTimer,
+    TimerFired,
+    Transmit,
+)
+from activebroker.node.links.link import HEARTBEAT_EVERY
+from activebroker.node.links.peers import LOST_AFTER
+from activebroker.node.node import Node
+from activebroker.node.registrar.machine import NEWS, Output, Registrar
+from activebroker.node.registrar.messages import (
+    MARK,
+    FromRegistrar,
+    Letter,
+    Parts,
+    ToRegistrar,
+    seal,
+    unseal,
+)
+from activebroker.node.registrar.replica import Replica
+from activebroker.protocol.specs import REGISTRAR, Member
+from activebroker.replication.messages import RaftMessage
+from activebroker.replication.raft import BEAT, Received, Send
+
+log = logging.getLogger(__name__)
+QUIET = HEARTBEAT_EVERY + 2 * BEAT  # seconds without the leader before all voters are asked
+HOLDS_OUT = 600.0  # seconds that a voter waits for a majority; others give up after `LOST_AFTER`
+KINDS = {kind: name for name, kind in NEWS.items()}
+
+
+class ReplicatedNode(Node):
+    """`contact` is any member, which says where the leader is. Without one, this node founds the
+    registrar, with `budget` and `era`; it has to join like any other."""
+
+    def __init__(
+        self,
+        me: Member,
+        contact: Member | None,
+        registry: TypeRegistry,
+        budget: Budget = Budget(),  # noqa: B008 - a frozen value
+        before: Legacy | None = None,
+        era: int = 0,
+    ) -> None:
+        super().__init__(me, REGISTRAR, registry, before=before)
+        self.peers.members[REGISTRAR] = Member(REGISTRAR, None, False, 0)
+        self.replica = Replica(me, Registrar(me, budget, era) if contact is None else None)
+        self.known = FromRegistrar(0, contact or me, ())  # of the latest term that was heard of
+        self._me = me
+        self._inputs: deque[Input] = deque()  # for the node itself
+        self._effects: list[Effect] = []
+        self._heard: dict[str, None] = {}  # peers, since the last beat
+        self._leaving: dict[str, None] = {}  # peers whose connections the registrar still needs
+        self._now = 0.0
+        self._heard_at: float | None = None  # the registrar
+        self._warned_at = 0.0
+        self._beats = False
+
+    def handle(self, input: Input, now: float) -> list[Effect]:
+        self._now = now
+        if self._heard_at is None:
+            self._heard_at = now
+            self._carry_out(self.replica.beat(now))  # a founder leads at once
+        match input:
+            case FrameArrived(head, _, source) if head[:1] == MARK:
+                self._read(unseal(head, source))
+            case FrameArrived(_, _, source) if source == REGISTRAR:
+                raise ProtocolError(f"A process has connected under the name {REGISTRAR!r}.")
+            case TimerFired("beat"):
+                self._beat()
+            case _:
+                self._notice(input)
+                self._take(super().handle(input, now))
+        while self._inputs:
+            try:
+                self._take(super().handle(self._inputs.popleft(), now))
+            except ProtocolError as error:
+                log.error("node %r ignores a frame of the registrar: %s", self.name, error)
+        if not self._beats and self.replica.registrar is not None and not self.orphaned:
+            self._beats = True
+            self._effects.append(SetTimer("beat", BEAT))
+        effects, self._effects = self._effects, []
+        return effects
+
+    # --- as a member --------------------------------------------------------------------------
+
+    def _take(self, effects: list[Effect]) -> None:
+        for effect in effects:
+            if isinstance(effect, ForgetPeer) and self._sees_off(effect.peer):
+                self._leaving[effect.peer] = None
+            elif not isinstance(effect, Transmit) or effect.peer != REGISTRAR:
+                self._effects.append(effect)
+            elif self.replica.raft.leads:
+                self._propose("frames", self.name, _parts(effect.frames))
+            else:
+                quiet = self._now - (self._heard_at or 0.0) > QUIET
+                for each in dict.fromkeys(
+                    [self.known.leader, *(self.known.voters if quiet else ())]
+                ):
+                    self._post(each, ToRegistrar(_parts(effect.frames)))
+
+    def _hear(self, news: FromRegistrar) -> None:
+        if news.term > self.known.term or (news.frames and news.term == self.known.term):
+            moved = news.leader != self.known.leader
+            self.known = FromRegistrar(news.term, news.leader, news.voters)
+            if moved and REGISTRAR in self.peers.links:  # what was sent meanwhile may be lost
+                self.peers.greet(REGISTRAR, self._now)
+                self._take([*self.peers.flush(self._now)])
+        for head, *buffers in filter(None, news.frames):
+            self._heard_at = self._now
+            self._inputs.append(FrameArrived(head, buffers, REGISTRAR))
+
+    def _read(self, letter: Letter) -> None:
+        sender, body = letter.sender, letter.body
+        if self.orphaned and not isinstance(body, FromRegistrar):
+            return
+        if isinstance(body, ToRegistrar):
+            if self.replica.raft.leads:
+                self._propose("frames", sender.name, body.frames)
+            else:
+                self._post(sender, self.known)
+        elif not sender.is_broker and not _is_hearsay(body):
+            raise ProtocolError(f"{sender.name!r} is no broker, and speaks for the registrar.")
+        elif isinstance(body, FromRegistrar):
+            if sender.is_broker or not self.known.voters:
+                self._hear(body)
+        elif letter.to == self._me.incarnation and self._me.is_broker:
+            self._carry_out(self.replica.handle(Received(sender, body), self._now))
+
+    def _post(self, to: Member, body: ToRegistrar | FromRegistrar | RaftMessage) -> None:
+        # The address of a process that is gone is not dialled: its successor needs the name.
+        address = None if self.peers.was_lost(to) else to.address
+        if to.name != self.name:
+            letter = seal(self._me, to.incarnation, body)
+            self._effects.append(Transmit(to.name, address, [(letter, ())]))
+
+    # --- as a replica -------------------------------------------------------------------------
+
+    def _notice(self, input: Input) -> None:
+        """What the transport says of peers is for the registrar, too."""
+        if isinstance(input, PeerHeard):
+            self._heard[input.peer] = None
+            if input.peer == self.known.leader.name:
+                self.peers.heard(REGISTRAR, self._now)
+        elif (kind := KINDS.get(type(input))) is not None:
+            self._propose(kind, input.peer)  # type: ignore[union-attr]
+
+    def _beat(self) -> None:
+        self._beats = False
+        if self.orphaned:
+            return
+        for peer in [each for each in self._leaving if not self._sees_off(each)]:
+            self._carry_out([ForgetPeer(peer)])
+        heard, self._heard = self._heard, {}
+        for peer in heard:
+            self._propose("heard", peer)
+        self._carry_out(self.replica.beat(self._now))
+        # A voter that gave up would take its copy with it, and perhaps the majority.
+        silence = self._now - (self._heard_at or 0.0)
+        if silence < HOLDS_OUT:
+            self.peers.heard(REGISTRAR, self._now)
+        if min(silence, self._now - self._warned_at) > LOST_AFTER:
+            self._warned_at = self._now
+            log.warning(
+                "broker %r has not reached a majority of %s for %.0f s: the fabric cannot change",
+                self.name,
+                ", ".join(repr(each.name) for each in self.replica.raft.journal.voters()),
+                silence,
+            )
+
+    def _sees_off(self, peer: str) -> bool:
+        return (led := self.replica.led) is not None and led.sees_off(peer) and not self.orphaned
+
+    def _propose(self, *what: Any) -> None:
+        if not self.orphaned:
+            self._carry_out(self.replica.propose(self._now, *what))
+
+    def _carry_out(self, effects: Iterable[Send | Output]) -> None:
+        for effect in effects:
+            match effect:
+                case Send(to, message):
+                    self._post(to, message)
+                case ForgetPeer(peer):
+                    self._leaving.pop(peer, None)
+                    self._effects.append(effect)
+                case Knock():
+                    self._effects.append(effect)
+                case Transmit(peer, address, frames):
+                    assert self.replica.registrar is not None
+                    voters = self.replica.registrar.voters
+                    news = FromRegistrar(self.replica.raft.term, self._me, voters, _parts(frames))
+                    if peer == self.name:
+                        self._hear(news)
+                    else:
+                        self._post(Member(peer, address, False, 0), news)
+
+
+def _parts(frames: Sequence[tuple[bytes, Sequence[Any]]]) -> tuple[Parts, ...]:
+    return tuple((head, *map(bytes, buffers)) for head, buffers in frames)
+
+
+def _is_hearsay(body: FromRegistrar | RaftMessage) -> bool:
+    return isinstance(body, FromRegistrar) and not body.frames

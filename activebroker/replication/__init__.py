@@ -1,0 +1,1 @@
+"""A log that several processes keep alike, without I/O: Raft."""

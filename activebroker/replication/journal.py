@@ -1,0 +1,75 @@
+"""One replica's entries, after its last snapshot."""
+
+from __future__ import annotations
+
+from activebroker.replication.messages import Entry, Snapshot, Voters
+
+NOTHING = Snapshot(0, 0, (), b"")
+OVERHEAD = 100  # bytes that an entry takes in memory beside its command
+MOST_BYTES = 1 << 20  # of one message, unless a single entry has more
+
+
+class Journal:
+    def __init__(self, snapshot: Snapshot = NOTHING) -> None:
+        self.snapshot = snapshot
+        self.nbytes = 0  # of the entries
+        self._entries: list[Entry] = []
+        self._changes: list[int] = []  # the indexes of those that have voters
+
+    def __getitem__(self, index: int) -> Entry:
+        return self._entries[index - self.snapshot.index - 1]
+
+    @property
+    def last(self) -> int:
+        return self.snapshot.index + len(self._entries)
+
+    @property
+    def changed(self) -> int:
+        """The index from which on the present voters count."""
+        return self._changes[-1] if self._changes else self.snapshot.index
+
+    def voters(self, at: int | None = None) -> Voters:
+        """The latest voters, whether or not their entry is committed; or those at an index."""
+        changes = (each for each in reversed(self._changes) if at is None or each <= at)
+        index = next(changes, None)
+        return self.snapshot.voters if index is None else self[index].voters or ()
+
+    def term(self, index: int) -> int | None:
+        """None if there is no such entry, or not any more."""
+        if index == self.snapshot.index:
+            return self.snapshot.term
+        return self[index].term if self.snapshot.index < index <= self.last else None
+
+    def position(self, index: int) -> tuple[int, int]:
+        """The term and the index; of two logs, the one whose last position is higher is ahead."""
+        return self.term(index) or 0, index
+
+    def append(self, entry: Entry) -> None:
+        self._entries.append(entry)
+        self.nbytes += OVERHEAD + len(entry.command)
+        if entry.voters is not None:
+            self._changes.append(self.last)
+
+    def after(self, index: int) -> tuple[Entry, ...]:
+        """The next entries, for one message."""
+        entries, nbytes = [], 0
+        while index < self.last and nbytes < MOST_BYTES:
+            index += 1
+            entries.append(self[index])
+            nbytes += OVERHEAD + len(self[index].command)
+        return tuple(entries)
+
+    def truncate(self, last: int) -> None:
+        self._keep(self.snapshot, self._entries[: last - self.snapshot.index])
+
+    def compact(self, snapshot: Snapshot) -> None:
+        """The entries after the snapshot stay if they follow on it."""
+        follows = self.term(snapshot.index) == snapshot.term
+        self._keep(
+            snapshot, self._entries[snapshot.index - self.snapshot.index :] if follows else []
+        )
+
+    def _keep(self, snapshot: Snapshot, entries: list[Entry]) -> None:
+        self.snapshot, self.nbytes, self._entries, self._changes = snapshot, 0, [], []
+        for each in entries:
+            self.append(each)

@@ -1,0 +1,65 @@
+"""The entries of the replicated log, and what its replicas say to each other.
+
+Messages may be lost, repeated, and overtaken.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from activebroker.protocol.specs import Count, Member
+from derivation.protocol import Message
+
+Voters = tuple[Member, ...]
+
+
+class Entry(msgspec.Struct, frozen=True, array_like=True):
+    """Entries have indexes from 1 on. A leader begins its term with an empty one."""
+
+    term: Count
+    command: bytes = b""
+    voters: Voters | None = None  # from this entry on
+
+
+class Snapshot(msgspec.Struct, frozen=True, array_like=True):
+    """Stands for all entries up to an index, which are committed."""
+
+    index: Count
+    term: Count  # of the entry at that index
+    voters: Voters
+    state: bytes
+
+
+class AskVote(Message, frozen=True):
+    term: Count
+    last: tuple[Count, Count]  # the term and the index of the candidate's last entry
+
+
+class Vote(Message, frozen=True):
+    term: Count
+    granted: bool
+
+
+class Append(Message, frozen=True):
+    """Without entries, it is a heartbeat."""
+
+    term: Count
+    after: tuple[Count, Count]  # the term and the index of the entry before these
+    entries: tuple[Entry, ...]
+    committed: Count
+
+
+class Install(Message, frozen=True):
+    term: Count
+    snapshot: Snapshot
+
+
+class Appended(Message, frozen=True):
+    """The answer to `Append` and to `Install`."""
+
+    term: Count
+    matches: bool  # up to `index`; if not, the leader is to send what comes after `index`
+    index: Count
+
+
+RaftMessage = AskVote | Vote | Append | Install | Appended

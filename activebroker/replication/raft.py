@@ -1,0 +1,317 @@
+"""One replica of a log, by Ongaro and Ousterhout, "In search of an understandable consensus
+algorithm" (2014): elections and replication of section 5, snapshots of section 7. Voters change one
+at a time, as in chapter 4 of Ongaro's dissertation (2014).
+
+Nothing is on disk. That is safe because a process that starts again is another member, with another
+incarnation: it has promised nothing, and has no vote until the leader gives it one.
+"""
+
+from __future__ import annotations
+
+import math
+import zlib
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import NamedTuple, assert_never
+
+from activebroker.protocol.specs import Member
+from activebroker.replication.journal import NOTHING, Journal
+from activebroker.replication.messages import (
+    Append,
+    Appended,
+    AskVote,
+    Entry,
+    Install,
+    RaftMessage,
+    Snapshot,
+    Vote,
+    Voters,
+)
+
+BEAT = 0.2  # seconds between two `Ticked`, and so between heartbeats
+PATIENCE = 0.8  # seconds without a leader before the first voter stands for election
+UNANSWERED = 3.0  # seconds after which a leader without a majority steps down
+AHEAD = 256  # entries that may be on their way to a follower
+RESEND = 1.0, 10e6  # a snapshot is on its way for so many seconds, and for one more per these bytes
+
+
+class Role(Enum):
+    FOLLOWER = auto()
+    CANDIDATE = auto()
+    LEADER = auto()
+
+
+# --- inputs -----------------------------------------------------------------------------------
+
+
+class Received(NamedTuple):
+    sender: Member
+    message: RaftMessage
+
+
+class Ticked(NamedTuple):
+    pass
+
+
+class Proposed(NamedTuple):
+    """Only a leader takes it. It may be lost with the leader."""
+
+    command: bytes
+
+
+class Reconfigured(NamedTuple):
+    """Ignored unless the replica `may_change`. One voter more or less, and not the leader less; a
+    single voter may add any number, since no other can lead without knowing of them."""
+
+    voters: Voters
+
+
+class Compacted(NamedTuple):
+    """This is the state after all entries that were applied so far."""
+
+    state: bytes
+
+
+Input = Received | Ticked | Proposed | Reconfigured | Compacted
+
+
+# --- effects ----------------------------------------------------------------------------------
+
+
+class Send(NamedTuple):
+    to: Member
+    message: RaftMessage
+
+
+class Apply(NamedTuple):
+    """The next committed entry."""
+
+    entry: Entry
+
+
+class Restore(NamedTuple):
+    """Go on from this state; the next entry follows it."""
+
+    snapshot: Snapshot
+
+
+Effect = Send | Apply | Restore
+
+
+@dataclass(slots=True)
+class Follower:
+    """What the leader knows of another voter."""
+
+    sent: int  # the last index that it has, or that is on its way
+    heard_at: float
+    has: int = 0  # the last index up to which its log is known to be the leader's
+    installs_until: float = -math.inf
+
+
+class Raft:
+    """With a `first` snapshot it founds a log, of which it is the only voter."""
+
+    def __init__(self, me: Member, first: Snapshot = NOTHING) -> None:
+        self.me = me
+        self.role = Role.FOLLOWER
+        self.term = first.term
+        self.journal = Journal(first)
+        self.committed = first.index
+        self._now = 0.0
+        self._heard_at = -math.inf  # a leader
+        self._waits_since = -math.inf  # for one
+        self._voted: Member | None = None  # in this term
+        self._votes: set[Member] = set()
+        self._followers: dict[Member, Follower] = {}
+        self._effects: list[Effect] = []
+
+    @property
+    def leads(self) -> bool:
+        return self.role is Role.LEADER
+
+    @property
+    def may_change(self) -> bool:
+        """Whether the last change of voters is committed, and an entry of this leader is."""
+        settled = self.journal.changed <= self.committed
+        return self.leads and settled and self.journal.term(self.committed) == self.term
+
+    def handle(self, input: Input, now: float) -> list[Effect]:
+        """Take one input at `now` (seconds); return effects in order."""
+        self._now = now
+        match input:
+            case Received(sender, message):
+                self._receive(sender, message)
+            case Ticked():
+                self._tick()
+            case Proposed(command):
+                if self.leads:
+                    self._append(Entry(self.term, command))
+            case Reconfigured(voters):
+                if self.may_change:
+                    self._append(Entry(self.term, voters=voters))
+            case Compacted(state):
+                term, index = self.journal.position(self.committed)
+                self.journal.compact(Snapshot(index, term, self.journal.voters(index), state))
+            case _:
+                assert_never(input)
+        effects, self._effects = self._effects, []
+        return effects
+
+    def _receive(self, sender: Member, message: RaftMessage) -> None:
+        if isinstance(message, AskVote) and (self.leads or self._now - self._heard_at < PATIENCE):
+            return  # a voter that is cut off, or was removed, does not depose a leader that works
+        if message.term > self.term:
+            self._follow(message.term)
+        if message.term < self.term:
+            if isinstance(message, Append | Install):
+                self._send(sender, Appended(self.term, False, 0))
+            return
+        match message:
+            case AskVote(_, last):
+                self._vote(sender, last)
+            case Vote(_, granted):
+                if granted and self.role is Role.CANDIDATE:
+                    self._count(sender)
+            case Append() | Install():
+                self.role, self._heard_at, self._waits_since = Role.FOLLOWER, self._now, self._now
+                took = (
+                    self._take(message) if isinstance(message, Append) else self._install(message)
+                )
+                self._send(sender, took)
+            case Appended(_, matches, index):
+                if self.leads and sender in self._followers:
+                    self._answered(sender, matches, min(index, self.journal.last))
+
+    # --- elections ----------------------------------------------------------------------------
+
+    def _tick(self) -> None:
+        if self.leads:
+            heard = (m for m, f in self._followers.items() if self._now - f.heard_at < UNANSWERED)
+            if not self._is_majority({self.me, *heard}):
+                self._follow(self.term)
+            for each in self._followers:
+                self._replicate(each, beat=True)
+        elif self.me in self.journal.voters():
+            # Without a source of chance: each voter waits differently long in each term.
+            turn = zlib.crc32(f"{self.term} {self.me.incarnation} {self.me.name}".encode()) % 251
+            if self._now - self._waits_since >= PATIENCE * (1 + 0.75 * turn / 251):
+                self._stand()
+
+    def _follow(self, term: int) -> None:
+        if term > self.term:
+            self.term, self._voted = term, None
+        if self.leads:
+            self._waits_since = self._now
+        self.role, self._followers = Role.FOLLOWER, {}
+
+    def _stand(self) -> None:
+        self.role, self.term, self._voted = Role.CANDIDATE, self.term + 1, self.me
+        self._votes, self._waits_since = set(), self._now
+        for each in self.journal.voters():
+            if each != self.me:
+                self._send(each, AskVote(self.term, self.journal.position(self.journal.last)))
+        self._count(self.me)
+
+    def _vote(self, candidate: Member, last: tuple[int, int]) -> None:
+        current = last >= self.journal.position(self.journal.last)
+        if granted := current and self._voted in (None, candidate):
+            self._voted, self._waits_since = candidate, self._now
+        self._send(candidate, Vote(self.term, granted))
+
+    def _count(self, voter: Member) -> None:
+        self._votes.add(voter)
+        if self._is_majority(self._votes):
+            self.role = Role.LEADER
+            self._append(Entry(self.term))
+
+    def _is_majority(self, members: set[Member]) -> bool:
+        voters = self.journal.voters()
+        return 2 * sum(each in members for each in voters) > len(voters)
+
+    # --- the leader ---------------------------------------------------------------------------
+
+    def _append(self, entry: Entry) -> None:
+        before = self.journal.last
+        self.journal.append(entry)
+        self._followers = {
+            each: self._followers.get(each) or Follower(before, self._now)
+            for each in self.journal.voters()
+            if each != self.me
+        }
+        for each in self._followers:
+            self._replicate(each, beat=not entry.command)
+        self._advance()
+
+    def _replicate(self, to: Member, beat: bool = False) -> None:
+        """Send what a follower lacks. If something was lost, its answer to the next message says
+        so."""
+        follower, journal = self._followers[to], self.journal
+        if follower.sent < journal.snapshot.index:
+            if self._now >= follower.installs_until:
+                seconds, rate = RESEND
+                follower.installs_until = self._now + seconds + len(journal.snapshot.state) / rate
+                follower.sent = journal.snapshot.index
+                self._send(to, Install(self.term, journal.snapshot))
+            elif beat:
+                self._send(
+                    to, Append(self.term, journal.position(journal.last), (), self.committed)
+                )
+            return
+        entries = journal.after(follower.sent) if follower.sent - follower.has < AHEAD else ()
+        if entries or beat:
+            self._send(
+                to, Append(self.term, journal.position(follower.sent), entries, self.committed)
+            )
+            follower.sent += len(entries)
+
+    def _answered(self, sender: Member, matches: bool, index: int) -> None:
+        follower = self._followers[sender]
+        follower.heard_at = self._now
+        if matches:
+            follower.has = max(follower.has, index)
+            follower.sent = max(follower.sent, index)
+            self._advance()
+            self._replicate(sender)
+        else:  # sent again with the next entry or heartbeat: many refusals may be on their way
+            follower.sent = max(follower.has, min(follower.sent, index))
+
+    def _advance(self) -> None:
+        """Commit what a majority has. An entry of an earlier term may still be replaced even then,
+        and is committed only with one of this term (section 5.4.2)."""
+        has = sorted([self.journal.last, *(each.has for each in self._followers.values())])
+        index = has[(len(has) - 1) // 2]
+        if self.journal.term(index) == self.term:
+            self._commit(index)
+
+    # --- followers ----------------------------------------------------------------------------
+
+    def _take(self, message: Append) -> Appended:
+        (term, index), journal = message.after, self.journal
+        if index > journal.last:
+            return Appended(self.term, False, journal.last)
+        if index > self.committed and journal.term(index) != term:
+            return Appended(self.term, False, self.committed)
+        for entry in message.entries:
+            index += 1
+            if index > self.committed and journal.term(index) != entry.term:
+                if index <= journal.last:
+                    journal.truncate(index - 1)
+                journal.append(entry)
+        self._commit(min(message.committed, index))
+        return Appended(self.term, True, index)
+
+    def _install(self, message: Install) -> Appended:
+        snapshot = message.snapshot
+        if snapshot.index > self.committed:
+            self.journal.compact(snapshot)
+            self.committed = snapshot.index
+            self._effects.append(Restore(snapshot))
+        return Appended(self.term, True, snapshot.index)
+
+    def _commit(self, index: int) -> None:
+        while self.committed < index:
+            self.committed += 1
+            self._effects.append(Apply(self.journal[self.committed]))
+
+    def _send(self, to: Member, message: RaftMessage) -> None:
+        self._effects.append(Send(to, message))
