@@ -12,6 +12,7 @@ import os
 import secrets
 import threading
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 import ray
@@ -44,18 +45,18 @@ STOP = 10.0  # seconds for a broker to stop by itself before its process is kill
 
 
 class BrokerActor:
-    """A broker in a Ray worker process. The actor called `first` keeps the directory.
+    """A broker in a Ray worker process. The first of a `fabric`, which ends the names of its
+    actors, has the directory; `options` are those of `serve`.
 
     It joins the fabric again when it was taken for lost, and when Ray has started it again: then
     this constructor is all that runs.
     """
 
-    def __init__(self, name: str, key: str, first: str, zone: str, routing: str) -> None:
+    def __init__(self, name: str, key: str, fabric: str, options: Mapping[str, Any]) -> None:
         self._name = name
         self._key = key
-        self._first = first
-        self._zone = zone
-        self._routing = routing
+        self._fabric = fabric
+        self._options = options
         self._runtime: Runtime | None = None
         self._stopped = threading.Event()
         if ray.get_runtime_context().was_current_actor_reconstructed:
@@ -70,8 +71,7 @@ class BrokerActor:
             self._key,
             join_address=join_address,
             replace=replace,
-            zone=self._zone,
-            routing=self._routing,
+            **self._options,
         )
         threading.Thread(target=self._keep, args=(self._runtime,), daemon=True).start()
         return self.address()
@@ -107,10 +107,32 @@ class BrokerActor:
 
     def _join_again(self) -> None:
         try:
-            first = ray.get_actor(self._first)
-            self.serve(ray.get(first.address.remote(), timeout=START))
+            names = [
+                each for each in ray.util.list_named_actors() if str(each).endswith(self._fabric)
+            ]
+            if not self._options["replicated"]:
+                names = [each for each in names if str(each).endswith(f"(broker 1 {self._fabric}")]
+            others = (
+                ray.get_actor(str(each))
+                for each in names
+                if not str(each).startswith(f"{self._name} (")
+            )
+            self.serve(_addresses([each.address.remote() for each in others]))
         except (ActiveBrokerError, RayError, ValueError) as error:
             log.warning("broker %r is in no fabric any more: %s", self._name, error)
+
+
+def _addresses(calls: list[Any]) -> str:
+    """The first answer of these brokers, and those that have come by then; some may be starting
+    again themselves. Raises Unreachable."""
+    found: list[str] = []
+    while calls and (ready := ray.wait(calls, timeout=ASK if found else START)[0]):
+        calls.remove(ready[0])
+        with suppress(RayError):
+            found.append(ray.get(ready[0]))
+    if not found:
+        raise Unreachable("No other broker of the fabric answers.")
+    return ",".join(found)
 
 
 class RayHost:
@@ -123,21 +145,27 @@ class RayHost:
         address: str | None,
         key: str | None,
         routing: str = DIRECT,
+        replicated: bool = False,
     ) -> None:
         check_policy(routing)
-        self._routing = routing
+        self._options = {"routing": routing, "replicated": replicated}
+        self._replicated = replicated
         self.key = key or generate_key()
         self.signing_key = signing_key(self.key)
-        self.address = ""
+        self._address = ""  # of the first broker
         self._brokers = brokers
-        self._fabric = secrets.token_hex(4)  # tells its actors from those of others in Ray's list
+        # Tells its actors from those of others in Ray's list.
+        self._fabric = f"of fabric {secrets.token_hex(4)})"
         self._numbers = itertools.count(1)
-        self._first = ""  # the actor of the first broker
         self._cluster_address = address
         self._actors: dict[str, Any] = {}
         self._session: str | None = None  # the connection to Ray
         self._joined: JoinedHost | None = None  # this process, once the brokers run
         self._closing = threading.Lock()
+
+    @property
+    def address(self) -> str:
+        return self._address if self._joined is None else self._joined.address
 
     def open(self, on_failures: OnFailures, succession: Succession | None = None) -> Runtime:
         """Start the brokers, if that was not done, and join them; again, when they were lost.
@@ -160,7 +188,7 @@ class RayHost:
         first, *others = options
         for name, each in options.items():
             self._create(name, each, self._brokers[name].zone)
-        (self.address,) = self._serve([first], None)
+        (self._address,) = self._serve([first], None)
         self._serve(others, self.address)
 
     def start(self, name: str, placement: Placement) -> None:
@@ -186,6 +214,11 @@ class RayHost:
         self._check_connected()
         self._end({name: self._actors.pop(name)}, leave=True)
 
+    def forget(self, name: str) -> None:
+        """End the actor of a broker that has left."""
+        if name in self._actors:
+            ray.kill(self._actors.pop(name))
+
     def close(self) -> None:
         """Stop the actors, and Ray if this was the last to use what a fabric started."""
         with self._closing:
@@ -205,6 +238,8 @@ class RayHost:
                     "This process's connection to the Ray cluster has ended, and the fabric with "
                     "it: make a new RayFabric."
                 )
+            if self._replicated:
+                return
             name, first = next(iter(self._actors.items()))
             try:
                 ray.get(first.address.remote(), timeout=ASK)
@@ -225,15 +260,16 @@ class RayHost:
             )
 
     def _create(self, name: str, options: dict[str, Any], zone: str) -> None:
-        shown = f"{name} (broker {next(self._numbers)} of fabric {self._fabric})"
-        if not self._actors:
-            self._first = shown
+        shown = f"{name} (broker {next(self._numbers)} {self._fabric}"
+        if not self._actors and not self._replicated:
             options = {**options, "max_restarts": 0}
         try:
             kind = ray.remote(BrokerActor).options(**options, name=shown)
         except ValueError as error:
             raise UnknownPlace(f"Ray takes no such Placement for {name!r}: {error}") from error
-        self._actors[name] = kind.remote(name, self.key, self._first, zone, self._routing)
+        self._actors[name] = kind.remote(
+            name, self.key, self._fabric, {**self._options, "zone": zone}
+        )
 
     def _serve(self, names: list[str], join_address: str | None) -> list[str]:
         return self._answers([self._actors[name].serve.remote(join_address) for name in names])

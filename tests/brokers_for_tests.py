@@ -23,8 +23,10 @@ PATIENCE = 60.0  # seconds; a deadline for slow machines, no pace
 
 
 class Brokers(Protocol):
-    address: str
     key: str
+
+    @property
+    def address(self) -> str: ...
 
     def pid(self, name: str) -> int:
         """Of a broker's process, once it is a member."""
@@ -38,8 +40,12 @@ class Brokers(Protocol):
 class Plain:
     """Of the command `activebroker broker`."""
 
-    def __init__(self, folder: Path, *names: str, zones: Mapping[str, str] = {}) -> None:
+    def __init__(
+        self, folder: Path, *names: str, zones: Mapping[str, str] = {}, replicated: bool = False
+    ) -> None:
         self._zones = zones
+        self._replicated = replicated
+        self._listens: dict[str, str] = {}
         self.key = ab.generate_key()
         self._folder = folder
         self._script = folder / "broker.py"
@@ -48,10 +54,13 @@ class Plain:
         self._closed = False
         self._running: dict[str, subprocess.Popen[str]] = {}
         first, *others = names
-        self.address = self._start(first)
-        self._threads = [threading.Thread(target=self._keep, args=(name,)) for name in others]
-        for name, thread in zip(others, self._threads, strict=True):
-            self._start(name, "--join", self.address)
+        self.address = self._start(first, *["--replicated"] * replicated)
+        for name in others:
+            address = self._start(name, "--join", self.address)
+            self.address = address if replicated else self.address
+        kept = names if replicated else others
+        self._threads = [threading.Thread(target=self._keep, args=(name,)) for name in kept]
+        for thread in self._threads:
             thread.start()
 
     def pid(self, name: str) -> int:
@@ -79,12 +88,21 @@ class Plain:
         assert process.stdout is not None
         for line in process.stdout:
             if (found := re.search(r"listens at (tcp://\S+)", line)) is not None:
-                return found.group(1)
+                if self._replicated:  # each comes back at its address, and all are ways in
+                    self._listens[name] = found.group(1)
+                return ",".join(self._listens.values()) or found.group(1)
         assert self._closed, f"broker {name!r} has ended"
         return ""
 
     def _spawn(self, name: str, *more: str) -> subprocess.Popen[str]:
-        arguments = ["broker", "--listen", "tcp://127.0.0.1:*", "--name", name, *more]
+        arguments = [
+            "broker",
+            "--listen",
+            self._listens.get(name, "tcp://127.0.0.1:*"),
+            "--name",
+            name,
+            *more,
+        ]
         arguments += ["--zone", self._zones.get(name, "")]
         with Path(self._folder, f"{name}.log").open("a") as log:
             self._running[name] = subprocess.Popen(
@@ -135,8 +153,12 @@ class OnRay:
 
     def __init__(self, fabric: Any) -> None:
         self.fabric = fabric
-        self.address: str = fabric.address
         self.key: str = fabric.key
+
+    @property
+    def address(self) -> str:
+        address: str = self.fabric.address
+        return address
 
     def pid(self, name: str) -> int:
         return _member(self, name, lambda: int(self.ask(name, lambda actor: os.getpid())))

@@ -41,7 +41,9 @@ def broker(
     join: Annotated[
         str | None,
         typer.Option(
-            metavar="ADDRESS", help="Join the fabric of this broker; else start a new one."
+            metavar="ADDRESS",
+            help="Join the fabric of this broker, or of any of several, with commas between them; "
+            "else start a new one.",
         ),
     ] = None,
     replace: Annotated[
@@ -63,6 +65,14 @@ def broker(
     deaths_in_a_minute: Annotated[
         int, typer.Option(min=1, help="The same, with how many deaths of any cause in a minute.")
     ] = BUDGET.in_a_minute,
+    replicated: Annotated[
+        bool,
+        typer.Option(
+            "--replicated",
+            help="Of the first broker: keep the directory at three brokers, once there are three, "
+            "so that the fabric outlives any one of them.",
+        ),
+    ] = False,
     zone: Annotated[
         str, typer.Option(help="Where it is, for routing; clients take a broker of their zone.")
     ] = "",
@@ -99,6 +109,7 @@ def broker(
         budget=budget,
         zone=zone,
         routing=routing,
+        replicated=replicated,
     )
     try:
         with contextlib.suppress(KeyboardInterrupt):
@@ -111,7 +122,10 @@ def broker(
                 if node.orphaned:
                     log.warning("%s This broker joins anew.", node.orphaned)
                     node.stop()
-                    node = join_anew(name, listen, key, join, zone)
+                    entrances = ",".join(filter(None, (node.entrances, join)))
+                    if not entrances:  # it has founded the fabric, and knows no other broker
+                        raise typer.Exit(FAILED)
+                    node = join_anew(name, listen, key, entrances, zone)
         _leave(node)
     finally:
         node.stop()

@@ -12,6 +12,7 @@ from activebroker.directory.graph import Graph
 from activebroker.directory.parts import Channel, Root
 from activebroker.directory.stories import Stories
 from activebroker.protocol.orders import ReportNode
+from activebroker.protocol.specs import REGISTRAR
 from activebroker.protocol.status import (
     ChannelStatus,
     MemberStatus,
@@ -26,7 +27,8 @@ PATIENCE = 2.0  # seconds for a node to answer; one that does not is shown witho
 
 def report(context: Context, stories: Stories, done: Done, lacks_broker: bool = False) -> None:
     """Ask all nodes for their counters, and give `done` the status."""
-    members, graph, now = context.members, context.graph, context.now
+    graph, now = context.graph, context.now
+    members = {name: each for name, each in context.members.items() if name != REGISTRAR}
     nodes: dict[str, NodeStatus] = {}
     status = Status(
         [

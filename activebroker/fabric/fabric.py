@@ -228,7 +228,8 @@ def connect(
     reconnect: bool = True,
     zone: str = "",
 ) -> Fabric:
-    """Join a running fabric at `tcp://host:port`, the address of any of its brokers.
+    """Join a running fabric at `tcp://host:port`, the address of any of its brokers; or at the
+    first that answers of several, with commas between them.
 
     `key` is the fabric's key; for a fabric on this machine, the default is the user's key file.
     `name` is this process's name in the fabric. With `listen=False` this process dials the others,

@@ -5,18 +5,26 @@ from __future__ import annotations
 import secrets
 import socket
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Protocol
 from urllib.parse import urlsplit
 
-from activebroker.core.errors import ActiveBrokerError, InvalidName, NameTaken, check_text, revive
+from activebroker.core.errors import (
+    ActiveBrokerError,
+    InvalidName,
+    NameTaken,
+    Unreachable,
+    check_text,
+    revive,
+)
 from activebroker.directory.deaths import Budget
 from activebroker.directory.parts import FIXED_PLACES
-from activebroker.fabric.keys import find_key, is_loopback, signing_key
+from activebroker.fabric.keys import find_key, first_of, is_loopback, signing_key
 from activebroker.filters import Envelope, Payload, Runner
 from activebroker.node.logwriter import LogWriter
 from activebroker.protocol.messages import FailuresReported
 from activebroker.protocol.requests import Join, Leave
-from activebroker.protocol.specs import DIRECT, LOG, Member, StageSpec
+from activebroker.protocol.specs import DIRECT, LOG, REGISTRAR, Member, StageSpec
 from activebroker.routing.policies import check_policy
 from activebroker.runtime import (
     MakeRunner,
@@ -35,9 +43,11 @@ from activebroker.transport import (
     ZeroMQTransport,
     probe,
 )
+from activebroker.transport.zeromq import host_of
 
 OnFailures = Callable[[FailuresReported], None]
 PATIENCE = 10.0  # seconds to reach a fabric
+KNOCKING = 0.5  # seconds for the first look at each of several addresses
 JOINING = 60.0  # seconds for its directory to answer: it may wait for a frozen process
 LOCAL = "local"  # the node of an embedded fabric
 
@@ -132,27 +142,37 @@ class JoinedHost:
         listen: bool = True,
         zone: str = "",
     ) -> None:
-        self.address = address
+        host_of(first_of(address))  # raises for what is no address
+        self._address = address
+        self._runtime: Runtime | None = None
         self.key: str = find_key(key, address=address)
         self.signing_key = signing_key(self.key)
         if name is not None:
             check_text(name, "this process's name")
+        if name == REGISTRAR:
+            raise NameTaken(f"{name!r} is the name of a part of the fabric: choose another.")
         self._name = name or f"client-{secrets.token_hex(4)}"
         self._listen = listen
         self._zone = check_zone(zone)
 
+    @property
+    def address(self) -> str:
+        return (self._runtime and self._runtime.entrances) or self._address
+
     def open(self, on_failures: OnFailures, succession: Succession | None = None) -> Runtime:
-        listen = f"tcp://{local_host(self.address)}:*" if self._listen else None
-        return join_fabric(
+        listen = f"tcp://{local_host(self._address)}:*" if self._listen else None
+        known = [*self.address.split(","), *self._address.split(",")]
+        self._runtime = join_fabric(
             self._name,
             self.key,
-            self.address,
+            ",".join(dict.fromkeys(known)),
             listen,
             is_broker=False,
             zone=self._zone,
             on_failures=on_failures,
             succession=succession,
         )
+        return self._runtime
 
     def close(self) -> None:
         pass
@@ -169,6 +189,7 @@ def serve(
     budget: Budget = Budget(),  # noqa: B008 - a frozen value
     zone: str = "",
     routing: str = DIRECT,
+    replicated: bool = False,
 ) -> Runtime:
     """Start a broker that listens at `listen`; its address is `runtime.transport.address`.
 
@@ -180,7 +201,8 @@ def serve(
     process had the name before, the other one has more time to answer.
 
     `budget` is for recovery in the fabric, and `routing` is the policy of channels that name none;
-    the first broker's count. `zone` says where the broker is, for routing.
+    the first broker's count. So does `replicated`: three brokers then have a copy of the directory.
+    `zone` says where the broker is, for routing.
 
     Raises Unreachable, AccessDenied, NameTaken, InvalidOption.
     """
@@ -194,16 +216,19 @@ def serve(
     transport = ZeroMQTransport(name, key, listen)
     assert transport.address is not None
     transport.address = _advertised(transport.address)
-    transport.hello = Hello(name, name, transport.address)
+    transport.hello = Hello(name, REGISTRAR if replicated else name, transport.address)
+    member = Member(name, transport.address, True, _incarnation(), zone, routing)
     runtime = Runtime(
-        Member(name, transport.address, True, _incarnation(), zone, routing),
+        member,
         transport,
-        directory=None,
+        directory=REGISTRAR if replicated else None,
         key=signing_key(key),
         engines=engines(signing_key(key)),
         budget=budget,
     )
     transport.claimed = runtime.claim
+    if replicated:
+        join(runtime, member)
     return runtime
 
 
@@ -224,7 +249,7 @@ def join_fabric(
     `serve`."""
     warm_up()  # before the name is claimed: until this node joins, another may get it
     again = again or (succession is not None and bool(succession.before.reason))
-    hello = probe(address, key, PATIENCE, Claim(name, replace, again))
+    hello = probe(_answering(address, key), key, PATIENCE, Claim(name, replace, again))
     if hello.refusal is not None:
         raise revive(hello.refusal)
     own = Hello(name, hello.directory, hello.directory_address)
@@ -232,11 +257,15 @@ def join_fabric(
     if transport.address is not None:
         transport.address = _advertised(transport.address)
     member = Member(name, transport.address, is_broker, _incarnation(), zone)
+    replicated = hello.directory == REGISTRAR
+    if replicated:  # the registrar has no address: each member says where its leader is
+        transport.hello = Hello(name, REGISTRAR, transport.address or "")
     runtime = Runtime(
         member,
         transport,
         directory=hello.directory,
-        directory_address=hello.directory_address,
+        directory_address=None if replicated else hello.directory_address,
+        contact=Member(hello.name, hello.directory_address, True, 0),
         key=signing_key(key),
         engines=engines(signing_key(key)),
         on_failures=on_failures,
@@ -251,6 +280,24 @@ def join_fabric(
     return runtime
 
 
+def _answering(addresses: str, key: str) -> str:
+    """The first of several addresses where a node answers. Raises Unreachable, AccessDenied."""
+    each = [one.strip() for one in addresses.split(",")]
+    if len(each) == 1:
+        return each[0]
+    for address in each:
+        host_of(address)
+    for patience in (KNOCKING, PATIENCE / len(each)):
+        for address in each:
+            with suppress(Unreachable):
+                probe(address, key, patience)
+                return address
+    raise Unreachable(
+        f"Nothing answered at any of {', '.join(each)}. Is a broker listening there "
+        "(`activebroker broker --listen ...`), with this key?"
+    )
+
+
 def check_name(name: str) -> None:
     """Raise InvalidName for a bad name of a broker, NameTaken for one with another meaning as a
     place."""
@@ -260,9 +307,9 @@ def check_name(name: str) -> None:
             f"{name!r} is an address, not a broker's name. To join the fabric there, use "
             f"connect({name!r})."
         )
-    if name in FIXED_PLACES:
+    if name in (*FIXED_PLACES, REGISTRAR):
         raise NameTaken(
-            f"{name!r} cannot be a broker's name: as a place it means something else. Choose "
+            f"{name!r} cannot be a broker's name: in a fabric it means something else. Choose "
             "another."
         )
 
@@ -327,7 +374,7 @@ def local_host(address: str) -> str:
     """The address of this machine from which it reaches `address`."""
     if is_loopback(address):
         return "127.0.0.1"
-    parts = urlsplit(address)
+    parts = urlsplit(first_of(address))
     return _outward(parts.hostname or "", parts.port or 9)
 
 

@@ -107,12 +107,17 @@ def signing_key(key: str) -> bytes:
     return hashlib.sha256(b"activebroker filter payload\0" + key.encode()).digest()
 
 
+def first_of(addresses: str) -> str:
+    """The first of the addresses in a text, which has commas between them."""
+    return addresses.partition(",")[0].strip() if isinstance(addresses, str) else addresses
+
+
 def is_loopback(address: str) -> bool:
     """Whether `tcp://host:port` is reachable from this machine only.
 
     Raises Unreachable for an address of another form.
     """
-    host = host_of(address)
+    host = host_of(first_of(address))
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:

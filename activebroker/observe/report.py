@@ -150,6 +150,7 @@ class Report(msgspec.Struct, frozen=True):
     moves: list[Move]
     ended_moves: list[EndedMove]
     flows: list[Flow]
+    registrars: list[str] = []  # the brokers with a copy of the directory
 
 
 def report(
@@ -193,6 +194,7 @@ def report(
         moves=[_move(move, parts) for move in told.moves],
         ended_moves=told.ended_moves,
         flows=flows,
+        registrars=told.registrars,
     )
 
 

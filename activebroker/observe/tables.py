@@ -27,7 +27,7 @@ RIGHT = ">"  # in front of the heading of a column of numbers
 
 def tables(report: Report) -> RenderableType:
     """Brokers and channels always; derivations, moves and flows where there are any."""
-    parts = [_nodes(report.nodes), _channels(report.channels)]
+    parts = [_nodes(report.nodes, report.registrars), _channels(report.channels)]
     if instead := [channel for channel in report.channels if channel.instead]:
         parts.append(_instead(instead))
     if routed := [each for each in report.channels if each.routing != DIRECT or each.chosen]:
@@ -43,7 +43,7 @@ def tables(report: Report) -> RenderableType:
     return Group(*parts)
 
 
-def _nodes(nodes: list[Node]) -> Table:
+def _nodes(nodes: list[Node], registrars: list[str]) -> Table:
     headings = ("name", "kind", "address", ">flows", ">filters", ">CPU", ">unacknowledged")
     return _table(
         "Brokers and processes",
@@ -51,7 +51,11 @@ def _nodes(nodes: list[Node]) -> Table:
         (
             (
                 node.name,
-                "broker" if node.broker else "process",
+                "broker, directory"
+                if node.name in registrars
+                else "broker"
+                if node.broker
+                else "process",
                 node.address or "dials out only",
                 _count(node.flows),
                 _count(node.stages),

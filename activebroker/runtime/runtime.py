@@ -78,9 +78,10 @@ from activebroker.node.effects import (
 )
 from activebroker.node.executor import MakeRunner
 from activebroker.node.node import Node
+from activebroker.node.registrar.node import ReplicatedNode
 from activebroker.protocol.messages import CallBody, FailuresReported
 from activebroker.protocol.requests import ClaimName, Unsubscribe
-from activebroker.protocol.specs import Member, Offsets
+from activebroker.protocol.specs import REGISTRAR, Member, Offsets
 from activebroker.runtime.pool import POOL
 from activebroker.runtime.publishing import PublishBuffer
 from activebroker.runtime.queue import EventQueue
@@ -111,7 +112,8 @@ class Succession:
 class Runtime:
     """Runs a node until `stop`. `key` signs and verifies filter payloads.
 
-    `directory` is the name of the node with the directory, None if it is this one. With a
+    `directory` is the name of the node with the directory, None if it is this one. If it is the
+    registrar, `contact` is a member that knows where that is; None founds it here. With a
     `succession`, the node departs when the directory is lost, and leaves buffers and queues as they
     are.
 
@@ -127,6 +129,7 @@ class Runtime:
         *,
         directory: str | None,
         directory_address: str | None = None,
+        contact: Member | None = None,
         key: bytes,
         engines: dict[str, MakeRunner],
         on_failures: Callable[[FailuresReported], None] = lambda report: None,
@@ -141,13 +144,17 @@ class Runtime:
         self.dismissed = False  # whether its process is to leave the fabric, and to end
         before = None if succession is None else succession.before
         era = time.time_ns() // 1000  # nobody makes parts of a fabric faster than that grows
-        self._node = Node(member, directory or member.name, self.registry, budget, before, era)
+        self._node = (
+            ReplicatedNode(member, contact, self.registry, budget, before, era)
+            if directory == REGISTRAR
+            else Node(member, directory or member.name, self.registry, budget, before, era)
+        )
         self._succession = succession
         self._departed: Legacy | None = None
         self._departs_for = ""  # the reason, if it is told to depart
         if directory is not None:
             # Until it tells the members, the directory is the only one known.
-            known = Member(directory, directory_address, is_broker=True, incarnation=0)
+            known = Member(directory, directory_address, directory != REGISTRAR, incarnation=0)
             self._node.peers.members[directory] = known
         self._on_failures = on_failures
         self._inbox: deque[Input] = deque()
@@ -181,6 +188,14 @@ class Runtime:
     def orphaned(self) -> str:
         """Why this node is in no fabric any more; empty while it is."""
         return self._node.orphaned
+
+    @property
+    def entrances(self) -> str:
+        """If the fabric outlives any broker: the addresses of its other brokers, with commas
+        between them. Otherwise empty."""
+        members = self._node.peers.members
+        brokers = [each for each in members.values() if each.is_broker and each.name != self.name]
+        return ",".join(each.address or "" for each in brokers if REGISTRAR in members)
 
     def member(self, name: str) -> Member | None:
         """The member of the fabric that has this name, as far as this node knows."""
