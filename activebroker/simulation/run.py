@@ -121,7 +121,7 @@ def _play(world: World, scenario: Scenario) -> None:
             users.leave(consumer)
     _calm(world, users)
     # What was copied ahead waits a while, and so do blocks that nobody holds.
-    if any(
+    if world.directory.plane.blocks.here or any(
         host.store.blocks or host.node.plane.blocks.holds or host.store.ahead
         for host in world.alive()
     ):

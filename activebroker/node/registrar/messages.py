@@ -11,7 +11,7 @@ from activebroker.core.decoding import UNDECODABLE
 from activebroker.core.errors import ProtocolError
 from activebroker.protocol.frame import PROTOCOL_VERSION
 from activebroker.protocol.specs import Count, Member
-from activebroker.replication.messages import RaftMessage, Voters
+from activebroker.replication.messages import RaftMessage
 from derivation.protocol import Message
 
 MARK = b"\xc1"  # before a `Letter`; no frame begins with it
@@ -30,7 +30,6 @@ class FromRegistrar(Message, frozen=True):
 
     term: Count
     leader: Member
-    voters: Voters
     frames: tuple[Parts, ...] = ()
 
 

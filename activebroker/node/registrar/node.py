@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Iterable, Sequence
+from itertools import islice
 from typing import Any
 
 from activebroker.core.errors import ProtocolError
@@ -45,7 +46,8 @@ from activebroker.replication.messages import RaftMessage
 from activebroker.replication.raft import BEAT, Received, Send
 
 log = logging.getLogger(__name__)
-QUIET = HEARTBEAT_EVERY + 2 * BEAT  # seconds without the leader before all voters are asked
+QUIET = HEARTBEAT_EVERY + 2 * BEAT  # seconds without the leader before other brokers are asked
+ASKED = 5  # of them
 HOLDS_OUT = 600.0  # seconds that a voter waits for a majority; others give up after `LOST_AFTER`
 KINDS = {kind: name for name, kind in NEWS.items()}
 
@@ -66,7 +68,7 @@ class ReplicatedNode(Node):
         super().__init__(me, REGISTRAR, registry, before=before)
         self.peers.members[REGISTRAR] = Member(REGISTRAR, None, False, 0)
         self.replica = Replica(me, Registrar(me, budget, era) if contact is None else None)
-        self.known = FromRegistrar(0, contact or me, ())  # of the latest term that was heard of
+        self.known = FromRegistrar(0, contact or me)  # of the latest term that was heard of
         self._me = me
         self._inputs: deque[Input] = deque()  # for the node itself
         self._effects: list[Effect] = []
@@ -114,16 +116,20 @@ class ReplicatedNode(Node):
             elif self.replica.raft.leads:
                 self._propose("frames", self.name, _parts(effect.frames))
             else:
-                quiet = self._now - (self._heard_at or 0.0) > QUIET
-                for each in dict.fromkeys(
-                    [self.known.leader, *(self.known.voters if quiet else ())]
-                ):
+                for each in self._asked():
                     self._post(each, ToRegistrar(_parts(effect.frames)))
+
+    def _asked(self) -> list[Member]:
+        """The leader; if that is quiet, some other brokers, which may know of the next one."""
+        if self._now - (self._heard_at or 0.0) <= QUIET:
+            return [self.known.leader]
+        brokers = (each for each in self.peers.members.values() if each.is_broker)
+        return list(dict.fromkeys([self.known.leader, *islice(brokers, ASKED)]))
 
     def _hear(self, news: FromRegistrar) -> None:
         if news.term > self.known.term or (news.frames and news.term == self.known.term):
             moved = news.leader != self.known.leader
-            self.known = FromRegistrar(news.term, news.leader, news.voters)
+            self.known = FromRegistrar(news.term, news.leader)
             if moved and REGISTRAR in self.peers.links:  # what was sent meanwhile may be lost
                 self.peers.greet(REGISTRAR, self._now)
                 self._take([*self.peers.flush(self._now)])
@@ -143,7 +149,7 @@ class ReplicatedNode(Node):
         elif not sender.is_broker and not _is_hearsay(body):
             raise ProtocolError(f"{sender.name!r} is no broker, and speaks for the registrar.")
         elif isinstance(body, FromRegistrar):
-            if sender.is_broker or not self.known.voters:
+            if sender.is_broker or not self.known.term:
                 self._hear(body)
         elif letter.to == self._me.incarnation and self._me.is_broker:
             self._carry_out(self.replica.handle(Received(sender, body), self._now))
@@ -207,9 +213,7 @@ class ReplicatedNode(Node):
                 case Knock():
                     self._effects.append(effect)
                 case Transmit(peer, address, frames):
-                    assert self.replica.registrar is not None
-                    voters = self.replica.registrar.voters
-                    news = FromRegistrar(self.replica.raft.term, self._me, voters, _parts(frames))
+                    news = FromRegistrar(self.replica.raft.term, self._me, _parts(frames))
                     if peer == self.name:
                         self._hear(news)
                     else:

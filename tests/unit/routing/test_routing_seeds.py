@@ -4,11 +4,8 @@
 
 from __future__ import annotations
 
-import inspect
-import textwrap
-from typing import Any
-
 import pytest
+from mutating_for_tests import Mutation, mutated
 
 from activebroker.routing.direct.router import DirectRouter
 from activebroker.routing.hierarchical import router as hierarchical
@@ -25,8 +22,7 @@ from activebroker.simulation.routing.seeds import simulate
 
 Tree = hierarchical.HierarchicalRouter
 SEEDS = 400  # within which a planted fault has to be found
-# By policy and fault: a function, a part of its source, and what is there instead.
-PLANTS: dict[str, dict[str, tuple[Any, str, str, str]]] = {
+PLANTS: dict[str, dict[str, Mutation]] = {
     "direct": {
         "a newcomer is not met": (DirectRouter, "meet", "in brokers)", "in brokers if len(brokers) > 1)"),
         "own clients are forgotten": (DirectRouter, "__init__", "{me.name: None}", "{}"),
@@ -76,16 +72,8 @@ def test_seeds(policy: str) -> None:
 
 
 @pytest.mark.parametrize(("policy", "fault"), [(p, each) for p in PLANTS for each in PLANTS[p]])
-def test_a_planted_fault(policy: str, fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    owner, name, right, wrong = PLANTS[policy][fault]
-    function = getattr(owner, name)
-    source = textwrap.dedent(inspect.getsource(function))
-    assert source.count(right) == 1
-    made: dict[str, Any] = {}
-    source = source.replace(right, wrong).replace("super()", f"super({owner.__name__}, self)")
-    exec(f"from __future__ import annotations\n{source}", function.__globals__, made)
-    with monkeypatch.context() as planted:
-        planted.setattr(owner, name, made[name])
+def test_a_planted_fault(policy: str, fault: str) -> None:
+    with mutated(PLANTS[policy][fault]):
         # A fault that makes a router raise is not found by a checker.
         runs = ((seed, simulate(policy, seed).violations) for seed in range(SEEDS))
         seed = next(seed for seed, found in runs if found and not found[0].startswith("crash"))
