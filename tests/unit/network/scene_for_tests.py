@@ -101,7 +101,7 @@ class Scene:
 
     @property
     def directory(self) -> Directory:
-        directory = self.host("hub").node.directory
+        directory = self.net.directory.directory
         assert directory is not None
         return directory
 
@@ -173,7 +173,7 @@ class Scene:
         self.ask(source.host.name, self.offloading(source, to, consumers or None))
 
     def close(self, channel: str = "x") -> None:
-        self.ask("hub", CloseChannel(channel))
+        self.ask(self.net.asker.name, CloseChannel(channel))
 
     def settle(self) -> None:
         self.net.settle()

@@ -1,0 +1,160 @@
+"""A replicated directory on real nodes in virtual time."""
+
+from __future__ import annotations
+
+import logging
+
+import pytest
+from scene_for_tests import COUNTED, FOUND_LOST, Scene
+
+from activebroker.core.errors import ActiveBrokerError, ProtocolError, UnknownPlace
+from activebroker.events.wire import describe
+from activebroker.node.effects import FrameArrived
+from activebroker.node.registrar.machine import Registrar
+from activebroker.node.registrar.messages import MARK, FromRegistrar, ToRegistrar, seal
+from activebroker.node.registrar.node import ReplicatedNode
+from activebroker.node.registrar.replica import Replica
+from activebroker.protocol.requests import Dismiss, OpenChannel
+from activebroker.protocol.specs import Member
+from activebroker.replication.messages import AskVote
+from activebroker.simulation.apart import AIMED, REPLICATED
+from activebroker.simulation.drawing import draw
+from activebroker.simulation.reference import ITEM, Count
+from activebroker.simulation.run import run
+
+BROKERS = "atlanta", "dallas", "denver", "houston"
+
+
+def replicated(seed: int = 0, brokers: int = 2) -> Scene:
+    return Scene(seed, brokers=BROKERS[:brokers], replicated=True, noticed=0.1)
+
+
+def leader(scene: Scene) -> str:
+    scene.net.run_until(lambda: scene.net.leader is not None)
+    assert scene.net.leader is not None
+    return scene.net.leader.name
+
+
+def replica(scene: Scene, name: str) -> Replica:
+    node = scene.host(name).node
+    assert isinstance(node, ReplicatedNode)
+    return node.replica
+
+
+@pytest.mark.parametrize("milliseconds", range(0, 700, 50))
+def test_a_move_goes_on_when_the_leader_dies(milliseconds: int) -> None:
+    scene = replicated(milliseconds)
+    source = scene.supplier("east", "A")
+    counted = scene.derive(Count, at="atlanta")
+    sink = scene.subscribe("west", counted)
+    source.publish(0, 0, 0)
+    moving = scene.begin_move(counted, "dallas")
+    scene.net.run_for(milliseconds / 1000)
+    assert leader(scene) == "hub"
+    scene.net.kill("hub")
+    source.publish(0, 0, 0)
+    scene.net.run_until(lambda: moving.done)
+    assert moving.error is None and scene.places(counted) == ["dallas"]
+    scene.finish(sink)
+    assert sink.traces == COUNTED
+
+
+def test_one_leader_after_the_other_dies_and_spare_brokers_take_over() -> None:
+    scene = replicated(brokers=4)
+    source = scene.supplier("east", "A")
+    sink = scene.subscribe("west", scene.derive(Count, at="hub"))
+    for _ in range(3):
+        source.publish(0, 0)
+        scene.net.kill(leader(scene))
+        scene.net.run_for(FOUND_LOST)
+    assert len(scene.net.alive()) == 4
+    scene.finish(sink)
+    assert sink.traces == COUNTED
+
+
+def test_without_a_majority_the_rest_says_so_and_resumes(caplog: pytest.LogCaptureFixture) -> None:
+    scene = replicated()
+    for name in ("hub", "atlanta"):
+        scene.host(name).pause()
+    asked = scene.begin("dallas", OpenChannel("y", describe(ITEM)))
+    with caplog.at_level(logging.WARNING, "activebroker.node"):
+        scene.net.run_for(60.0)
+    assert not asked.done and "'dallas' has not reached a majority of 'hub'" in caplog.text
+    scene.host("atlanta").resume()
+    scene.net.run_until(lambda: asked.done, 5.0)
+    assert asked.error is None and {"x", "y"} <= scene.directory.graph.channels.keys()
+
+
+def test_the_last_two_copies_are_not_stopped() -> None:
+    scene = replicated()
+    scene.net.kill("atlanta")
+    scene.net.run_for(FOUND_LOST)
+    with pytest.raises(UnknownPlace, match="It has the directory"):
+        scene.ask("east", Dismiss("dallas"))
+
+
+def test_the_log_stays_short() -> None:
+    scene = replicated()
+    scene.subscribe("west", scene.derive(Count, at="atlanta"))
+    scene.net.run_for(120.0)
+    for name in scene.net.hubs:
+        journal = replica(scene, name).raft.journal
+        assert journal.last > 1000 and journal.nbytes <= 2 * len(journal.snapshot.state)
+
+
+def test_there_is_no_snapshot_in_the_middle_of_a_change() -> None:
+    scene = replicated()
+    counted = scene.derive(Count, at="atlanta")
+    registrar = replica(scene, "hub").registrar
+    assert registrar is not None
+    moving = scene.begin_move(counted, "dallas")
+    scene.net.run_until(lambda: bool(registrar.directory.planned))
+    assert registrar.snapshot() is None
+    scene.settle()
+    copy = Registrar.restore(registrar.snapshot() or b"")
+    assert moving.done and copy.digest == registrar.digest
+    assert list(copy.directory.graph.channels) == ["x", counted]
+
+
+def test_a_copy_that_differs_ends_its_broker() -> None:
+    scene = replicated()
+    scene.net.run_for(1.0)
+    copy = replica(scene, "dallas").registrar
+    assert copy is not None
+    del copy.node.peers.links["east"]
+    with pytest.raises(ActiveBrokerError, match="not like the leader's"):
+        scene.net.run_for(5.0)
+
+
+EAST = Member("east", "east", False, 1)
+
+
+@pytest.mark.parametrize(
+    ("head", "text"),
+    [
+        (MARK, "not of this protocol"),
+        (seal(EAST, 0, ToRegistrar(()))[:-1], "not of this protocol"),
+        (seal(Member("west", None, False, 1), 0, ToRegistrar(())), "in the name of 'west'"),
+        (seal(EAST, 1, AskVote(99, (99, 99))), "is no broker"),
+        (seal(EAST, 0, FromRegistrar(99, EAST, ((b"a frame",),))), "is no broker"),
+    ],
+)
+def test_what_a_client_may_not_say(head: bytes, text: str) -> None:
+    with pytest.raises(ProtocolError, match=text):
+        replicated().host("hub").node.handle(FrameArrived(head, [], "east"), 1.0)
+
+
+@pytest.mark.parametrize("body", [ToRegistrar(((b"no frame", b"x"), ())), FromRegistrar(99, EAST)])
+def test_what_a_client_says_in_vain(body: ToRegistrar | FromRegistrar) -> None:
+    scene = replicated()
+    for name in ("hub", "west"):
+        scene.host(name).give(FrameArrived(seal(EAST, 0, body), [], "east"))
+    scene.subscribe("west", "x")
+    assert leader(scene) == "hub"
+
+
+def test_seeds() -> None:
+    for seed in range(
+        REPLICATED * AIMED, REPLICATED * AIMED + 12
+    ):  # more: `.ci/nightly replicated`
+        assert not run(draw(seed), record=False).violations, seed

@@ -1,0 +1,101 @@
+"""One replica, in the cases that seeds seldom reach; and the choice of voters."""
+
+from __future__ import annotations
+
+import pytest
+
+from activebroker.node.registrar.replica import next_voters
+from activebroker.protocol.specs import Member
+from activebroker.replication.messages import (
+    Append,
+    Appended,
+    AskVote,
+    Entry,
+    Install,
+    Snapshot,
+    Vote,
+)
+from activebroker.replication.raft import (
+    Apply,
+    Proposed,
+    Raft,
+    Received,
+    Reconfigured,
+    Send,
+    Ticked,
+)
+
+A, B, C, D = (Member(name, name, True, 1) for name in "abcd")
+FIRST = Snapshot(1, 1, (A, B, C), b"")
+OLD = Entry(1, b"old")
+
+
+def follower() -> Raft:
+    """It has an entry of term 1 that is not committed."""
+    raft = Raft(A, FIRST)
+    assert raft.handle(Received(B, Append(1, (1, 1), (OLD,), 1)), 0.0) == [
+        Send(B, Appended(1, True, 2))
+    ]
+    return raft
+
+
+def leader() -> Raft:
+    raft = follower()
+    assert raft.handle(Ticked(), 2.0) == [Send(each, AskVote(2, (1, 2))) for each in (B, C)]
+    raft.handle(Received(C, Vote(2, True)), 2.0)
+    assert raft.leads
+    return raft
+
+
+def test_an_entry_of_an_earlier_term_is_committed_only_with_one_of_this_term() -> None:
+    raft = leader()
+    assert raft.handle(Received(C, Appended(2, True, 2)), 2.0) == []
+    assert raft.handle(Received(C, Appended(2, True, 3)), 2.0) == [Apply(OLD), Apply(Entry(2))]
+
+
+def test_a_follower_commits_only_what_it_has_compared() -> None:
+    heartbeat = Append(3, (1, 1), (), committed=2)
+    assert follower().handle(Received(C, heartbeat), 0.1) == [Send(C, Appended(3, True, 1))]
+
+
+def test_a_late_snapshot_takes_nothing_back() -> None:
+    raft = follower()
+    assert Apply(OLD) in raft.handle(Received(B, Append(1, (1, 2), (), 2)), 0.1)
+    assert raft.handle(Received(B, Install(1, FIRST)), 0.2) == [Send(B, Appended(1, True, 1))]
+    assert raft.committed == 2
+
+
+def test_a_candidate_does_not_depose_a_leader_that_is_heard() -> None:
+    raft, ask = follower(), Received(C, AskVote(9, (1, 2)))
+    assert raft.handle(ask, 0.5) == []
+    assert raft.handle(ask, 1.0) == [Send(C, Vote(9, True))]
+
+
+def test_a_leader_without_a_majority_steps_down() -> None:
+    raft = leader()
+    assert raft.handle(Ticked(), 6.0) == raft.handle(Proposed(b"new"), 6.0) == []
+    assert not raft.leads
+
+
+def test_a_new_leader_changes_no_voters_before_it_has_committed() -> None:
+    raft = leader()
+    assert raft.handle(Reconfigured((A, C)), 2.0) == []
+    assert raft.journal.voters() == (A, B, C)
+
+
+@pytest.mark.parametrize(
+    ("voters", "brokers", "then"),
+    [
+        ((A,), [A, B], (A,)),
+        ((A,), [A, B, C, D], (A, B, C)),
+        ((A, B, C), [A, C], (A, B, C)),
+        ((A, B, C), [A, C, D], (A, C)),
+        ((A, C), [A, C, D], (A, C, D)),
+        ((A, B, C), [A, C, again := Member("b", "b", True, 2)], (A, C)),
+        ((A,), [A, B, C, far := Member("far", "far", True, 1, "west")], (A, far, B)),
+    ],
+)
+def test_the_next_voters(
+    voters: tuple[Member, ...], brokers: list[Member], then: tuple[Member, ...]
+) -> None:
+    assert next_voters(voters, brokers, A) == then
