@@ -29,7 +29,9 @@ from activebroker.replication.messages import (
 )
 
 BEAT = 0.2  # seconds between two `Ticked`, and so between heartbeats
-PATIENCE = 0.8  # seconds without a leader before the first voter stands for election
+# Seconds without a leader before a voter may stand for election. Each time that it does, it doubles
+# them, since the network may be slower than that; while it hears a leader, they shrink again.
+PATIENCE, MOST_PATIENCE, SHRINKS = 0.8, 3.2, 0.99
 UNANSWERED = 3.0  # seconds after which a leader without a majority steps down
 AHEAD = 256  # entries that may be on their way to a follower
 RESEND = 1.0, 10e6  # a snapshot is on its way for so many seconds, and for one more per these bytes
@@ -120,6 +122,7 @@ class Raft:
         self._now = 0.0
         self._heard_at = -math.inf  # a leader
         self._waits_since = -math.inf  # for one
+        self._patience = PATIENCE
         self._voted: Member | None = None  # in this term
         self._votes: set[Member] = set()
         self._followers: dict[Member, Follower] = {}
@@ -185,6 +188,8 @@ class Raft:
     # --- elections ----------------------------------------------------------------------------
 
     def _tick(self) -> None:
+        if self.leads or self._now - self._heard_at < 2 * BEAT:
+            self._patience = max(PATIENCE, SHRINKS * self._patience)
         if self.leads:
             heard = (m for m, f in self._followers.items() if self._now - f.heard_at < UNANSWERED)
             if not self._is_majority({self.me, *heard}):
@@ -194,7 +199,7 @@ class Raft:
         elif self.me in self.journal.voters():
             # Without a source of chance: each voter waits differently long in each term.
             turn = zlib.crc32(f"{self.term} {self.me.incarnation} {self.me.name}".encode()) % 251
-            if self._now - self._waits_since >= PATIENCE * (1 + 0.75 * turn / 251):
+            if self._now - self._waits_since >= self._patience * (1 + 0.75 * turn / 251):
                 self._stand()
 
     def _follow(self, term: int) -> None:
@@ -207,6 +212,7 @@ class Raft:
     def _stand(self) -> None:
         self.role, self.term, self._voted = Role.CANDIDATE, self.term + 1, self.me
         self._votes, self._waits_since = set(), self._now
+        self._patience = min(2 * self._patience, MOST_PATIENCE)
         for each in self.journal.voters():
             if each != self.me:
                 self._send(each, AskVote(self.term, self.journal.position(self.journal.last)))

@@ -106,7 +106,7 @@ def _play(world: World, scenario: Scenario) -> None:
         _calm(world, users)
         world.violations += checkers.leases(users)
     world.violations += committed.converged()
-    asker = next(host for host in world.alive() if host.joined)
+    asker = world.asker
     for channel in users.channels:
         if channel.parent is None and not channel.ended:
             users.close_root(asker, channel)

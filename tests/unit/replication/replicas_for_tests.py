@@ -17,7 +17,7 @@ from activebroker.replication.journal import NOTHING
 from activebroker.replication.messages import Entry, Snapshot
 from activebroker.replication.raft import BEAT, Raft
 
-STORM, CALM = 20.0, 12.0  # seconds
+STORM, CALM = 20.0, 24.0  # seconds
 
 
 class Violation(Exception):
@@ -53,10 +53,10 @@ class Cluster:
         self.run(STORM)
         self.cut.clear()
         self.loss, self.slowest = 0.0, 0.01
-        self.run(CALM / 2)
+        self.run(CALM - 3.0)
         before = len(self.history)
         self.propose()
-        self.run(CALM / 2)
+        self.run(3.0)
         leading = [each for each in self.replicas.values() if each.leads]
         if len(leading) != 1 or not any(each.command for each in self.history[before:]):
             raise Violation(f"stuck: {len(leading)} leaders, and nothing new is committed")
