@@ -216,6 +216,13 @@ def members(brokers: Brokers) -> set[str]:
         return {each["name"] for each in fabric.status()["members"]}
 
 
+def leader(fabric: ab.Fabric) -> str:
+    """The broker that leads a replicated directory, once there are three copies."""
+    until(lambda: len(fabric.status()["registrars"]) == 3, "there are three copies")
+    name: str = fabric._membership._runtime._node.known.leader.name  # type: ignore[attr-defined]
+    return name
+
+
 def until(true: Callable[[], Any], what: str, patience: float = PATIENCE) -> Any:
     """Look until something is true; return it."""
     end = time.monotonic() + patience

@@ -3,7 +3,8 @@
 A filter moves from atlanta to dallas while two suppliers publish; the directory is at hub, on a
 third node. The filter is held in the phase, the phase is seen in the fabric's status, then the
 party is killed (SIGKILL) or frozen (SIGSTOP, and SIGCONT later) and the filter let go. Each
-survivor must then keep the contract, and so must all that goes on afterwards.
+survivor must then keep the contract, and so must all that goes on afterwards. The party
+"registrar" is the broker that leads a replicated directory, whichever that is.
 
 Each test run plays three cells. The whole table, ten rounds a cell, is played by
 `pytest tests/e2e/test_field.py -n 0 -s --rounds 10`.
@@ -24,7 +25,7 @@ from typing import Any
 
 import field_for_tests as f
 import pytest
-from brokers_for_tests import OnRay
+from brokers_for_tests import OnRay, leader
 from rich.console import Console
 from rich.table import Table
 
@@ -33,7 +34,7 @@ from ray_deploy import Placement, RayFabric
 
 pytestmark = [pytest.mark.ray, pytest.mark.usefixtures("nothing_left")]
 
-PARTIES = ("supplier", "consumer", "origin", "destination", "directory")
+PARTIES = ("supplier", "consumer", "origin", "destination", "directory", "registrar")
 PHASES = ("preparing", "awaiting end markers", "capturing", "restoring", "completed")
 FAULTS = {"kill": ("kill",), "freeze": ("short freeze", "long freeze")}  # in turns
 ALWAYS = (
@@ -49,7 +50,8 @@ OVERDUE = 3.0  # seconds that a move gives a phase
 class Field:
     """A fabric of three brokers, each on a node of its own, and one move in it after the other."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, replicated: bool = False) -> None:
+        self.replicated = replicated
         self.folder = folder
         folder.mkdir(exist_ok=True)
         self.fabric = RayFabric(
@@ -57,7 +59,8 @@ class Field:
                 "hub": Placement(resources={"head": 0.01}),
                 "atlanta": Placement(resources={"east": 0.01}),
                 "dallas": Placement(resources={"west": 0.01}),
-            }
+            },
+            replicated=replicated,
         )
         self._numbers = itertools.count(1)
 
@@ -122,6 +125,8 @@ class Round:
             "destination": self.brokers["dallas"],
             "directory": self.brokers["hub"],
         }
+        if party == "registrar":
+            victims[party] = self.brokers[leader(self.fabric)]
         with self.held_in(phase) as outcome:
             self.strike(victims[party], fault)
         ended = outcome()
@@ -209,7 +214,7 @@ class Round:
             self.go_on()
             if fault == "short freeze":
                 time.sleep(SHORT)
-            elif pid == self.brokers["hub"]:
+            elif pid == self.brokers["hub"] and not self.field.replicated:
                 self.until_ended()
             else:
                 before = set(self.field.members())
@@ -295,22 +300,26 @@ def test_survivors_keep_the_contract(ray_cluster: Any, tmp_path: Path) -> None:
 
 @pytest.mark.table
 @pytest.mark.timeout(7200)  # ten rounds take an hour on a machine that does nothing else
-def test_the_whole_table(ray_cluster: Any, tmp_path: Path, pytestconfig: pytest.Config) -> None:
+@pytest.mark.parametrize("party", PARTIES)
+def test_the_whole_table(
+    ray_cluster: Any, tmp_path: Path, pytestconfig: pytest.Config, party: str
+) -> None:
     rounds = pytestconfig.getoption("rounds")
-    cells = list(itertools.product(PARTIES, PHASES, FAULTS))
+    cells = list(itertools.product([party], PHASES, FAULTS))
     outcomes: dict[tuple[str, ...], Counter[str]] = {cell: Counter() for cell in cells}
     broken: list[str] = []
 
-    def play(cell: tuple[str, str]) -> None:
+    def play(phase: str) -> None:
         """All rounds of a party in a phase, in one fabric for as long as it lives."""
-        party, phase = cell
         with contextlib.ExitStack() as stack:
             field: Field | None = None
             for fault in FAULTS:
                 for number, how in zip(range(rounds), itertools.cycle(FAULTS[fault]), strict=False):
                     try:
                         if field is None:
-                            field = Field(tmp_path / f"{party} {phase} {how} {number}")
+                            field = Field(
+                                tmp_path / f"{party} {phase} {how} {number}", party == "registrar"
+                            )
                             stack.callback(field.close)
                         outcome = field.play(party, phase, how)
                     except (AssertionError, ActiveBrokerError) as failure:
@@ -324,7 +333,7 @@ def test_the_whole_table(ray_cluster: Any, tmp_path: Path, pytestconfig: pytest.
                         field = None
 
     with ThreadPoolExecutor(AT_ONCE) as pool:
-        list(pool.map(play, itertools.product(PARTIES, PHASES)))
+        list(pool.map(play, PHASES))
     table = Table("party", "phase", "fault", "rounds", "outcomes")
     for cell, counted in outcomes.items():
         told = ", ".join(f"{count} {outcome}" for outcome, count in sorted(counted.items()))

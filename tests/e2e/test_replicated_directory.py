@@ -13,7 +13,7 @@ from statistics import median
 from typing import Any
 
 import pytest
-from brokers_for_tests import Brokers, OnRay, Plain, until
+from brokers_for_tests import Brokers, OnRay, Plain, leader, until
 
 import activebroker as ab
 from activebroker.core.errors import NameTaken, UnknownPlace, Unreachable
@@ -45,13 +45,6 @@ def three(request: pytest.FixtureRequest, tmp_path: Any) -> Iterator[Brokers]:
     request.getfixturevalue("ray_cluster")
     with RayFabric(NAMES, replicated=True) as fabric:
         yield OnRay(fabric)
-
-
-def leader(fabric: ab.Fabric) -> str:
-    """Once there are three copies."""
-    until(lambda: len(fabric.status()["registrars"]) == 3, "there are three copies")
-    name: str = fabric._membership._runtime._node.known.leader.name  # type: ignore[attr-defined]
-    return name
 
 
 def strike(brokers: Brokers, how: str, fabric: ab.Fabric, channel: ab.Channel) -> float:

@@ -33,14 +33,20 @@ from activebroker.node.effects import (
     Transmit,
 )
 from activebroker.node.node import Node
-from activebroker.node.registrar.messages import Command, command_of
+from activebroker.node.registrar.messages import Command, Kind, command_of
 from activebroker.node.store import Store
 from activebroker.protocol.specs import REGISTRAR, Member
 from activebroker.replication.messages import Entry, Voters
 
 log = logging.getLogger(__name__)
 Output = Transmit | Knock | ForgetPeer  # which only the leader carries out
-NEWS = {"heard": PeerHeard, "hung up": PeerHungUp, "ended": PeerEnded, "absent": PeerAbsent}
+News = PeerHeard | PeerHungUp | PeerEnded | PeerAbsent
+NEWS: dict[Kind, type[News]] = {
+    "heard": PeerHeard,
+    "hung up": PeerHungUp,
+    "ended": PeerEnded,
+    "absent": PeerAbsent,
+}
 
 
 class Registrar:

@@ -16,6 +16,7 @@ from derivation.protocol import Message
 
 MARK = b"\xc1"  # before a `Letter`; no frame begins with it
 Parts = tuple[bytes, ...]  # the head of a frame, and its buffers
+Kind = Literal["tick", "frames", "heard", "hung up", "ended", "absent"]
 
 
 class ToRegistrar(Message, frozen=True):
@@ -46,10 +47,10 @@ class Command(msgspec.Struct, frozen=True, array_like=True):
     """Time has passed for the registrar, and then something may have happened at the leader."""
 
     seconds: float
-    kind: Literal["tick", "frames", "heard", "hung up", "ended", "absent"] = "tick"
-    peer: str = ""
-    frames: tuple[Parts, ...] = ()
-    digest: tuple[int, int] = (0, 0)  # the leader's `Registrar.digest` when it made the command
+    kind: Kind
+    peer: str
+    frames: tuple[Parts, ...]
+    digest: tuple[int, int]  # the leader's `Registrar.digest` when it made the command
 
 
 _letters, _commands = msgspec.msgpack.Decoder(Letter), msgspec.msgpack.Decoder(Command)

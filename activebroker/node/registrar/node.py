@@ -30,10 +30,11 @@ from activebroker.node.effects import (
 from activebroker.node.links.link import HEARTBEAT_EVERY
 from activebroker.node.links.peers import LOST_AFTER
 from activebroker.node.node import Node
-from activebroker.node.registrar.machine import NEWS, Output, Registrar
+from activebroker.node.registrar.machine import NEWS, News, Output, Registrar
 from activebroker.node.registrar.messages import (
     MARK,
     FromRegistrar,
+    Kind,
     Letter,
     Parts,
     ToRegistrar,
@@ -169,8 +170,8 @@ class ReplicatedNode(Node):
             self._heard[input.peer] = None
             if input.peer == self.known.leader.name:
                 self.peers.heard(REGISTRAR, self._now)
-        elif (kind := KINDS.get(type(input))) is not None:
-            self._propose(kind, input.peer)  # type: ignore[union-attr]
+        elif isinstance(input, News):
+            self._propose(KINDS[type(input)], input.peer)
 
     def _beat(self) -> None:
         self._beats = False
@@ -198,9 +199,9 @@ class ReplicatedNode(Node):
     def _sees_off(self, peer: str) -> bool:
         return (led := self.replica.led) is not None and led.sees_off(peer) and not self.orphaned
 
-    def _propose(self, *what: Any) -> None:
+    def _propose(self, kind: Kind, peer: str, frames: tuple[Parts, ...] = ()) -> None:
         if not self.orphaned:
-            self._carry_out(self.replica.propose(self._now, *what))
+            self._carry_out(self.replica.propose(self._now, kind, peer, frames))
 
     def _carry_out(self, effects: Iterable[Send | Output]) -> None:
         for effect in effects:

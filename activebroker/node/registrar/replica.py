@@ -5,13 +5,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from typing import Any
 
 import msgspec
 
 from activebroker.directory.context import REPLICAS
 from activebroker.node.registrar.machine import Output, Registrar
-from activebroker.node.registrar.messages import Command
+from activebroker.node.registrar.messages import Command, Kind, Parts
 from activebroker.protocol.specs import Member
 from activebroker.replication import raft
 from activebroker.replication.journal import NOTHING
@@ -57,17 +56,19 @@ class Replica:
             log.info("broker %r leads the registrar", self.raft.me.name)
         return effects
 
-    def propose(self, now: float, *what: Any) -> list[Send | Output]:
-        """Tell the registrar what has happened, if this is the leader; `what`: see `Command`."""
+    def propose(
+        self, now: float, kind: Kind, peer: str = "", frames: tuple[Parts, ...] = ()
+    ) -> list[Send | Output]:
+        """Tell the registrar what has happened, if this is the leader."""
         if (registrar := self.led) is None:
             return []
         seconds, self._proposed_at = min(now - self._proposed_at, LONGEST_STEP), now
-        command = Command(seconds, *what, digest=registrar.digest)
+        command = Command(seconds, kind, peer, frames, registrar.digest)
         return self.handle(raft.Proposed(msgspec.msgpack.encode(command)), now)
 
     def beat(self, now: float) -> list[Send | Output]:
         """Called every `raft.BEAT` seconds."""
-        effects = [*self.handle(raft.Ticked(), now), *self.propose(now)]
+        effects = [*self.handle(raft.Ticked(), now), *self.propose(now, "tick")]
         if self.registrar is None:
             return effects
         journal = self.raft.journal

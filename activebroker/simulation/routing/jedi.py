@@ -194,7 +194,8 @@ def experiment(quick: bool, track: Track) -> Iterator[Finding]:
         runs = [
             (ads, each) for ads in (False, True) for each in (spreads[:1] if quick else spreads)
         ]
-        rows = [run(count, wan, *each, span=2.0 if quick else 12.0) for each in track(runs, title)]
+        span = 2.0 if quick else 12.0
+        rows = [run(count, wan, ads, spread, span) for ads, spread in track(runs, title)]
         kept = "strategy", "spread", *shown
         rows = [{name: each[name] for name in each if name.startswith(kept)} for each in rows]
         name = f"jedi-{count}{'-slow' if wan == SLOW else ''}"

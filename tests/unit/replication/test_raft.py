@@ -58,6 +58,14 @@ def test_a_follower_commits_only_what_it_has_compared() -> None:
     assert follower().handle(Received(C, heartbeat), 0.1) == [Send(C, Appended(3, True, 1))]
 
 
+def test_a_stale_leader_is_told_of_the_term_and_not_followed() -> None:
+    raft = leader()
+    assert raft.handle(Received(B, Append(1, (1, 2), (), 2)), 2.0) == [
+        Send(B, Appended(2, False, 0))
+    ]
+    assert raft.leads
+
+
 def test_a_late_snapshot_takes_nothing_back() -> None:
     raft = follower()
     assert Apply(OLD) in raft.handle(Received(B, Append(1, (1, 2), (), 2)), 0.1)
