@@ -54,7 +54,7 @@ class Plain:
         self._closed = False
         self._running: dict[str, subprocess.Popen[str]] = {}
         first, *others = names
-        self.address = self._start(first, *["--replicated"] * replicated)
+        self.address = self._start(first)
         for name in others:
             address = self._start(name, "--join", self.address)
             self.address = address if replicated else self.address
@@ -103,7 +103,7 @@ class Plain:
             name,
             *more,
         ]
-        arguments += ["--zone", self._zones.get(name, "")]
+        arguments += ["--zone", self._zones.get(name, ""), *["--replicated"] * self._replicated]
         with Path(self._folder, f"{name}.log").open("a") as log:
             self._running[name] = subprocess.Popen(
                 [sys.executable, self._script, *arguments],

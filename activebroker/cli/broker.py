@@ -69,8 +69,8 @@ def broker(
         bool,
         typer.Option(
             "--replicated",
-            help="Of the first broker: keep the directory at three brokers, once there are three, "
-            "so that the fabric outlives any one of them.",
+            help="Keep a copy of the directory. Give it to the first broker and to two others at "
+            "least: then the fabric outlives any one broker.",
         ),
     ] = False,
     zone: Annotated[
@@ -125,13 +125,15 @@ def broker(
                     entrances = ",".join(filter(None, (node.entrances, join)))
                     if not entrances:  # it has founded the fabric, and knows no other broker
                         raise typer.Exit(FAILED)
-                    node = join_anew(name, listen, key, entrances, zone)
+                    node = join_anew(name, listen, key, entrances, zone, replicated)
         _leave(node)
     finally:
         node.stop()
 
 
-def join_anew(name: str, listen: str, key: str, join: str | None, zone: str = "") -> Runtime:
+def join_anew(
+    name: str, listen: str, key: str, join: str | None, zone: str = "", replicated: bool = False
+) -> Runtime:
     """Start a node that takes the place of one that was lost, as soon as the fabric lets it; but
     not that of a successor: of two, one would always end the other.
 
@@ -140,7 +142,9 @@ def join_anew(name: str, listen: str, key: str, join: str | None, zone: str = ""
     end = time.monotonic() + REJOINING
     while True:
         try:
-            return serve(name, listen, key, join_address=join, again=True, zone=zone)
+            return serve(
+                name, listen, key, join_address=join, again=True, zone=zone, replicated=replicated
+            )
         except (Unreachable, DeadlineExceeded) as error:
             if time.monotonic() >= end:
                 raise

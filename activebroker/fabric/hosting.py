@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import secrets
 import socket
 from collections.abc import Callable, Iterable
@@ -45,6 +46,7 @@ from activebroker.transport import (
 )
 from activebroker.transport.zeromq import host_of
 
+log = logging.getLogger(__name__)
 OnFailures = Callable[[FailuresReported], None]
 PATIENCE = 10.0  # seconds to reach a fabric
 KNOCKING = 0.5  # seconds for the first look at each of several addresses
@@ -201,8 +203,8 @@ def serve(
     process had the name before, the other one has more time to answer.
 
     `budget` is for recovery in the fabric, and `routing` is the policy of channels that name none;
-    the first broker's count. So does `replicated`: three brokers then have a copy of the directory.
-    `zone` says where the broker is, for routing.
+    the first broker's count. If the first broker is `replicated`, three of the brokers that are
+    have a copy of the directory. `zone` says where the broker is, for routing.
 
     Raises Unreachable, AccessDenied, NameTaken, InvalidOption.
     """
@@ -211,13 +213,21 @@ def serve(
     check_policy(routing)
     if join_address is not None:
         return join_fabric(
-            name, key, join_address, listen, is_broker=True, zone=zone, replace=replace, again=again
+            name,
+            key,
+            join_address,
+            listen,
+            is_broker=True,
+            zone=zone,
+            replica=replicated,
+            replace=replace,
+            again=again,
         )
     transport = ZeroMQTransport(name, key, listen)
     assert transport.address is not None
     transport.address = _advertised(transport.address)
     transport.hello = Hello(name, REGISTRAR if replicated else name, transport.address)
-    member = Member(name, transport.address, True, _incarnation(), zone, routing)
+    member = Member(name, transport.address, True, _incarnation(), zone, routing, replicated)
     runtime = Runtime(
         member,
         transport,
@@ -240,6 +250,7 @@ def join_fabric(
     *,
     is_broker: bool,
     zone: str = "",
+    replica: bool = False,
     replace: bool = False,
     again: bool = False,
     on_failures: OnFailures = lambda report: None,
@@ -256,10 +267,12 @@ def join_fabric(
     transport = ZeroMQTransport(name, key, listen, own)
     if transport.address is not None:
         transport.address = _advertised(transport.address)
-    member = Member(name, transport.address, is_broker, _incarnation(), zone)
+    member = Member(name, transport.address, is_broker, _incarnation(), zone, replica=replica)
     replicated = hello.directory == REGISTRAR
     if replicated:  # the registrar has no address: each member says where its leader is
         transport.hello = Hello(name, REGISTRAR, transport.address or "")
+    elif replica:
+        log.warning("broker %r gets no copy of the directory: the first was not replicated", name)
     runtime = Runtime(
         member,
         transport,

@@ -28,6 +28,7 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True):
     incarnation: int
     zone: str = ""
     routing: str = DIRECT  # of the node with the directory: the policy of channels that name none
+    replica: bool = False  # it is a broker that may be given a copy of the directory
 
 
 class ChannelInfo(msgspec.Struct, frozen=True, omit_defaults=True):

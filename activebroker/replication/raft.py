@@ -29,8 +29,8 @@ from activebroker.replication.messages import (
 )
 
 BEAT = 0.2  # seconds between two `Ticked`, and so between heartbeats
-# Seconds without a leader before a voter may stand for election. Each time that it does, it doubles
-# them, since the network may be slower than that; while it hears a leader, they shrink again.
+# Seconds without a leader before a voter may stand for election. They double with each election
+# that fails, since the network may be slower than that, and shrink again while there is a leader.
 PATIENCE, MOST_PATIENCE, SHRINKS = 0.8, 3.2, 0.99
 UNANSWERED = 3.0  # seconds after which a leader without a majority steps down
 AHEAD = 256  # entries that may be on their way to a follower
@@ -210,9 +210,10 @@ class Raft:
         self.role, self._followers = Role.FOLLOWER, {}
 
     def _stand(self) -> None:
+        if self._heard_at < self._waits_since:  # the last election has brought no leader
+            self._patience = min(2 * self._patience, MOST_PATIENCE)
         self.role, self.term, self._voted = Role.CANDIDATE, self.term + 1, self.me
         self._votes, self._waits_since = set(), self._now
-        self._patience = min(2 * self._patience, MOST_PATIENCE)
         for each in self.journal.voters():
             if each != self.me:
                 self._send(each, AskVote(self.term, self.journal.position(self.journal.last)))

@@ -81,7 +81,10 @@ class World(Surroundings):
         for number, name in enumerate((HUB, *names)):
             address = None if name in tuple(undialable) else name
             zone = "z" * (number % options.zones)
-            member = Member(name, address, name in (HUB, *brokers), 1, zone, options.routing)
+            is_broker = name in (HUB, *brokers)
+            member = Member(
+                name, address, is_broker, 1, zone, options.routing, is_broker and options.replicated
+            )
             again = options.rejoining and not member.is_broker
             self.hosts[name] = Host(self, member, NOTHING if again else None)
         self.inspect: Callable[[Host], Iterable[str]] | None = None

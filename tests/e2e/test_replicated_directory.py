@@ -113,6 +113,9 @@ def outlive(brokers: Brokers, strikes: list[str]) -> list[float]:
 
 def test_the_first_broker_dies_and_then_its_successor(three: Brokers) -> None:
     outlive(three, ["kill", "kill"])
+    if isinstance(three, OnRay):  # nothing starts this one again
+        three.fabric.stop_broker(leader(three.fabric))
+        assert len(three.fabric.status()["registrars"]) == 2
 
 
 @pytest.mark.table
@@ -135,10 +138,15 @@ def test_a_broker_is_stopped_only_if_two_others_have_copies() -> None:
             assert fabric.status()["registrars"] == ["atlanta"]
             with pytest.raises(UnknownPlace, match="It has the directory"):
                 fabric.stop_broker("atlanta")
-            brokers += [serve(name, listen, key, join_address=address) for name in NAMES[1:]]
+            brokers.append(serve("passing", listen, key, join_address=address))
+            brokers += [
+                serve(name, listen, key, join_address=address, replicated=True)
+                for name in NAMES[1:]
+            ]
             leader(fabric)
-            assert {each["name"] for each in fabric.status()["members"]} == {*NAMES, fabric.node}
-            assert len(str(fabric.address).split(",")) == 3
+            assert fabric.status()["registrars"] == [*NAMES]
+            assert "registrar" not in fabric.status()["nodes"]
+            assert len(str(fabric.address).split(",")) == 4
             with pytest.raises(NameTaken, match="'registrar'"):
                 ab.connect(address, key, name="registrar")
     finally:

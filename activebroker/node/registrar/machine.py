@@ -91,7 +91,11 @@ class Registrar:
             return pickle.dumps(self, pickle.HIGHEST_PROTOCOL)
         except (pickle.PicklingError, TypeError, AttributeError) as error:
             log.debug("no snapshot of the registrar now: %s", error)
-            return None
+        except RecursionError:
+            log.warning(
+                "the registrar's log grows: a chain of derived channels is too long to save"
+            )
+        return None
 
     @staticmethod
     def restore(state: bytes) -> Registrar:

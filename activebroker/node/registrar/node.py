@@ -147,12 +147,12 @@ class ReplicatedNode(Node):
                 self._propose("frames", sender.name, body.frames)
             else:
                 self._post(sender, self.known)
-        elif not sender.is_broker and not _is_hearsay(body):
-            raise ProtocolError(f"{sender.name!r} is no broker, and speaks for the registrar.")
+        elif not sender.replica and not _is_hearsay(body):
+            raise ProtocolError(f"{sender.name!r} has no copy of the registrar, and speaks for it.")
         elif isinstance(body, FromRegistrar):
             if sender.is_broker or not self.known.term:
                 self._hear(body)
-        elif letter.to == self._me.incarnation and self._me.is_broker:
+        elif letter.to == self._me.incarnation and self._me.replica:
             self._carry_out(self.replica.handle(Received(sender, body), self._now))
 
     def _post(self, to: Member, body: ToRegistrar | FromRegistrar | RaftMessage) -> None:

@@ -30,6 +30,7 @@ class Replica:
         state = None if founds is None else founds.snapshot()
         self.raft = Raft(me, NOTHING if state is None else Snapshot(1, 0, (me,), state))
         self.compacts_from = COMPACT
+        self._tried_with = 0  # bytes of entries, when there could be no snapshot
         self._proposed_at = 0.0
 
     @property
@@ -73,14 +74,17 @@ class Replica:
             return effects
         journal = self.raft.journal
         if self.raft.may_change:
-            brokers = [each for each in self.registrar.directory.members.values() if each.is_broker]
+            brokers = [each for each in self.registrar.directory.members.values() if each.replica]
             voters = next_voters(journal.voters(), brokers, self.raft.me)
             if voters != journal.voters():
                 log.info("the registrar is at %s", ", ".join(repr(each.name) for each in voters))
                 effects += self.handle(raft.Reconfigured(voters), now)
-        due = journal.nbytes > max(self.compacts_from, len(journal.snapshot.state))
-        if due and (state := self.registrar.snapshot()) is not None:
-            self.handle(raft.Compacted(state), now)
+        enough = max(self.compacts_from, len(journal.snapshot.state))
+        if journal.nbytes > max(enough, self._tried_with + enough // 8):
+            state = self.registrar.snapshot()
+            self._tried_with = 0 if state else journal.nbytes
+            if state:
+                self.handle(raft.Compacted(state), now)
         return effects
 
 

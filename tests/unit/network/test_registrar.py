@@ -116,6 +116,20 @@ def test_there_is_no_snapshot_in_the_middle_of_a_change() -> None:
     assert list(copy.directory.graph.channels) == ["x", counted]
 
 
+def test_a_picture_that_is_too_deep_for_a_snapshot_ends_nobody(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    registrar = replica(replicated(), "hub").registrar
+    assert registrar is not None
+    nested: list[object] = []
+    for _ in range(100_000):
+        nested = [nested]
+    registrar.directory.graph.changing = nested  # type: ignore[assignment]
+    with caplog.at_level(logging.WARNING, "activebroker.node"):
+        assert registrar.snapshot() is None
+    assert "too long to save" in caplog.text
+
+
 def test_a_copy_that_differs_ends_its_broker() -> None:
     scene = replicated()
     scene.net.run_for(1.0)
@@ -135,8 +149,8 @@ EAST = Member("east", "east", False, 1)
         (MARK, "not of this protocol"),
         (seal(EAST, 0, ToRegistrar(()))[:-1], "not of this protocol"),
         (seal(Member("west", None, False, 1), 0, ToRegistrar(())), "in the name of 'west'"),
-        (seal(EAST, 1, AskVote(99, (99, 99))), "is no broker"),
-        (seal(EAST, 0, FromRegistrar(99, EAST, ((b"a frame",),))), "is no broker"),
+        (seal(EAST, 1, AskVote(99, (99, 99))), "has no copy"),
+        (seal(EAST, 0, FromRegistrar(99, EAST, ((b"a frame",),))), "has no copy"),
     ],
 )
 def test_what_a_client_may_not_say(head: bytes, text: str) -> None:
