@@ -107,17 +107,11 @@ class BrokerActor:
 
     def _join_again(self) -> None:
         try:
-            names = [
-                each for each in ray.util.list_named_actors() if str(each).endswith(self._fabric)
-            ]
-            if not self._options["replicated"]:
-                names = [each for each in names if str(each).endswith(f"(broker 1 {self._fabric}")]
-            others = (
-                ray.get_actor(str(each))
-                for each in names
-                if not str(each).startswith(f"{self._name} (")
-            )
-            self.serve(_addresses([each.address.remote() for each in others]))
+            # Only the first broker has the directory, unless that is replicated.
+            end = self._fabric if self._options["replicated"] else f"(broker 1 {self._fabric}"
+            names = (each for each in map(str, ray.util.list_named_actors()) if each.endswith(end))
+            others = (each for each in names if not each.startswith(f"{self._name} (broker "))
+            self.serve(_addresses([ray.get_actor(each).address.remote() for each in others]))
         except (ActiveBrokerError, RayError, ValueError) as error:
             log.warning("broker %r is in no fabric any more: %s", self._name, error)
 

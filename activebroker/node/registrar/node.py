@@ -85,6 +85,9 @@ class ReplicatedNode(Node):
         if self._heard_at is None:
             self._heard_at = now
             self._carry_out(self.replica.beat(now))  # a founder leads at once
+        if self._beats and self._silence < HOLDS_OUT:
+            # A voter that gave up would take its copy with it, and perhaps the majority.
+            self.peers.heard(REGISTRAR, now)
         match input:
             case FrameArrived(head, _, source) if head[:1] == MARK:
                 self._read(unseal(head, source))
@@ -108,6 +111,11 @@ class ReplicatedNode(Node):
 
     # --- as a member --------------------------------------------------------------------------
 
+    @property
+    def _silence(self) -> float:
+        """Seconds since the registrar was heard."""
+        return 0.0 if self._heard_at is None else self._now - self._heard_at
+
     def _take(self, effects: list[Effect]) -> None:
         for effect in effects:
             if isinstance(effect, ForgetPeer) and self._sees_off(effect.peer):
@@ -122,7 +130,7 @@ class ReplicatedNode(Node):
 
     def _asked(self) -> list[Member]:
         """The leader; if that is quiet, some other brokers, which may know of the next one."""
-        if self._now - (self._heard_at or 0.0) <= QUIET:
+        if self._silence <= QUIET:
             return [self.known.leader]
         brokers = (each for each in self.peers.members.values() if each.is_broker)
         return list(dict.fromkeys([self.known.leader, *islice(brokers, ASKED)]))
@@ -183,17 +191,13 @@ class ReplicatedNode(Node):
         for peer in heard:
             self._propose("heard", peer)
         self._carry_out(self.replica.beat(self._now))
-        # A voter that gave up would take its copy with it, and perhaps the majority.
-        silence = self._now - (self._heard_at or 0.0)
-        if silence < HOLDS_OUT:
-            self.peers.heard(REGISTRAR, self._now)
-        if min(silence, self._now - self._warned_at) > LOST_AFTER:
+        if min(self._silence, self._now - self._warned_at) > LOST_AFTER:
             self._warned_at = self._now
             log.warning(
                 "broker %r has not reached a majority of %s for %.0f s: the fabric cannot change",
                 self.name,
                 ", ".join(repr(each.name) for each in self.replica.raft.journal.voters()),
-                silence,
+                self._silence,
             )
 
     def _sees_off(self, peer: str) -> bool:

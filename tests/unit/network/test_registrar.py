@@ -85,6 +85,19 @@ def test_without_a_majority_the_rest_says_so_and_resumes(caplog: pytest.LogCaptu
     assert asked.error is None and {"x", "y"} <= scene.directory.graph.channels.keys()
 
 
+def test_all_three_may_stand_still_together() -> None:
+    scene = replicated()
+    hosts = [scene.host(name) for name in scene.net.hubs]
+    for each in hosts:
+        each.pause()
+    scene.net.run_for(60.0)
+    for each in hosts:
+        each.resume()
+    scene.net.run_for(FOUND_LOST)
+    assert all(each.member in scene.directory.members.values() for each in hosts)
+    assert scene.ask("hub", OpenChannel("x", None)).name == "x"
+
+
 def test_the_last_two_copies_are_not_stopped() -> None:
     scene = replicated()
     scene.net.kill("atlanta")
