@@ -38,7 +38,7 @@ class Dismiss(Message, frozen=True):
     name: str
 
 
-class OpenChannel(Message, frozen=True, omit_defaults=True):
+class OpenChannel(Message, frozen=True):
     """Open a channel, or make it."""
 
     name: str

@@ -19,7 +19,7 @@ REGISTRAR = "registrar"  # the node with the directory, where brokers replicate 
 LOG = "log"  # the engine of the stage that keeps a channel's events on disk
 
 
-class Member(msgspec.Struct, frozen=True, omit_defaults=True):
+class Member(msgspec.Struct, frozen=True):
     """A node of the fabric."""
 
     name: str
@@ -31,7 +31,7 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True):
     replica: bool = False  # it is a broker that may be given a copy of the directory
 
 
-class ChannelInfo(msgspec.Struct, frozen=True, omit_defaults=True):
+class ChannelInfo(msgspec.Struct, frozen=True):
     """How the directory describes a channel."""
 
     name: str
