@@ -120,7 +120,8 @@ def broker(
     pipe: Connection, key: str, name: str = "broker", join: str | None = None, zone: str = ""
 ) -> None:
     """The role of a broker, which says its address; without `join` it keeps the directory."""
-    runtime = serve(name, "tcp://127.0.0.1:*", key, join_address=join, zone=zone)
+    where: dict[str, Any] = {"zone": zone} if zone else {}  # `versions.py` runs older releases
+    runtime = serve(name, "tcp://127.0.0.1:*", key, join_address=join, **where)
     pipe.send(runtime.transport.address)
     pipe.recv()
     runtime.stop()

@@ -32,7 +32,7 @@ EXPERIMENTS = {
     "hermes": ("hermes", "experiment", "Hermes: hops, tables, failures and replication."),
     "ring-tree": ("ring_tree", "experiment", "Rings with trees: depth, load and failures."),
     "policies": ("comparison", "experiment", "All routing policies on the same workloads."),
-    "scale": ("hermes", "scale", "10,000 brokers with 1,000,000 subscriptions; needs 6 GB."),
+    "scale": ("hermes", "scale", "10,000 brokers with 1,000,000 subscriptions; needs 4 GB."),
 }
 GARBAGE = 1_000_000  # objects made between two looks for cycles: routers make none
 
