@@ -64,7 +64,8 @@ class Faults:
                 world.violated("name", f"{host.name} answers, and has lost its name")
             world.silence.excuse(host.name, world.env.now)
 
-        world.claim(host.name, granted, lambda: None)
+        # A claim whose answer is lost may have been granted.
+        world.claim(host.name, granted, lambda: None, unanswered=partial(granted, None))
 
     def _answers(self, host: Host) -> bool:
         """Whether the host must have answered the directory at once."""

@@ -279,8 +279,10 @@ class World(Surroundings):
         granted: Callable[[object], None],
         refused: Callable[[], None],
         again: bool = False,
+        unanswered: Callable[[], None] | None = None,
     ) -> None:
-        """A process that is about to join asks for its name; some broker answers it."""
+        """A process that is about to join asks for its name; some broker answers it. If that dies
+        first, the claim is `unanswered`, by default `refused`."""
 
         def ask(_: Event) -> None:
             asker = self.asker
@@ -290,7 +292,7 @@ class World(Surroundings):
                 if not answer.done and asker.alive:
                     self.soon(AGAIN, look)
                 elif not answer.done:
-                    refused()
+                    (unanswered or refused)()
 
             if self.options.replicated:  # then that broker may die
                 self.soon(AGAIN, look)
