@@ -43,7 +43,7 @@ def counters(plane: Plane, cpu_seconds: float, moves: Moves, peers: Peers) -> No
                 lost_events=stage.lost_events,
                 late_events=stage.late_events,
                 keys=stage.keys,
-                backlog=stage.backlog,
+                backlog=len(stage.inbox),
                 queue_length=stage.queue_length,
                 cpu_seconds=stage.cpu_seconds,
             )

@@ -19,12 +19,14 @@ from activebroker.matching.running import EachRunner
 from activebroker.node.effects import (
     AppendLog,
     ChangeFilter,
-    LogAppended,
-    LogRead,
     ReadLog,
     RestoreStage,
     RunStage,
     SnapshotStage,
+)
+from activebroker.node.inputs import (
+    LogAppended,
+    LogRead,
     StageChanged,
     StageLoaded,
     StateFailed,

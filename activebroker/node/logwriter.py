@@ -8,7 +8,8 @@ from typing import Protocol
 from activebroker.core.errors import LogUnavailable, NotInLog
 from activebroker.events import Batch
 from activebroker.matching import Chunk
-from activebroker.node.effects import LogRead, LogState, ReadLog
+from activebroker.node.effects import ReadLog
+from activebroker.node.inputs import LogRead, LogState
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.specs import Offset, Offsets, Since, later
 

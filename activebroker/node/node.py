@@ -17,7 +17,6 @@ from activebroker.core.errors import (
     ActiveBrokerError,
     ProtocolError,
     Unreachable,
-    flatten,
 )
 from activebroker.directory.context import Done, Outside
 from activebroker.directory.deaths import Budget
@@ -40,29 +39,30 @@ from activebroker.node.dataplane.plane import (
 from activebroker.node.dataplane.stages import Stages
 from activebroker.node.departing import Departing
 from activebroker.node.effects import (
+    CancelTimer,
+    Effect,
+    ForgetPeer,
+    Legacy,
+    Reply,
+    SetTimer,
+    ShowFailures,
+)
+from activebroker.node.inputs import (
     BatchConsumed,
     BatchPublished,
     BlockRead,
     BlockStored,
-    CancelTimer,
-    Effect,
-    ForgetPeer,
     FrameArrived,
     InletClosed,
     InletOpened,
     Input,
-    Knock,
-    Legacy,
     LogAppended,
     LogRead,
     PeerAbsent,
     PeerEnded,
     PeerHeard,
     PeerHungUp,
-    Reply,
     RequestMade,
-    SetTimer,
-    ShowFailures,
     StageChanged,
     StageLoaded,
     StateFailed,
@@ -75,6 +75,7 @@ from activebroker.node.effects import (
     WorkDone,
 )
 from activebroker.node.links.calls import Calls
+from activebroker.node.links.detector import FailureDetector
 from activebroker.node.links.peers import Peers
 from activebroker.node.moves import Moves
 from activebroker.node.orders import Orders
@@ -106,7 +107,6 @@ from activebroker.protocol.messages import (
     Heard,
     MembersChanged,
     News,
-    PeerSuspected,
 )
 from activebroker.protocol.orders import Order
 from activebroker.protocol.requests import Join
@@ -141,12 +141,11 @@ class Node:
         self.name = me.name
         self.registry = registry
         self.peers = Peers(me)
-        self.orphaned = ""  # why there is no directory any more
         self._context = context = Context(me.name, directory, registry, self._send, self._announce)
         self._local: deque[tuple[Body, Buffers]] = deque()
-        self._calls = Calls()
+        self.calls = Calls(context, self.peers)
+        self.detector = FailureDetector(context, self.peers)
         self._ticking = False
-        self._expelled = False  # a peer has said that the fabric took this process for lost
         self.plane = Plane(context)
         self.outlets = Outlets(self.plane)
         self.inlets = Inlets(self.plane)
@@ -162,7 +161,7 @@ class Node:
         self.directory: Directory | None = None
         if directory == me.name:
             outside = Outside(
-                call=self._call,
+                call=self.calls.call,
                 tell=self._tell,
                 expel=self._lose,
                 incarnation=self.peers.incarnation,
@@ -233,11 +232,8 @@ class Node:
         if frame.sender != source:
             raise ProtocolError(f"{source!r} sent a frame in the name of {frame.sender!r}.")
         if isinstance(frame.body, Expelled):
-            if frame.to == self.peers.me.incarnation and frame.sender in self.peers.links:
-                # Only the directory takes members for lost, and the sender has heard it from there.
-                self._expelled = True
-                mine = self.directory is not None or bool(self.orphaned)
-                self._lose(frame.sender if mine else self._context.directory)
+            if (peer := self.detector.expelled(frame)) is not None:
+                self._lose(peer)
             return
         if self.orphaned and (
             not self.departing.under_way or frame.sender == self._context.directory
@@ -301,7 +297,7 @@ class Node:
             case BlocksHeld():
                 self.stages.keeping.confirmed(body)
             case Call(call_id, request):
-                answer = self._answer(source, call_id)
+                answer = self.calls.answerer(source, call_id)
                 try:
                     self._serve(request, answer)
                 except Exception as failure:
@@ -311,8 +307,7 @@ class Node:
                     log.exception("node %r could not carry out %s", self.name, what)
                     answer(None, ActiveBrokerError(f"{self.name!r} failed at {what}: {failure!r}"))
             case Answer(call_id, result, error):
-                self._context.effects.append(CancelTimer(f"call {call_id}"))
-                self._calls.answered(source, call_id, result, error)
+                self.calls.answered(source, call_id, result, error)
             case Prepared() | Refused() | Started():
                 if self.directory is not None:
                     self.directory.answered(body)
@@ -407,21 +402,6 @@ class Node:
 
     # --- calls --------------------------------------------------------------------------------
 
-    def _answer(self, to: str, call_id: int) -> Done:
-        """A callback that sends the answer to a call, unless the caller is gone by then."""
-        asked = self.peers.incarnation(to)
-
-        def done(result: Any, error: ActiveBrokerError | None) -> None:
-            if self.peers.incarnation(to) == asked:
-                self._send(to, Answer(call_id, result, flatten(error) if error else None))
-
-        return done
-
-    def _call(self, to: str, body: CallBody, patience: float, done: Done) -> None:
-        call_id = self._calls.add(to, body, patience, done)
-        self._context.effects.append(SetTimer(f"call {call_id}", patience))
-        self._send(to, Call(call_id, body))
-
     def _request(self, request: RequestMade) -> None:
         def done(result: Any, error: ActiveBrokerError | None) -> None:
             if isinstance(request.body, Join) and error is None:
@@ -431,7 +411,7 @@ class Node:
         if self.orphaned:
             done(None, Unreachable(self.orphaned))
         else:
-            self._call(self._context.directory, request.body, request.patience, done)
+            self.calls.call(self._context.directory, request.body, request.patience, done)
 
     def _serve(self, body: CallBody, done: Done) -> None:
         """Carry out a call: an order here, other calls at the directory."""
@@ -455,7 +435,7 @@ class Node:
             case "tick":
                 self._tick()
             case "call":
-                self._calls.expired(int(number))
+                self.calls.expired(int(number))
             case "idle":
                 self.stages.idle(int(number))
             case "blocks":
@@ -470,12 +450,10 @@ class Node:
                 self.directory.timer_fired(kind, number)
 
     def _tick(self) -> None:
-        for peer in self.peers.silent(self._context.now):
-            if not self._accuse(peer):
-                self._lose(peer)
-                self._settle()  # first handle the loss of one peer, then that of the next
-        if self.directory is not None:
-            self._knock()
+        for peer in self.detector.lost():
+            self._lose(peer)
+            self._settle()  # first handle the loss of one peer, then that of the next
+        self.detector.knock()
         self.peers.tick(self._context.now)
         self.stages.tick(self.peers.links)
         self.inlets.tick()
@@ -486,36 +464,6 @@ class Node:
         self._ticking = bool(self.peers.links) or self.active or self.departing.under_way
         if self._ticking:
             self._context.effects.append(SetTimer("tick", TICK))
-
-    def _knock(self) -> None:
-        """Look for the brokers that should have been heard by now. Only for brokers: other
-        processes may listen at addresses that cannot be reached from here."""
-        for name, member in self.peers.members.items():
-            address = member.address if member.is_broker and name != self.name else None
-            if address is not None and self.peers.is_quiet(name, self._context.now):
-                self._context.effects.append(Knock(name, address))
-
-    def _accuse(self, peer: str) -> bool:
-        """Ask the directory to decide which is lost, a silent peer or this node. Returns False if
-        this node has to decide by itself.
-
-        If it is this node that is cut off, to take the peer for lost would be wrong, and so would
-        be what others are told because of that.
-        """
-        member = self.peers.members.get(peer)
-        is_mine = self.directory is not None or peer == self._context.directory
-        if is_mine or self.orphaned or member is None:
-            return False
-        if self.peers.reached(peer) != member.incarnation:
-            if self.peers.gives_up(peer):
-                suspected = PeerSuspected(peer, member.incarnation, heard=False)
-                self._send(self._context.directory, suspected)
-            return False
-        if self.peers.accuse(peer, self._context.now):
-            heard = self.peers.incarnation(peer) != 0
-            accusation = PeerSuspected(peer, member.incarnation, heard)
-            self._send(self._context.directory, accusation)
-        return True
 
     def _members_changed(self, members: tuple[Member, ...]) -> None:
         """Take the new members. A process that is no longer one is gone for everybody."""
@@ -551,21 +499,20 @@ class Node:
             self.directory.lost(peer)
         elif peer == self._context.directory:
             self._lose_fabric(acknowledged, left)
-        self._calls.lost(peer)
+        self.calls.lost(peer)
 
     def _lose_fabric(self, acknowledged: dict[int, int], left: Legacy) -> None:
-        self.orphaned = (
-            f"The fabric took this process, {self.name!r}, for lost: it did not answer, or "
-            "another process has taken its name. Connect again."
-            if self._expelled
-            else f"The fabric's directory at {self._context.directory!r} does not answer any more. "
-            "Connect again."
-        )
+        self.detector.orphan()
         self.moves.abandon()
         if self.departing.departs:
             self.departing.begin(replace(left, reason=self.orphaned))
         else:
             self.departing.abandon(self.orphaned, acknowledged)
+
+    @property
+    def orphaned(self) -> str:
+        """Why this node is in no fabric any more; empty while it is."""
+        return self.detector.orphaned
 
     def departed(self, reason: str) -> Legacy:
         """What this node leaves behind if it ends now."""

@@ -18,10 +18,9 @@ from activebroker.node.dataplane.saving import SavingState
 from activebroker.node.dataplane.stage import Stage
 from activebroker.node.dataplane.stages import Stages
 from activebroker.node.dataplane.states import StageState
-from activebroker.node.effects import (
-    DrainSupplier,
-    LeaveFabric,
-    LoadStage,
+from activebroker.node.effects import DrainSupplier, LeaveFabric, LoadStage
+from activebroker.node.executor import Answer
+from activebroker.node.inputs import (
     LogAppended,
     LogRead,
     LogState,
@@ -32,7 +31,6 @@ from activebroker.node.effects import (
     StateSnapshotted,
     WorkDone,
 )
-from activebroker.node.executor import Answer
 from activebroker.node.links.peers import Peers
 from activebroker.node.moves import Moves
 from activebroker.node.switches import Switches

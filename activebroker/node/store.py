@@ -13,15 +13,8 @@ import pyarrow as pa
 
 from activebroker.filters import Envelope, Payload
 from activebroker.filters.blocks import BLOCK_BYTES, Ahead
-from activebroker.node.effects import (
-    BlockRead,
-    BlockStored,
-    DropBlocks,
-    ReadAhead,
-    ReadBlock,
-    StateRead,
-    StoreBlock,
-)
+from activebroker.node.effects import DropBlocks, ReadAhead, ReadBlock, StoreBlock
+from activebroker.node.inputs import BlockRead, BlockStored, StateRead
 
 log = logging.getLogger(__name__)
 HEAD = 8  # bytes before a packed block: its length if it is compressed, otherwise 0

@@ -11,7 +11,8 @@ from activebroker.node.dataplane.inlet import Inlet
 from activebroker.node.dataplane.inlets import Inlets
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.switch import Switch
-from activebroker.node.effects import InletOpened, SwitchSubscription
+from activebroker.node.effects import SwitchSubscription
+from activebroker.node.inputs import InletOpened
 from activebroker.protocol.flows import Mark
 from activebroker.protocol.orders import (
     AwaitMarks,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import concurrent.futures
 import copy
-import itertools
 import logging
 import math
 import os
@@ -13,9 +12,8 @@ import time
 import weakref
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Future
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, assert_never
 
 import pyarrow as pa
 
@@ -24,7 +22,6 @@ from activebroker.core.errors import (
     Closed,
     DeadlineExceeded,
     ProtocolError,
-    SlowConsumer,
     Unreachable,
     flatten,
 )
@@ -33,8 +30,6 @@ from activebroker.events import TypeRegistry
 from activebroker.node.dataplane.failing import instead
 from activebroker.node.effects import (
     AppendLog,
-    BatchConsumed,
-    BatchPublished,
     CancelTimer,
     ChangeFilter,
     Deliver,
@@ -45,23 +40,14 @@ from activebroker.node.effects import (
     EndSubscription,
     EndSupplier,
     ForgetPeer,
-    FrameArrived,
-    InletClosed,
-    InletOpened,
-    Input,
     Knock,
     LeaveFabric,
     Legacy,
     LoadStage,
-    PeerAbsent,
-    PeerEnded,
-    PeerHeard,
-    PeerHungUp,
     ReadAhead,
     ReadBlock,
     ReadLog,
     Reply,
-    RequestMade,
     RestoreStage,
     ResumeOutlet,
     RunStage,
@@ -69,22 +55,37 @@ from activebroker.node.effects import (
     ShowFailures,
     SnapshotStage,
     StoreBlock,
-    SupplierDrained,
     SwitchSubscription,
-    SyncAsked,
-    TimerFired,
     Transmit,
     UnloadStage,
 )
 from activebroker.node.executor import MakeRunner
+from activebroker.node.inputs import (
+    BatchConsumed,
+    FrameArrived,
+    InletClosed,
+    InletOpened,
+    Input,
+    PeerAbsent,
+    PeerEnded,
+    PeerHeard,
+    PeerHungUp,
+    RequestMade,
+    SyncAsked,
+    TimerFired,
+)
 from activebroker.node.node import Node
 from activebroker.node.registrar.node import ReplicatedNode
 from activebroker.protocol.messages import CallBody, FailuresReported
 from activebroker.protocol.requests import ClaimName, Unsubscribe
 from activebroker.protocol.specs import REGISTRAR, Member, Offsets
+from activebroker.runtime.draining import drained, progress
 from activebroker.runtime.pool import POOL
 from activebroker.runtime.publishing import PublishBuffer
 from activebroker.runtime.queue import EventQueue
+from activebroker.runtime.replies import Replies
+from activebroker.runtime.subscriptions import Subscriptions
+from activebroker.runtime.supplies import Supplies
 from activebroker.runtime.timers import Timers
 from activebroker.runtime.workers import Workers
 from activebroker.transport import Claim, Complaints, Told, Transport
@@ -158,19 +159,14 @@ class Runtime:
             self._node.peers.members[directory] = known
         self._on_failures = on_failures
         self._inbox: deque[Input] = deque()
-        self._filled: deque[int] = deque()  # outlets with events to take
         self._asleep = False  # in `receive`, and not woken yet
         self._stopping = False
         self._disowned = False
         self._ended: ActiveBrokerError | None = None  # what every call gets from then on
-        self._buffers: dict[int, PublishBuffer] = {}
-        self._draining: dict[int, bool] = {}  # buffers to empty before their outlets end
-        # Outlets that ended before they got a buffer, with the reason unless they were closed.
-        self._unclaimed: dict[int, ActiveBrokerError | None] = {}
-        self._queues: dict[int, EventQueue] = {}
-        self._replies: dict[int, Future[Any]] = {}
-        self._request_ids = itertools.count(1)
+        self._supplies = Supplies()
+        self._replies = Replies()
         self._timers = Timers()
+        self._subscriptions = Subscriptions(self.registry, self._timers)
         self._complaints = Complaints(log)
         self._thread = threading.Thread(target=self._run, name=f"node {self.name}", daemon=True)
         try:
@@ -224,24 +220,23 @@ class Runtime:
     def _wait_for_reply(
         self, ask: Callable[[int], Input], patience: float, late: str, grace: float = 0.0
     ) -> Any:
-        request_id = next(self._request_ids)
-        future = self._replies[request_id] = Future()
+        request_id, future = self._replies.expect()
         # The node's thread accesses these two in the opposite order, so that one of the threads
         # sees what the other did.
         if self._stopping or self._ended is not None:
-            self._replies.pop(request_id, None)
+            self._replies.forget(request_id)
             raise self._why_ended()
         self.post(ask(request_id))
         concurrent.futures.wait([future], patience + grace)
         if future.done():
             return future.result()
-        self._replies.pop(request_id, None)
+        self._replies.forget(request_id)
         raise DeadlineExceeded(f"{late} within {patience:g} s.")
 
     def sync(self, buffer: PublishBuffer, patience: float) -> None:
         """Wait until all that the node has taken from a buffer is acknowledged. Raises as `request`
         does."""
-        outlet = next((id for id, each in self._buffers.items() if each is buffer), None)
+        outlet = self._supplies.outlet_of(buffer)
         if outlet is not None:  # else it has ended, which it does after that
             late = "Not all that was published was acknowledged"
             self._wait_for_reply(lambda id: SyncAsked(id, outlet), patience, late)
@@ -251,36 +246,25 @@ class Runtime:
 
         `told` is called in the node's thread, with None or the error as (class name, text).
         """
-        request_id = next(self._request_ids)
-        future = self._replies[request_id] = Future()
+        request_id, future = self._replies.expect()
         future.add_done_callback(lambda done: told(_flat(done.exception())))
         self.post(RequestMade(request_id, ClaimName(claim.name, claim.replace, claim.again), CLAIM))
 
     def tell(self, body: CallBody) -> None:
         """Ask the directory for something without waiting for the answer."""
-        self.post(RequestMade(next(self._request_ids), body, FORGOTTEN))
+        self.post(RequestMade(self._replies.new_id(), body, FORGOTTEN))
 
     def publish_to(self, outlet: int, buffer: PublishBuffer) -> None:
         """Let a buffer's events leave by an outlet that the directory has opened."""
-
-        def filled() -> None:
-            self._filled.append(outlet)
-            self._wake()
-
-        self._buffers[outlet] = buffer
-        # As in `request`: one of the threads sees what the other did.
-        if self._ended is not None:
+        self._supplies.buffers[outlet] = buffer
+        if self._ended is not None:  # as in `request`
             buffer.fail(self._why_ended(), 0)
-        elif outlet in self._unclaimed:
-            del self._buffers[outlet]
-            why = self._unclaimed.pop(outlet)
-            buffer.close(why or Closed(f"Channel {buffer.channel!r} was closed."))
         else:
-            buffer.attach(filled)
+            self._supplies.attach(outlet, buffer, self._wake)
 
     def open_inlet(self, inlet: int, queue: EventQueue) -> None:
         """Let the events of a subscription go to a queue; the directory connects it after this."""
-        self._queues[inlet], queue.inlet = queue, inlet
+        self._subscriptions.queues[inlet], queue.inlet = queue, inlet
         queue.attach(lambda flow, nbytes: self.post(BatchConsumed(queue.inlet, flow, nbytes)))
         if self._ended is not None:  # as in `request`
             queue.end(self._why_ended())
@@ -295,8 +279,7 @@ class Runtime:
 
     def close_inlet(self, inlet: int) -> None:
         self.post(InletClosed(inlet))
-        if (queue := self._queues.pop(inlet, None)) is not None:
-            queue.end(None)
+        self._subscriptions.end(inlet, None)
 
     def wait_drained(self, patience: float, until: float = math.inf) -> bool:
         """Wait until its peers have taken over everything that this node has sent.
@@ -309,12 +292,15 @@ class Runtime:
         looks = 0
         while (looks := looks + 1 if self._drained() else 0) < 2:
             now = time.monotonic()
-            if (progress := self._progress()) != last:
-                last, since = progress, now
+            if (reached := progress(self._node, self._supplies)) != last:
+                last, since = reached, now
             if self._ended is not None or now - since > patience or now > until:
                 return False
             time.sleep(0.005)
         return True
+
+    def _drained(self) -> bool:
+        return not self._inbox and drained(self._node, self._supplies)
 
     def wait_complete(self, patience: float) -> bool:
         """Wait until the subscribers of the node before are back; False if they are not."""
@@ -344,11 +330,11 @@ class Runtime:
         any peer."""
         self._disowned = self._stopping = True
         self._ended = Closed(FORKED)
-        for buffer in self._buffers.values():
+        for buffer in self._supplies.buffers.values():
             buffer.disown(self._why_ended())
-        for queue in self._queues.values():
+        for queue in self._subscriptions.queues.values():
             queue.disown(self._why_ended())
-        self._replies.clear()
+        self._replies.disown()
 
     @property
     def disowned(self) -> bool:
@@ -374,7 +360,7 @@ class Runtime:
     def _loop(self) -> None:
         while not self._stopping and self._departed is None:
             self._asleep = True
-            busy = self._inbox or self._filled or self._stopping
+            busy = self._inbox or self._supplies.filled or self._stopping
             arrivals = self.transport.receive(0.0 if busy else self._patience())
             self._asleep = False
             for peer in self.transport.heard():
@@ -389,15 +375,16 @@ class Runtime:
                 self._take(source, FrameArrived(head, buffers, source))
             # What a thread has published comes before what it asks for next.
             asked = len(self._inbox)
-            for _ in range(len(self._filled)):
-                self._publish(self._filled.popleft())
+            for _ in range(len(self._supplies.filled)):
+                self._publish(self._supplies.filled.popleft())
             for _ in range(asked):
                 self._handle(self._inbox.popleft())
             for key in self._timers.due():
                 if isinstance(key, str):
                     self._handle(TimerFired(key))
-                else:
-                    self._look_at(key)
+                elif (queue := self._subscriptions.cut_off(key)) is not None:
+                    self._handle(InletClosed(key))
+                    self.tell(Unsubscribe(queue.channel, key))
 
     def _end_users(self) -> None:
         """The node has ended: end all calls, streams and buffers that wait for it."""
@@ -417,17 +404,14 @@ class Runtime:
         try:
             self._end_streams()
         finally:  # after the streams, at which a caller may look next
-            for future in list(self._replies.values()):
-                if not future.done():
-                    future.set_exception(self._why_ended())
+            self._replies.fail(self._why_ended)
             self._inbox.clear()
 
     def _end_streams(self) -> None:
         if self._departed is not None:
-            for buffer in self._buffers.values():
-                self._put_back(buffer, self._departed)
+            self._supplies.put_back(self._departed, self._why_ended)
             return
-        for queue in list(self._queues.values()):
+        for queue in list(self._subscriptions.queues.values()):
             queue.end(self._why_ended())
         try:
             acknowledged = self._node.acknowledged()
@@ -435,15 +419,7 @@ class Runtime:
             if self.failure is None:
                 raise
             acknowledged = {}  # the node may have failed in the middle of anything
-        for outlet, buffer in list(self._buffers.items()):
-            buffer.fail(self._why_ended(), acknowledged.get(outlet, 0))
-
-    def _put_back(self, buffer: PublishBuffer, left: Legacy) -> None:
-        """Publish again what may not have arrived; subscribers that have it drop it."""
-        if buffer.stream is None:
-            buffer.put_back(left.unacknowledged_of(buffer.channel, buffer.supplier))
-        else:
-            buffer.fail(self._why_ended(), 0)
+        self._supplies.fail(self._why_ended, acknowledged)
 
     def _why_ended(self) -> ActiveBrokerError:
         """A new error for each call, since each thread adds its traceback."""
@@ -473,28 +449,17 @@ class Runtime:
             except Exception as error:  # noqa: BLE001 - it is told, or ends the node
                 self._failed(effect, error)
 
-    def _publish(self, outlet_id: int) -> None:
-        outlet = self._node.plane.outlets.get(outlet_id)
-        buffer = self._buffers.get(outlet_id)
-        if outlet is not None and buffer is not None and not self._node.orphaned:
-            published = buffer.published
-            while outlet.ready and (batch := buffer.take()) is not None:
-                self._handle(BatchPublished(outlet_id, batch))
-                if buffer.taken > published:  # a publisher may never pause: all else has a turn
-                    self._filled.append(outlet_id)
-                    break
-        if outlet_id in self._draining and (buffer is None or buffer.empty):
-            self._handle(SupplierDrained(outlet_id, self._draining.pop(outlet_id)))
+    def _publish(self, id: int) -> None:
+        outlet = None if self._node.orphaned else self._node.plane.outlets.get(id)
+        for input in self._supplies.take(id, outlet):
+            self._handle(input)
 
     def _perform(self, effect: Effect) -> None:
         match effect:
             case Transmit(peer, address, frames):
                 self.transport.transmit(peer, address, frames)
-            case Deliver(inlet, flow, batch, nbytes, certain):
-                if (queue := self._queues.get(inlet)) is not None:
-                    queue.put(flow, self.registry.conform(batch, queue.type), nbytes, certain)
-                    if queue.policy.disconnects and inlet not in self._timers:
-                        self._timers.set(inlet, queue.policy.patience)
+            case Deliver():
+                self._subscriptions.deliver(effect)
             case LoadStage(stage):
                 self._workers.load(stage)
             case RunStage() | AppendLog() | ReadLog() | RestoreStage() | SnapshotStage():
@@ -509,24 +474,17 @@ class Runtime:
                 self._departed = legacy
             case ResumeOutlet(outlet):
                 # Not at once: effects that follow this one come before new events.
-                self._filled.append(outlet)
+                self._supplies.filled.append(outlet)
             case SetTimer(key, after):
                 self._timers.set(key, after)
             case CancelTimer(key):
                 self._timers.cancel(key)
-            case Reply(request, result, error):
-                if (future := self._replies.pop(request, None)) is not None:
-                    if error is not None:
-                        future.set_exception(error)
-                    else:
-                        future.set_result(result)
+            case Reply():
+                self._replies.give(effect)
             case EndSubscription(inlet, error):
-                if (queue := self._queues.pop(inlet, None)) is not None:
-                    queue.end(error)
-            case SwitchSubscription(old, new):
-                if (queue := self._queues.pop(old, None)) is not None:  # else both are being closed
-                    self._queues[new] = queue
-                    queue.switched(new)
+                self._subscriptions.end(inlet, error)
+            case SwitchSubscription():
+                self._subscriptions.switch(effect)
             case UnloadStage(stage_id):
                 self._workers.unload(stage_id)
             case LeaveFabric():
@@ -537,16 +495,12 @@ class Runtime:
                 self.transport.forget(peer)
             case Knock(peer, address):
                 self.transport.knock(peer, address)
-            case DrainSupplier(outlet, finished):
-                self._close_buffer(outlet, finished)
-                self._draining[outlet] = finished
-                self._filled.append(outlet)
-            case EndSupplier(outlet, finished, error, acknowledged):
-                if error is None:
-                    self._close_buffer(outlet, finished)
-                else:
-                    self._fail_buffer(outlet, error, acknowledged or 0)
-                self._buffers.pop(outlet, None)
+            case DrainSupplier():
+                self._supplies.drain(effect)
+            case EndSupplier():
+                self._supplies.end(effect)
+            case _:
+                assert_never(effect)
 
     def _failed(self, effect: Effect, error: Exception) -> None:
         """End the subscription or filter of an effect that could not be carried out. Raises the
@@ -554,76 +508,17 @@ class Runtime:
         told = instead(effect, self._node.plane.stages, error)
         if told is None:
             raise error
-        if isinstance(effect, Deliver | SwitchSubscription) and (
-            queue := self._queues.pop(effect.inlet, None)
-        ):
-            queue.end(ActiveBrokerError(f"Node {self.name!r} could not deliver: {error!r}"))
+        if isinstance(effect, Deliver | SwitchSubscription):
+            why = ActiveBrokerError(f"Node {self.name!r} could not deliver: {error!r}")
+            self._subscriptions.end(effect.inlet, why)
         log.error("node %r could not %s", self.name, type(effect).__name__, exc_info=error)
         # Not at once: effects that follow this one come first.
         self._inbox.extend(told)
-
-    def _close_buffer(self, outlet: int, finished: bool) -> None:
-        self._unclaimed.setdefault(outlet, None)
-        if (buffer := self._buffers.get(outlet)) is not None:
-            del self._unclaimed[outlet]
-            what = f"Channel {buffer.channel!r}" if finished else f"Supplier {buffer.supplier!r}"
-            buffer.close(Closed(f"{what} was closed."))
 
     def _patience(self) -> float | None:
         """How long to wait for frames, in seconds; None: until something comes."""
         timer, relief = self._timers.next(), POOL.relieve()
         return timer if relief is None else relief if timer is None else min(timer, relief)
-
-    def _look_at(self, inlet: int) -> None:
-        """End the subscription of a consumer that lets its events wait for too long."""
-        queue = self._queues.get(inlet)
-        left = None if queue is None else queue.left(time.monotonic())
-        if queue is None or left is None:
-            return
-        if left > 0:
-            self._timers.set(inlet, left)
-            return
-        del self._queues[inlet]
-        queue.end(
-            SlowConsumer(
-                f"The subscription to channel {queue.channel!r} was cut off: what is left of it "
-                f"had waited for {queue.policy.patience:g} s. Take events faster, or subscribe "
-                "with a longer patience or another when_slow."
-            )
-        )
-        self._handle(InletClosed(inlet))
-        self.tell(Unsubscribe(queue.channel, inlet))
-
-    def _fail_buffer(self, outlet: int, error: ActiveBrokerError, acknowledged: int) -> None:
-        self._unclaimed.setdefault(outlet, error)
-        if (buffer := self._buffers.get(outlet)) is not None:
-            del self._unclaimed[outlet]
-            buffer.fail(error, acknowledged)
-
-    def _progress(self) -> int:
-        """A number that grows when something that was sent is taken over."""
-        links = list(self._node.peers.links.values())
-        buffers = list(self._buffers.values())
-        stages = list(self._node.plane.stages.values())
-        return (
-            sum(each.taken for each in buffers)
-            + sum(each.taken_events for each in stages)
-            + sum(link.acknowledged for link in links)
-        )
-
-    def _drained(self) -> bool:
-        # Read from another thread: each value by itself is consistent, all together may not be.
-        plane = self._node.plane
-        return (
-            not self._inbox
-            and all(buffer.empty for buffer in list(self._buffers.values()))
-            and not any(stage.busy for stage in list(plane.stages.values()))
-            and all(
-                outlet.ready and not (outlet.supplier and outlet.unacknowledged)
-                for outlet in list(plane.outlets.values())
-            )
-            and all(link.unacknowledged == 0 for link in list(self._node.peers.links.values()))
-        )
 
 
 def warm_up() -> None:

@@ -9,8 +9,9 @@ from msgspec.structs import replace
 
 from activebroker.events import TypeRegistry
 from activebroker.filters import Envelope, Payload, load
-from activebroker.node.effects import Input, ReadAhead, StateSnapshotted, WorkDone
+from activebroker.node.effects import ReadAhead
 from activebroker.node.executor import Executor, MakeRunner, Work
+from activebroker.node.inputs import Input, StateSnapshotted, WorkDone
 from activebroker.node.store import Store, StoreWork
 from activebroker.protocol.specs import StageSpec
 from activebroker.runtime.pool import POOL, Strand

@@ -16,9 +16,9 @@ from activebroker.directory.context import PATIENCE
 from activebroker.directory.deaths import Budget
 from activebroker.node.dataplane.inlet import LOST
 from activebroker.simulation import edge
+from activebroker.simulation.records import Channel, Consumer, Supplier
 from activebroker.simulation.reference import Deadly, Grouped
 from activebroker.simulation.scenario import SHORT, Scenario
-from activebroker.simulation.users import Channel, Consumer, Supplier
 from activebroker.simulation.world import World
 
 _AGAIN = "Connect again."  # whose process was taken for lost, and nobody else, is told so

@@ -17,11 +17,13 @@ from activebroker.node.dataplane.states import BUSY, StageState
 from activebroker.node.dataplane.subscribers import RETAINED, WINDOW
 from activebroker.simulation.allowance import Allowance
 from activebroker.simulation.contents import Content, Element, Fits, Stream
-from activebroker.simulation.host import Host, Intake
+from activebroker.simulation.handles import Intake
+from activebroker.simulation.host import Host
 from activebroker.simulation.machines import leftovers, served
+from activebroker.simulation.records import Consumer
 from activebroker.simulation.reference import REASON, Seen
 from activebroker.simulation.rows import seen_in
-from activebroker.simulation.users import Consumer, Users
+from activebroker.simulation.users import Users
 
 MOST_SHOWN = 12
 
@@ -214,10 +216,10 @@ def nothing_left(host: Host) -> Iterator[str]:
     if not host.alive:  # it ended before the time was over for which these are kept
         left.pop("blocks", None)
         left.pop("holds on blocks", None)
-    if host.executors:
-        left["executors"] = host.executors
-    if host.alive and (host.store.blocks or host.store.ahead):
-        left["store"] = [*host.store.blocks, *host.store.ahead]
+    if host.workers.executors:
+        left["executors"] = host.workers.executors
+    if host.alive and (host.workers.store.blocks or host.workers.store.ahead):
+        left["store"] = [*host.workers.store.blocks, *host.workers.store.ahead]
     if timers := [
         key for key in host.timers if key not in ("tick", "beat") and not host.world.deaths
     ]:
@@ -299,9 +301,10 @@ def bounds(host: Host, largest: int) -> Iterator[str]:
             if held > WINDOW + emission:
                 yield f"bounds: {held} bytes of flow {into.id} are held at {host.name}"
     for stage in plane.stages.values():
-        inbox = sum(item.nbytes for _, item in stage._inbox if isinstance(item, Chunk))
+        inbox = sum(chunk.nbytes for chunk in stage.inbox.chunks())
         # Also of flows that have ended since; and one more for what a hand-over brought.
-        flows = {id(flow) for flow, _ in stage._inbox} | set(map(id, stage.inlet.flows.values()))
+        flows = {id(flow) for flow, _ in stage.inbox.items}
+        flows |= set(map(id, stage.inlet.flows.values()))
         if inbox > (WINDOW + emission) * (1 + len(flows)):
             yield f"bounds: {inbox} bytes wait for the filter {stage.spec.id} at {host.name}"
 
@@ -334,12 +337,12 @@ def _can_go_on(stage: Stage) -> bool:
     """Whether a stage has something to do; a checkpoint may wait for the next tick."""
     if stage.outlet.ended:
         waits = stage.state in BUSY or stage.state is StageState.LOADING
-        return not waits and (stage.state is not StageState.ENDED or stage.backlog > 0)
+        return not waits and (stage.state is not StageState.ENDED or bool(stage.inbox))
     if stage.state is not StageState.IDLE or not stage.outlet.ready or stage.saving.holds:
         return False
     if stage.replica is not None:
         return False  # it may wait for its home
-    return stage.backlog > 0 or stage.inlet.complete or stage.inlet.error is not None
+    return bool(stage.inbox) or stage.inlet.complete or stage.inlet.error is not None
 
 
 def _where(consumer: Consumer) -> str:

@@ -15,17 +15,19 @@ from activebroker.filters import Envelope, FIFOFilter, FilterSpec
 from activebroker.filters.branches import Branches, pack_join
 from activebroker.filters.joins import branch_prefix
 from activebroker.filters.shared import Replicas
-from activebroker.node.effects import InletClosed
+from activebroker.node.inputs import InletClosed
 from activebroker.protocol.requests import CloseChannel, Derive, Move, Subscribe, Unsubscribe
 from activebroker.simulation import histories
 from activebroker.simulation.allowance import Allowance
 from activebroker.simulation.contents import Content
+from activebroker.simulation.handles import Intake
 from activebroker.simulation.histories import Eventual, Join, Leased, Read, Sequential, Unmarked
-from activebroker.simulation.host import Host, Intake
+from activebroker.simulation.host import Host
 from activebroker.simulation.machines import holds_back, home_of, replicas_at
+from activebroker.simulation.records import Channel, Consumer
 from activebroker.simulation.reference import ITEM, KEY, Grouped, Twice, envelope_of
 from activebroker.simulation.scenario import Step
-from activebroker.simulation.users import Channel, Consumer, Users, pick
+from activebroker.simulation.users import Users, pick
 
 FILTERS: tuple[type[FIFOFilter], ...] = (Join, Eventual, Sequential, Leased)
 STEPS = ("derive committing", "move committing", "close committing")
@@ -155,7 +157,7 @@ class Committed:
             if one.filter is not Join and one.names:
                 final = self._final(one)
                 for host in self._users.world.alive():
-                    for replicas in replicas_at(host.node, host.executors, one.name):
+                    for replicas in replicas_at(host.node, host.workers.executors, one.name):
                         if not host.expelled and (value := replicas.values["updates"][0]) != final:
                             yield f"history: {one.name} is {value} at {host.name}, not {final}"
 

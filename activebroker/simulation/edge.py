@@ -13,6 +13,7 @@ from activebroker.core.errors import ActiveBrokerError, FilterStopped, ProtocolE
 from activebroker.node import effects as fx
 from activebroker.node.dataplane import failing
 from activebroker.node.dataplane.stage import Stage
+from activebroker.node.inputs import Input
 from activebroker.protocol.flows import Events
 from activebroker.protocol.frame import decode
 from derivation.protocol import HandOver
@@ -45,7 +46,7 @@ class Cost:
     suppliers: tuple[str, ...] = field(default=())
 
 
-def failed(effect: fx.Effect, stages: Mapping[int, Stage]) -> tuple[Sequence[fx.Input], Cost]:
+def failed(effect: fx.Effect, stages: Mapping[int, Stage]) -> tuple[Sequence[Input], Cost]:
     """An effect could not be carried out: what the node is told instead, and what it costs."""
     told = failing.instead(effect, stages, Planted("planted"))
     assert told is not None

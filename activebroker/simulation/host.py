@@ -2,98 +2,46 @@
 
 from __future__ import annotations
 
-import dataclasses
 from abc import ABC, abstractmethod
-from collections import deque
-from collections.abc import Callable, Sequence
-from functools import partial
+from collections.abc import Callable
 from typing import Any
-
-from msgspec import structs
 
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.events import Batch, TypeRegistry
-from activebroker.filters import Envelope, Failure, Payload
-from activebroker.filters.blocks import BLOCK_BYTES
+from activebroker.filters import Failure
 from activebroker.node import effects as fx
 from activebroker.node.effects import Legacy
-from activebroker.node.executor import Answer, Executor, MakeRunner, Work, python_runner
-from activebroker.node.logwriter import LogWriter
+from activebroker.node.inputs import (
+    BatchConsumed,
+    BatchPublished,
+    FrameArrived,
+    InletOpened,
+    Input,
+    RequestMade,
+    SupplierDrained,
+    TimerFired,
+)
 from activebroker.node.node import TICK, Node
 from activebroker.node.registrar.node import ReplicatedNode
-from activebroker.node.store import Store, StoreWork
 from activebroker.protocol.messages import CallBody, FailuresReported
 from activebroker.protocol.requests import Join
-from activebroker.protocol.specs import LOG, Member, StageSpec
+from activebroker.protocol.specs import Member
 from activebroker.simulation import edge
 from activebroker.simulation.course import Course
+from activebroker.simulation.handles import Answered, Intake, Supply
 from activebroker.simulation.logs import MemoryLog
 from activebroker.simulation.machines import idle_ticks
 from activebroker.simulation.network import Network
-from activebroker.simulation.reference import ITEM, KILLS, payload_of
+from activebroker.simulation.reference import ITEM
 from activebroker.simulation.rows import TOUCHY
 from activebroker.simulation.scenario import HUB
+from activebroker.simulation.workers import Workers
 
 PATIENCE = 1000.0  # seconds: the directory's own, shorter patience is what is tested
 SLOWED = 0.01  # seconds that a slowed host takes for a frame
-SLOWED_WORK = 10.0  # times the work of its filters
-STORE, READER = 0, -1  # in place of stages: the threads for blocks, and for reading ahead
-BLOCK_WORK = 0.1  # of a piece of a filter's work
-INSTANT = 1e-9  # seconds between things in order, which rounding must not exchange
 
 
 NOTHING = Legacy("")  # is left by a process that has not departed yet
-
-
-class Answered:
-    """The answer to a request, once it is there."""
-
-    def __init__(self, on_result: Callable[[Any], None], on_error: Callable[[], None]) -> None:
-        self.on_result = on_result
-        self.on_error = on_error
-        self.done = False
-        self.result: Any = None
-        self.error: ActiveBrokerError | None = None
-
-
-class Supply:
-    """A user's supplier: what waits until its outlet is ready; `handed` gets what the node took,
-    and None at the end."""
-
-    def __init__(self, handed: Callable[[Batch | None], None]) -> None:
-        self.waiting: deque[Batch] = deque()
-        self.handed = handed
-        self.again = 0  # batches, first of those that wait, that were handed over before
-        self.closed: bool | None = None  # then: whether its channel was finished
-
-    def put_back(self, batches: Sequence[Batch]) -> None:
-        """What was handed over may not have arrived: the next node is given it once more."""
-        self.waiting.extendleft(reversed(batches))
-        self.again += len(batches)
-
-    def take(self) -> Batch:
-        """The next that waits."""
-        batch = self.waiting.popleft()
-        if self.again:
-            self.again -= 1
-        else:
-            self.handed(batch)
-        return batch
-
-    def close(self, finished: bool) -> None:
-        if self.closed is None:
-            self.closed = finished
-            self.handed(None)
-
-
-class Intake:
-    """A user's subscription. `pace`: seconds to consume a batch; None consumes at once."""
-
-    def __init__(self, pace: float | None) -> None:
-        self.pace = pace
-        self.batches: list[Batch] = []
-        self.ended = False
-        self.error: ActiveBrokerError | None = None
 
 
 class Surroundings(Course, ABC):
@@ -156,18 +104,16 @@ class Host:
         self.switches: dict[int, Callable[[], None]] = {}  # by new inlet: called when it takes over
         self.reports: list[FailuresReported] = []
         self.garbles_until = 0.0  # until when it sends nonsense for events
-        self.executors: dict[int, Executor] = {}
-        self.store = Store(size=world.options.block or BLOCK_BYTES)
-        self._spoiled: set[int] = set()  # stages of which the next payload cannot be unpacked
+        self.workers = Workers(world, self)
         self._closed_outlets: dict[int, bool] = {}  # before their supplies were made
         self._answers: dict[int, Answered] = {}
         self._last_request = 0
         self.timers: dict[str, int] = {}
         self._tick_at = 0.0  # when the node wants its tick, and when it gets it: then, or later
         self._tick_given = 0.0
-        self._free_at: dict[int, float] = {}  # when a stage's worker, or a consumer, is free
+        self._free_at: dict[int, float] = {}  # by inlet: when its consumer is free
         self._frame_free = 0.0
-        self._waiting: list[tuple[int, fx.Input]] = []  # while it stands still; frames first
+        self._waiting: list[tuple[int, Input]] = []  # while it stands still; frames first
 
     @property
     def has_users(self) -> bool:
@@ -186,13 +132,13 @@ class Host:
 
     # --- what happens to it -------------------------------------------------------------------
 
-    def give(self, input: fx.Input) -> None:
+    def give(self, input: Input) -> None:
         """Let the node handle an input and carry out what it asks for."""
         if not self.alive:
             return
         if self.paused:
             kind = type(input)
-            rank = 0 if kind is fx.FrameArrived else 2 if kind is fx.TimerFired else 1
+            rank = 0 if kind is FrameArrived else 2 if kind is TimerFired else 1
             self._waiting.append((rank, input))
             return
         world = self.world
@@ -205,7 +151,7 @@ class Host:
                 _PERFORM[type(effect)](self, effect)
         world.watch(self)
 
-    def frame_arrived(self, source: str, frame: tuple[bytes, Any], input: fx.FrameArrived) -> None:
+    def frame_arrived(self, source: str, frame: tuple[bytes, Any], input: FrameArrived) -> None:
         """A frame comes from the network."""
         if not self.alive:
             return
@@ -218,14 +164,14 @@ class Host:
         else:
             self._take(source, frame, input)
 
-    def _take(self, source: str, frame: tuple[bytes, Any], input: fx.FrameArrived) -> None:
+    def _take(self, source: str, frame: tuple[bytes, Any], input: FrameArrived) -> None:
         if self.alive:
             self.world.arrived(source, self.name, frame)
             self.give(input)
             if self._tick_given > self._tick_at:
                 self._schedule_tick()
 
-    def post(self, input: fx.Input) -> None:
+    def post(self, input: Input) -> None:
         """As a thread of the process does: the node gets it next."""
         self.world.soon(0.0, lambda _: self.give(input))
 
@@ -242,6 +188,13 @@ class Host:
         for outlet in list(self.supplies):
             self.pump(outlet)
 
+    def log(self, path: str) -> MemoryLog:
+        """The log at a path of its disk."""
+        return self.world.log(self.name, path)
+
+    def killed_by_filter(self, channel: str) -> None:
+        self.world.killed_by_filter(self, channel)
+
     # --- what its users do --------------------------------------------------------------------
 
     def request(
@@ -252,7 +205,7 @@ class Host:
     ) -> Answered:
         self._last_request += 1
         answer = self._answers[self._last_request] = Answered(on_result, on_error)
-        self.give(fx.RequestMade(self._last_request, body, PATIENCE))
+        self.give(RequestMade(self._last_request, body, PATIENCE))
         return answer
 
     def open_supply(self, outlet: int, handed: Callable[[Batch | None], None]) -> Supply:
@@ -275,11 +228,11 @@ class Host:
                 return
             if self.expelled:
                 self.world.violated("expelled", f"{self.name} hands events over, and is lost")
-            self.give(fx.BatchPublished(outlet_id, supply.take()))
+            self.give(BatchPublished(outlet_id, supply.take()))
 
     def open_inlet(self, inlet: int, pace: float | None) -> Intake:
         intake = self.intakes[inlet] = Intake(pace)
-        self.give(fx.InletOpened(inlet))
+        self.give(InletOpened(inlet))
         return intake
 
     @property
@@ -300,8 +253,8 @@ class Host:
         if isinstance(effect, fx.Deliver) and (intake := self.intakes.pop(effect.inlet, None)):
             intake.ended, intake.error = True, ActiveBrokerError(edge.UNDELIVERED)
         if isinstance(effect, fx.ChangeFilter) and effect.stage % 2:
-            self._spoiled.add(effect.stage)  # half of them fail where the filter is
-            self._carry_out(effect)
+            self.workers.spoiled.add(effect.stage)  # half of them fail where the filter is
+            self.workers.carry_out(effect)
             return
         for input in told:
             self.post(input)
@@ -329,13 +282,13 @@ class Host:
             world.violated("ended", f"{self.name} gets events of a subscription that has ended")
         intake.batches.append(effect.batch)
         world.saw(self.name, effect)
-        consumed = fx.BatchConsumed(effect.inlet, effect.flow, effect.nbytes)
+        consumed = BatchConsumed(effect.inlet, effect.flow, effect.nbytes)
         if intake.pace is None:
             self.post(consumed)
         else:
             now = world.env.now
-            due = max(now, self._free_at.get(-effect.inlet, 0.0)) + intake.pace
-            self._free_at[-effect.inlet] = due
+            due = max(now, self._free_at.get(effect.inlet, 0.0)) + intake.pace
+            self._free_at[effect.inlet] = due
             world.soon(due - now, lambda _: self.give(consumed))
 
     def _end_subscription(self, effect: fx.EndSubscription) -> None:
@@ -354,7 +307,7 @@ class Host:
             if supply.waiting and self.alive:
                 self.world.soon(0.01, lambda _: self._drain(effect))
                 return
-        self.give(fx.SupplierDrained(effect.outlet, effect.finished))
+        self.give(SupplierDrained(effect.outlet, effect.finished))
 
     def _end_supplier(self, effect: fx.EndSupplier) -> None:
         if (supply := self.supplies.get(effect.outlet)) is not None:
@@ -418,106 +371,16 @@ class Host:
         def fire(_: object) -> None:
             if self.timers.get(key) == number:
                 del self.timers[key]
-                self.give(fx.TimerFired(key))
+                self.give(TimerFired(key))
 
         world.later(after, fire)
 
     def _cancel_timer(self, effect: fx.CancelTimer) -> None:
         self.timers.pop(effect.key, None)
 
-    # --- filters ------------------------------------------------------------------------------
 
-    def _work(
-        self, stage: int, action: Callable[[], Sequence[fx.Input]], share: float = 1.0
-    ) -> None:
-        """Carry out in order, after some time, as a stage's thread does."""
-
-        def carry_out(_: object) -> None:
-            for answer in action() if self.alive else ():
-                self.give(answer)
-
-        now = self.world.env.now
-        took = share * self.world.work_time() * (SLOWED_WORK if now < self.slow_until else 1.0)
-        due = self._free_at[stage] = max(now, self._free_at.get(stage, 0.0) + INSTANT) + took
-        self.world.soon(due - now, carry_out)
-
-    def _load_stage(self, effect: fx.LoadStage) -> None:
-        unpack = partial(self._unpack, effect.stage)
-        engines: dict[str, MakeRunner] = {"python": python_runner, LOG: self._log_writer}
-        executor = Executor(effect.stage, unpack, engines, self.store)
-
-        def load() -> list[fx.Input]:
-            self.executors[effect.stage.id] = executor
-            return [executor.load()]
-
-        self._work(effect.stage.id, load)
-
-    def _log_writer(self, payload: Payload, envelope: Envelope, stage: StageSpec) -> LogWriter:
-        assert stage.log is not None
-        return LogWriter(self.world.log(self.name, stage.log.path))
-
-    def _unload_stage(self, effect: fx.UnloadStage) -> None:
-        def unload() -> list[fx.Input]:
-            self.executors.pop(effect.stage, None)
-            return []
-
-        self._work(effect.stage, unload)
-
-    def _carry_out(self, work: Work) -> None:
-        def carry_out() -> list[fx.Input]:
-            executor = self.executors.get(work.stage)
-            if executor is None and isinstance(work, fx.RunStage):
-                # Nobody would ever answer, and the stage would wait for good.
-                self.world.violated("worker", f"{self.name} runs a stage that has no filter")
-            if executor is None:
-                return []
-            answers = executor.carry_out(work)
-            failures = [failure for answer in answers for failure in _failures(answer)]
-            if any(failure.error.endswith(KILLS) for failure in failures):
-                self.world.counts["hosts killed by filters"] += 1
-                self.world.killed_by_filter(self, executor.spec.channel)
-                return []
-            return list(map(_placeless, answers))
-
-        self._work(work.stage, carry_out)
-
-    def _store(self, work: StoreWork) -> None:
-        self._work(STORE, lambda: self.store.carry_out(work), BLOCK_WORK)
-
-    def _read_ahead(self, work: fx.ReadAhead) -> None:
-        self._work(READER, lambda: self.store.read_ahead(work, payload_of))
-
-    def _unpack(self, spec: StageSpec, envelope: Envelope) -> Payload:
-        if spec.id in self._spoiled:
-            self._spoiled.remove(spec.id)
-            raise edge.Planted("planted")
-        unloadable = not self.world.unloadable.isdisjoint({spec.channel, (spec.channel, self.name)})
-        if unloadable or self.name in self.world.refusing:
-            raise ModuleNotFoundError("planted")
-        payload = payload_of(envelope)
-        self.registry.register(payload.input)
-        self.registry.register(payload.output)
-        return payload
-
-
-def _failures(answer: Answer) -> Sequence[Failure]:
-    match answer:
-        case fx.WorkDone(_, result):
-            return result.failures
-        case fx.StateFailed(_, failures):
-            return failures
-    return ()
-
-
-def _placeless(answer: Answer) -> Answer:
-    """A traceback names files: a run would depend on where they lie, by the sizes of frames."""
-    failures = [structs.replace(each, traceback="") for each in _failures(answer)]
-    match answer:
-        case fx.WorkDone(_, result):
-            return structs.replace(answer, result=dataclasses.replace(result, failures=failures))
-        case fx.StateFailed():
-            return structs.replace(answer, failures=tuple(failures))
-    return answer
+def _by_workers(work: Callable[[Workers, Any], None]) -> Callable[[Host, Any], None]:
+    return lambda host, effect: work(host.workers, effect)
 
 
 _PERFORM: dict[type, Callable[[Host, Any], None]] = {
@@ -528,18 +391,18 @@ _PERFORM: dict[type, Callable[[Host, Any], None]] = {
     fx.DrainSupplier: Host._drain_supplier,
     fx.EndSupplier: Host._end_supplier,
     fx.ResumeOutlet: Host._resume_outlet,
-    fx.LoadStage: Host._load_stage,
-    fx.RunStage: Host._carry_out,
-    fx.AppendLog: Host._carry_out,
-    fx.ReadLog: Host._carry_out,
-    fx.SnapshotStage: Host._carry_out,
-    fx.RestoreStage: Host._carry_out,
-    fx.ChangeFilter: Host._carry_out,
-    fx.StoreBlock: Host._store,
-    fx.ReadBlock: Host._store,
-    fx.DropBlocks: Host._store,
-    fx.ReadAhead: Host._read_ahead,
-    fx.UnloadStage: Host._unload_stage,
+    fx.LoadStage: _by_workers(Workers.load),
+    fx.RunStage: _by_workers(Workers.carry_out),
+    fx.AppendLog: _by_workers(Workers.carry_out),
+    fx.ReadLog: _by_workers(Workers.carry_out),
+    fx.SnapshotStage: _by_workers(Workers.carry_out),
+    fx.RestoreStage: _by_workers(Workers.carry_out),
+    fx.ChangeFilter: _by_workers(Workers.carry_out),
+    fx.StoreBlock: _by_workers(Workers.keep),
+    fx.ReadBlock: _by_workers(Workers.keep),
+    fx.DropBlocks: _by_workers(Workers.keep),
+    fx.ReadAhead: _by_workers(Workers.read_ahead),
+    fx.UnloadStage: _by_workers(Workers.unload),
     fx.Reply: Host._reply,
     fx.SetTimer: Host._set_timer,
     fx.CancelTimer: Host._cancel_timer,

@@ -7,13 +7,14 @@ from collections.abc import Iterator
 
 from activebroker.simulation.contents import Content, Element, Stream
 from activebroker.simulation.edge import PLANTED
+from activebroker.simulation.records import Channel
 from activebroker.simulation.reference import (
     REASON,
     Faulty,
     Rated,
     envelope_of,
 )
-from activebroker.simulation.users import Channel, Users
+from activebroker.simulation.users import Users
 from predicate_extract import Predicate
 
 Lost = tuple[str, int, str]  # supplier, sequence number, error

@@ -149,7 +149,7 @@ def leftovers(node: Node) -> dict[str, object]:
         "blocked": node.outlets.blocked,
         "stopped": plane.stopped,
         "acknowledging": node.inlets.acknowledging,
-        "calls": node._calls._pending,
+        "calls": node.calls.pending,
         "deploying": node.orders.deploying,
         "blocks": plane.blocks.here,
         "holds on blocks": plane.blocks.holds,

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from activebroker.node.effects import FrameArrived
+from activebroker.node.inputs import FrameArrived
 from activebroker.node.registrar.messages import MARK
 from activebroker.protocol.messages import Heard
 from activebroker.protocol.specs import Member

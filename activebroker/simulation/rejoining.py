@@ -12,7 +12,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, Unreachable
-from activebroker.node.effects import InletOpened, Legacy
+from activebroker.node.effects import Legacy
+from activebroker.node.inputs import InletOpened
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.requests import OpenSupplier, Subscribe
 from activebroker.simulation.host import Host

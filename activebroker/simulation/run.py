@@ -122,7 +122,7 @@ def _play(world: World, scenario: Scenario) -> None:
     _calm(world, users)
     # What was copied ahead waits a while, and so do blocks that nobody holds.
     if world.directory.plane.blocks.here or any(
-        host.store.blocks or host.node.plane.blocks.holds or host.store.ahead
+        host.workers.store.blocks or host.node.plane.blocks.holds or host.workers.store.ahead
         for host in world.alive()
     ):
         world.run_for(AHEAD + 2 * SWEEP)

@@ -5,9 +5,10 @@ from __future__ import annotations
 
 from activebroker.protocol.requests import SwitchChannel
 from activebroker.simulation.contents import Stream
-from activebroker.simulation.host import Intake
+from activebroker.simulation.handles import Intake
+from activebroker.simulation.records import Channel, Consumer
 from activebroker.simulation.scenario import Step
-from activebroker.simulation.users import Channel, Consumer, Users, pick
+from activebroker.simulation.users import Users, pick
 
 
 class Switches:

@@ -12,8 +12,8 @@ from msgspec import structs
 from simpy.events import Event
 
 from activebroker.directory.context import REPLICAS
-from activebroker.node import effects as fx
-from activebroker.node.effects import Legacy, PeerEnded
+from activebroker.node.effects import Legacy
+from activebroker.node.inputs import FrameArrived, PeerEnded
 from activebroker.node.node import Node
 from activebroker.node.registrar.machine import Registrar
 from activebroker.protocol.requests import ClaimName, Join, Leave
@@ -370,7 +370,7 @@ class World(Surroundings):
         self.rejoin(host, left)
 
     def _arrive(
-        self, peer: str, source: str, frame: tuple[bytes, Any], input: fx.FrameArrived
+        self, peer: str, source: str, frame: tuple[bytes, Any], input: FrameArrived
     ) -> None:
         self.hosts[peer].frame_arrived(source, frame, input)
 

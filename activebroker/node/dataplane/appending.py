@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from activebroker.matching import Chunk
-from activebroker.node.dataplane.inlet import InFlow, Inlet, supplier_of
+from activebroker.node.dataplane.inbox import Item, size_of
+from activebroker.node.dataplane.inlet import Inlet, supplier_of
 from activebroker.node.dataplane.logged import LogOutlet
-from activebroker.node.dataplane.stage import Item, Stage, size_of
+from activebroker.node.dataplane.stage import Stage
 from activebroker.node.dataplane.states import StageState
-from activebroker.node.effects import AppendLog, LogState
+from activebroker.node.effects import AppendLog
+from activebroker.node.inputs import LogState
 from activebroker.protocol.flows import Mark
 from activebroker.protocol.specs import Offset, StageSpec
 from derivation.protocol import Error
@@ -54,21 +56,21 @@ class LogStage(Stage):
         self._enter(StageState.WORKING)
         items: list[Item] = []
         while self._next() and self._bytes_in_hand < LOG_BYTES:
-            flow, item = self._inbox.popleft()
+            flow, item = self.inbox.items.popleft()
             if isinstance(item, Mark):
                 continue  # no switch leads through a log
             self._bytes_in_hand += size_of(item)
             items.append(item)
             if isinstance(item, Chunk):
                 self.taken_events += item.batch.num_rows
-                self._give_back(flow, item)
+                self.inbox.give_back(flow, item)
             self._in_hand[supplier_of(item)] = item.upto
         self._appending = tuple(items)
         return AppendLog(self.spec.id, self._appending)
 
+    def _next(self) -> bool:
+        return self.inbox.skip(self._has, counts=True)
+
     def _has(self, supplier: str) -> Offset | None:
         """A log drops whatever it has, or has in hand."""
         return self._in_hand.get(supplier, self.saving.inputs.get(supplier))
-
-    def _can_split(self, flow: InFlow) -> bool:
-        return True

@@ -12,14 +12,8 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from activebroker.node.context import Context
-from activebroker.node.effects import (
-    BlockRead,
-    BlockStored,
-    DropBlocks,
-    ReadBlock,
-    SetTimer,
-    StoreBlock,
-)
+from activebroker.node.effects import DropBlocks, ReadBlock, SetTimer, StoreBlock
+from activebroker.node.inputs import BlockRead, BlockStored
 from activebroker.protocol.blocks import Block, FetchBlock
 from activebroker.protocol.frame import Buffers
 

@@ -18,7 +18,7 @@ from activebroker.protocol.specs import NOWHERE, Offsets
 
 SOURCE_LOST = "a source of its events was lost meanwhile"
 
-Inbox = Collection[tuple[InFlow | None, Item]]
+Waiting = Collection[tuple[InFlow | None, Item]]
 
 
 class Changing:
@@ -31,7 +31,7 @@ class Changing:
         after: dict[int, Offsets],  # by outlet: how far the filter has to come first
         passed: Offsets,  # what was not sent up to here, the filter did not want
         ending: frozenset[int],  # flows from other outlets, which come first as a whole
-        inbox: Inbox,  # what waits for the filter, and comes first, too
+        inbox: Waiting,  # what waits for the filter, and comes first, too
     ) -> None:
         self.id = id
         self.envelope = envelope
@@ -41,7 +41,7 @@ class Changing:
         self._ending = ending
         self._arrived = _end(inbox)
 
-    def due(self, inputs: Offsets, flows: dict[int, InFlow], inbox: Inbox) -> bool:
+    def due(self, inputs: Offsets, flows: dict[int, InFlow], inbox: Waiting) -> bool:
         """Whether the filter can take its parameters now.
 
         `inputs` is how far it has come, `flows` are those that can still bring something, and
@@ -63,7 +63,7 @@ class Changing:
         return not self._after and _reached(inputs, self._arrived)
 
 
-def _end(inbox: Inbox) -> Offsets:
+def _end(inbox: Waiting) -> Offsets:
     """How far the filter has come when it has filtered what waits for it."""
     return offsets_after(item for _, item in inbox)
 

@@ -12,20 +12,22 @@ from activebroker.node.effects import (
     ChangeFilter,
     Deliver,
     Effect,
-    InletClosed,
-    Input,
     LoadStage,
-    LogAppended,
-    LogRead,
     ReadLog,
     RestoreStage,
     RunStage,
     SnapshotStage,
+    SwitchSubscription,
+)
+from activebroker.node.inputs import (
+    InletClosed,
+    Input,
+    LogAppended,
+    LogRead,
     StageChanged,
     StageLoaded,
     StateFailed,
     StateSnapshotted,
-    SwitchSubscription,
     WorkDone,
 )
 

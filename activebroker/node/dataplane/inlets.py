@@ -20,7 +20,8 @@ from activebroker.node.dataplane.inlet import InFlow, Inlet, offsets_after
 from activebroker.node.dataplane.plane import Arrival, InputBegan, InputEnded, Plane, SwitchAdvanced
 from activebroker.node.dataplane.sharing import part_of, shares_of
 from activebroker.node.dataplane.subscribers import WINDOW, Item
-from activebroker.node.effects import Deliver, EndSubscription, InletOpened
+from activebroker.node.effects import Deliver, EndSubscription
+from activebroker.node.inputs import InletOpened
 from activebroker.protocol.flows import (
     Acknowledged,
     CreditReturned,

@@ -11,7 +11,8 @@ from collections.abc import Callable
 from activebroker.core.errors import FilterStopped, ProtocolError, flatten
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.stage import Stage
-from activebroker.node.effects import CancelTimer, ReadAhead, RestoreStage, SetTimer, StateRead
+from activebroker.node.effects import CancelTimer, ReadAhead, RestoreStage, SetTimer
+from activebroker.node.inputs import StateRead
 from activebroker.protocol.blocks import BlocksHeld, HoldBlocks, blocks_of
 from activebroker.protocol.orders import CopyAhead
 from derivation.protocol import State

@@ -15,7 +15,8 @@ from activebroker.matching import EVERYTHING, Chunk, Interest, Selection
 from activebroker.node.dataplane.inlet import supplier_of
 from activebroker.node.dataplane.outlet import Carry, Outlet
 from activebroker.node.dataplane.subscribers import OutFlow, Subscriber, Tally
-from activebroker.node.effects import LogRead, LogState, ReadLog
+from activebroker.node.effects import ReadLog
+from activebroker.node.inputs import LogRead, LogState
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.specs import NOWHERE, FlowSpec, LogInfo, Offset, Offsets, Since, later
 from derivation.protocol import Error

@@ -11,7 +11,6 @@ at a time, and what the stage does next.
 from __future__ import annotations
 
 import math
-from collections import deque
 from collections.abc import Collection, Iterable
 
 from msgspec import structs
@@ -20,9 +19,10 @@ from activebroker.core.errors import FilterStopped, flatten
 from activebroker.events import Batch
 from activebroker.filters import Envelope, RunResult
 from activebroker.filters.shared import Update
-from activebroker.matching import Chunk, split
+from activebroker.matching import Chunk
 from activebroker.node.dataplane.changing import Changing
 from activebroker.node.dataplane.committing import Committing
+from activebroker.node.dataplane.inbox import Inbox, Item, size_of
 from activebroker.node.dataplane.inlet import InFlow, Inlet, offsets_after, supplier_of
 from activebroker.node.dataplane.intercepting import Intercepting
 from activebroker.node.dataplane.marking import Marking
@@ -37,14 +37,12 @@ from activebroker.node.effects import (
     SnapshotStage,
 )
 from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
-from activebroker.protocol.specs import Offset, Offsets, StageSpec, later
+from activebroker.protocol.specs import Offsets, StageSpec, later
 from derivation.protocol import Error, State
 
 WORK_BYTES = 1 << 20  # that one piece of work may hold
 WORK_SECONDS = 0.25  # of CPU time that one may take, estimated by what the filter has used so far
 FIRST_EVENTS = 256  # that the first one may hold, when nothing is known of the filter
-
-Item = Chunk | StreamEnded
 
 
 class Stage:
@@ -52,6 +50,7 @@ class Stage:
         self.spec = spec
         self.inlet = inlet
         self.outlet = outlet
+        self.inbox = Inbox(spec.sequenced_input)
         self.state = StageState.LOADING
         self.moving = False  # a move of it is under way: it stays until that has ended
         self.lost_events = 0
@@ -60,15 +59,12 @@ class Stage:
         self.taken_events = 0
         self.python_events = 0
         self.cpu_seconds = 0.0
-        self._inbox: deque[tuple[InFlow | None, Item | Mark]] = deque()  # None: handed over
-        self._consumed: dict[int, InFlow] = {}  # flows to which credit may be due
         self._captures = False  # a move waits for its state
         self._then = Then.GO_ON
         self._quiet = False  # nothing has arrived since the idle timer was set
         self._stream_ended: StreamEnded | None = None  # at the end of the work in hand
         self._in_hand: Offsets = {}  # how far the filter has come after the work in hand
         self._bytes_in_hand = 0
-        self._had: Offsets = {}  # how far the old place had come, until something comes after that
         self.changing: Changing | None = None
         self._last_change = 0
         self.marking = Marking(spec.gated)
@@ -85,7 +81,7 @@ class Stage:
 
     def take_over(self, inputs: Offsets, outputs: Offsets) -> None:
         """Go on from where another place has come to."""
-        self._had.update(inputs)
+        self.inbox.had.update(inputs)
         self.saving.inputs.update(inputs)
         self.outlet.offsets.update(outputs)
         self.inlet.received.update(inputs)
@@ -93,7 +89,7 @@ class Stage:
     @property
     def busy(self) -> bool:
         """Whether something that has arrived has not gone through the filter yet."""
-        return self.state in BUSY or bool(self._inbox) or not (self.settled or self.outlet.ended)
+        return self.state in BUSY or bool(self.inbox) or not (self.settled or self.outlet.ended)
 
     @property
     def rests(self) -> bool:
@@ -102,7 +98,7 @@ class Stage:
             self.state is StageState.IDLE
             and self._then is Then.GO_ON
             and self.saving.rests
-            and not (self._inbox or self.changing or self.outlet.ended)
+            and not (self.inbox or self.changing or self.outlet.ended)
             and not (self.intercepting or self.committing)
         )
 
@@ -116,16 +112,10 @@ class Stage:
         """Whether intercept hooks run, or what they did is being saved."""
         return self.state is StageState.INTERCEPTING or self.saving.holds
 
-    @property
-    def backlog(self) -> int:
-        """Batches that wait for the filter."""
-        return len(self._inbox)
-
     def waiting(self) -> list[Chunk]:
         """The batches that have arrived and wait: for the filter, or for flows that come first."""
-        inbox = (item for _, item in self._inbox)
         held = (item for flow in self.inlet.flows.values() for item in flow.held)
-        return [item for item in (*inbox, *held) if isinstance(item, Chunk)]
+        return [*self.inbox.chunks(), *(item for item in held if isinstance(item, Chunk))]
 
     def held(self) -> tuple[int, int]:
         """How many events and bytes are `waiting`."""
@@ -135,7 +125,7 @@ class Stage:
     @property
     def queue_length(self) -> int:
         """Events that wait for the filter."""
-        return sum(item.batch.num_rows for _, item in self._inbox if isinstance(item, Chunk))
+        return sum(chunk.batch.num_rows for chunk in self.inbox.chunks())
 
     @property
     def exact(self) -> bool:
@@ -149,28 +139,28 @@ class Stage:
             if isinstance(item, Mark):
                 if item.supplier is not None:
                     self.marking.arrived(item, self.saving.inputs)
-                    self._inbox.append((flow, item))
+                    self.inbox.items.append((flow, item))
             elif isinstance(item, FlowEnded):
                 continue
             elif self.marking.gated and self.marking.drops(supplier_of(item)):
-                self._give_back(flow, item)
+                self.inbox.give_back(flow, item)
                 self.saving.covered(offsets_after([item]), size_of(item))
                 self.saving.urge()
             else:
-                self._inbox.append((flow, item))
+                self.inbox.items.append((flow, item))
 
     def put_first(self, items: list[Item]) -> None:
         """Take the buffer of the old place, which comes before all that the new flows brought."""
         upto = offsets_after(items)
-        self._had.update(upto)
+        self.inbox.had.update(upto)
         self.saving.first(upto)
         self.inlet.took(upto)
-        self._inbox.extendleft((None, item) for item in reversed(items))
+        self.inbox.items.extendleft((None, item) for item in reversed(items))
 
     def begin_to_recover(self, sent: Offsets) -> None:
         """Sources retain events from now on. Those that they had `sent` before may be only here,
         and so may those from sources that have ended."""
-        waiting = offsets_after(item for _, item in self._inbox)
+        waiting = offsets_after(item for _, item in self.inbox.items)
         self.saving.begin_to_recover(later(sent, waiting))
 
     def start(self) -> None:
@@ -180,13 +170,6 @@ class Stage:
             if self.replica is not None:
                 self.replica.start()
 
-    def take_consumed(self) -> Collection[InFlow]:
-        """The flows of which something was consumed since the last call."""
-        if not self._consumed:
-            return ()
-        consumed, self._consumed = self._consumed, {}
-        return consumed.values()
-
     def pump(self, beside: Collection[str] = ()) -> Effect | None:
         """Go on as far as possible; return what the driver has to do, if anything.
 
@@ -194,7 +177,7 @@ class Stage:
         Only a change of the filter needs them.
         """
         if (last := self.marking.take_last(self.inlet)) is not None:
-            self._inbox.append((None, last))
+            self.inbox.items.append((None, last))
         if self.state is StageState.LOADING or self.state in BUSY:
             return None
         if self.committing is not None and (merge := self._release(self.committing)):
@@ -204,7 +187,7 @@ class Stage:
             return SnapshotStage(self.spec.id, self.saving.blocks, last=True)
         if self.outlet.ended:
             self._enter(StageState.ENDED)
-            self._discard()
+            self.inbox.discard()
             if self.changing is not None:
                 self.changing.outcome = False
             return None
@@ -221,10 +204,10 @@ class Stage:
         if self.saving.holds or (self.committing is not None and self.committing.holds):
             return None
         while (change := self._change(beside)) is None and self._next() and self.outlet.ready:
-            flow, item = self._inbox[0]
+            flow, item = self.inbox.items[0]
             if not self._passes(item):
                 return self._work() if self.replica is None or self.replica.may_run() else None
-            self._inbox.popleft()
+            self.inbox.items.popleft()
             self._pass_on(flow, item)
         return change or self._finish()
 
@@ -270,12 +253,12 @@ class Stage:
         self._emit([_renamed(item, self.spec.prefix) if self.spec.prefix else item])
         if isinstance(item, Chunk):
             self.taken_events += item.batch.num_rows
-            self._give_back(flow, item)
+            self.inbox.give_back(flow, item)
         self.saving.covered({supplier_of(item): item.upto}, size_of(item))
 
     def _finish(self) -> Effect | None:
         """End the stage, if nothing is left to filter and nothing will come."""
-        if self._inbox or not self.settled:
+        if self.inbox or not self.settled:
             return None
         if self._then is Then.END:
             self._end(finished=True, error=self.inlet.failure)
@@ -351,7 +334,7 @@ class Stage:
         """It is time for the idle hook, unless something has arrived since the timer was set."""
         quiet, self._quiet = self._quiet, True
         waits = self.state is not StageState.IDLE or self.outlet.ended or self.saving.holds
-        if not quiet or waits or self._inbox or not self.outlet.ready or not self.settled:
+        if not quiet or waits or self.inbox or not self.outlet.ready or not self.settled:
             return None
         if self._then is Then.END or (self.replica is not None and not self.replica.may_run()):
             return None
@@ -363,7 +346,7 @@ class Stage:
     ) -> None:
         """Go on with another envelope after these events; see `ChangeStage`."""
         others = (flow.id for flow in self.inlet.flows.values() if flow.outlet not in after)
-        self.changing = Changing(id, envelope, after, passed, frozenset(others), self._inbox)
+        self.changing = Changing(id, envelope, after, passed, frozenset(others), self.inbox.items)
 
     def keep(self, change: int) -> bool:
         """Do not carry out a change, after all. Returns whether the filter goes on as it was."""
@@ -378,7 +361,7 @@ class Stage:
         if changing is None or (self.committing is not None and self.committing.unsent):
             return None
         if changing.envelope is None:
-            if changing.due(self.saving.inputs, self.inlet.flows, self._inbox):
+            if changing.due(self.saving.inputs, self.inlet.flows, self.inbox.items):
                 changing.outcome = True
             return None
         if self.saving.recovers and not self.saving.possible:
@@ -388,7 +371,7 @@ class Stage:
         coming = None if self.saving.recovers else beside
         if not self.spec.sequenced and self.outlet.repeats(coming):
             return None
-        if not changing.due(self.saving.inputs, self.inlet.flows, self._inbox):
+        if not changing.due(self.saving.inputs, self.inlet.flows, self.inbox.items):
             return None
         self.saving.covered(later(self.saving.inputs, changing.passed), 0)
         self.inlet.took(changing.passed)
@@ -431,11 +414,8 @@ class Stage:
     def take_buffer(self) -> tuple[tuple[str, Item], ...]:
         """Take what has arrived and was not filtered: (supplier, item) in order."""
         if self.outlet.ended:
-            self._discard()
-        items = (item for _, item in self._inbox if not isinstance(item, Mark))
-        taken = tuple((supplier_of(item), item) for item in items)
-        self._inbox.clear()
-        return taken
+            self.inbox.discard()
+        return self.inbox.take_all()
 
     def _passes(self, item: Item | Mark) -> bool:
         """Whether an item goes on untouched. At a relay or a branch every item does: where a
@@ -455,15 +435,15 @@ class Stage:
         limit = math.inf if all_there_is else WORK_BYTES
         most = math.inf if all_there_is else self._most_events()
         while self._next() and taken < limit and events < most:
-            flow, item = self._inbox[0]
+            flow, item = self.inbox.items[0]
             if isinstance(item, Mark):
                 break
             stream, _ = self._in_hand.get(supplier_of(item), item.upto)
             if self._passes(item) or stream != item.upto[0]:
                 break
-            self._inbox.popleft()
+            self.inbox.items.popleft()
             if isinstance(item, Chunk):
-                item = self._cut(flow, item, most - events)
+                item = self.inbox.cut(flow, item, most - events)
                 taken += item.nbytes
                 events += item.batch.num_rows
                 self.taken_events += item.batch.num_rows
@@ -471,7 +451,7 @@ class Stage:
                 items.append(item.batch)
                 if self.intercepting is not None:
                     self.intercepting.saw(item)
-                self._give_back(flow, item)
+                self.inbox.give_back(flow, item)
             else:
                 # The end of a stream is emitted after what the work forwards, so it ends the work.
                 items.append(item.supplier)
@@ -491,61 +471,14 @@ class Stage:
             return math.inf
         return max(1, int(WORK_SECONDS * self.python_events / self.cpu_seconds))
 
-    def _cut(self, flow: InFlow | None, chunk: Chunk, most: float) -> Chunk:
-        """The first events of a supplier's chunk; the others go back to the front of the inbox.
-
-        A chunk from a filter is taken whole: the offsets of its rows are not known here.
-        """
-        if flow is None or flow.supplier is None or chunk.batch.num_rows <= most:
-            return chunk
-        since = chunk.upto[0], int(chunk.batch.seqs[int(most)])
-        first, rest = split(chunk, since, by_seq=True)
-        assert first is not None and rest is not None
-        self._inbox.appendleft((flow, rest))
-        return first
-
     def snapshot_taken(self, state: dict[str, State]) -> None:
         """The driver has taken a snapshot for a checkpoint."""
         self._enter(StageState.IDLE)
         self._save(state)
 
     def _next(self) -> bool:
-        """Whether there is something new in the inbox; then it is the first item.
-
-        Items that the hand-over has covered are dropped. They come if a source is replaced during a
-        move: its successor sends from where the new place has come to, and the old one had come
-        further.
-        """
-        while self._inbox:
-            flow, item = self._inbox[0]
-            if isinstance(item, Mark):
-                return True
-            supplier = supplier_of(item)
-            had = self._has(supplier)
-            if had is None or flow is None:
-                return True
-            if item.upto > had:
-                self._had.pop(supplier, None)
-                if isinstance(item, Chunk) and self._can_split(flow):
-                    known, rest = split(item, had, self._by_seq(flow))
-                    assert rest is not None
-                    if known is not None:
-                        self._give_back(flow, known)
-                    self._inbox[0] = flow, rest
-                return True
-            self._give_back(*self._inbox.popleft())
-        return False
-
-    def _has(self, supplier: str) -> Offset | None:
-        """How far a supplier's events are not to be taken again."""
-        return self._had.get(supplier)
-
-    def _by_seq(self, flow: InFlow) -> bool:
-        return flow.supplier is not None or self.spec.sequenced_input
-
-    def _can_split(self, flow: InFlow) -> bool:
-        """Whether the offsets of the rows that a flow brings are known here."""
-        return self._by_seq(flow)
+        """Whether there is something new in the inbox; then it is the first item."""
+        return self.inbox.skip(self.inbox.had.get)
 
     def _enter(self, state: StageState) -> None:
         if state is not self.state:
@@ -568,22 +501,8 @@ class Stage:
         self.outlet.end(finished=finished, error=error, retains=retains)
         self._enter(StageState.ENDED)
 
-    def _discard(self) -> None:
-        """The filter was stopped: drop what still arrives, and give back its credit."""
-        while self._inbox:
-            self._give_back(*self._inbox.popleft())
-
-    def _give_back(self, flow: InFlow | None, item: Item | Mark) -> None:
-        if flow is not None and isinstance(item, Chunk):
-            flow.consumed += item.nbytes
-            self._consumed[flow.id] = flow
-
 
 def _renamed(item: Item, prefix: str) -> Item:
     if isinstance(item, StreamEnded):
         return structs.replace(item, supplier=prefix + item.supplier)
     return Chunk(item.batch.of_supplier(prefix + item.batch.supplier), upto=item.upto)
-
-
-def size_of(item: Item) -> int:
-    return item.nbytes if isinstance(item, Chunk) else 0

@@ -204,7 +204,7 @@ class Stages:
         beside = () if stage.changing is None else self._suppliers()
         if (work := stage.pump(beside)) is not None:
             self._ask_driver(work)
-        for flow in stage.take_consumed():
+        for flow in stage.inbox.take_consumed():
             self._inlets.give_back(flow)
         if (checkpoint := stage.saving.to_send()) is not None:
             change = stage.saving.change

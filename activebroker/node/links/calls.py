@@ -10,7 +10,10 @@ import msgspec
 
 import activebroker.core.errors as errors
 from activebroker.core.errors import ActiveBrokerError
-from activebroker.protocol.messages import ANSWERS, CallBody
+from activebroker.node.context import Context
+from activebroker.node.effects import CancelTimer, SetTimer
+from activebroker.node.links.peers import Peers
+from activebroker.protocol.messages import ANSWERS, Answer, Call, CallBody
 
 OnAnswer = Callable[[Any, ActiveBrokerError | None], None]
 
@@ -25,29 +28,46 @@ class PendingCall:
 
 
 class Calls:
-    """The calls of this node that have no answer yet."""
+    """The calls of this node that have no answer yet, and its answers to the calls of others."""
 
-    def __init__(self) -> None:
+    def __init__(self, context: Context, peers: Peers) -> None:
+        self.pending: dict[int, PendingCall] = {}
+        self._context = context
+        self._peers = peers
         self._next = 1
-        self._pending: dict[int, PendingCall] = {}
 
-    def add(self, to: str, body: CallBody, patience: float, on_answer: OnAnswer) -> int:
+    def call(self, to: str, body: CallBody, patience: float, on_answer: OnAnswer) -> None:
+        """Send a call. `on_answer` is called once: with the answer, or with an error after
+        `patience` seconds or the loss of the peer."""
         call_id = self._next
         self._next += 1
         what, answer = type(body).__name__, ANSWERS.get(type(body), Any)
-        self._pending[call_id] = PendingCall(to, what, answer, patience, on_answer)
-        return call_id
+        self.pending[call_id] = PendingCall(to, what, answer, patience, on_answer)
+        self._context.effects.append(SetTimer(f"call {call_id}", patience))
+        self._context.send(to, Call(call_id, body), ())
+
+    def answerer(self, caller: str, call_id: int) -> OnAnswer:
+        """A function that sends the answer to a call, unless the caller is gone by then."""
+        asked = self._peers.incarnation(caller)
+
+        def answer(result: Any, error: ActiveBrokerError | None) -> None:
+            if self._peers.incarnation(caller) == asked:
+                flat = errors.flatten(error) if error else None
+                self._context.send(caller, Answer(call_id, result, flat), ())
+
+        return answer
 
     def answered(
         self, source: str, call_id: int, result: Any, error: tuple[str, str] | None
     ) -> None:
         """An answer has come. Raises ProtocolError if another node was asked."""
-        call = self._pending.get(call_id)
+        self._context.effects.append(CancelTimer(f"call {call_id}"))
+        call = self.pending.get(call_id)
         if call is None:
             return
         if call.to != source:
             raise errors.ProtocolError(f"{source!r} answered what {call.to!r} was asked.")
-        del self._pending[call_id]
+        del self.pending[call_id]
         if error is not None:
             call.on_answer(None, errors.revive(error))
             return
@@ -60,14 +80,14 @@ class Calls:
             call.on_answer(result, None)
 
     def expired(self, call_id: int) -> None:
-        if (call := self._pending.pop(call_id, None)) is not None:
+        if (call := self.pending.pop(call_id, None)) is not None:
             message = f"{call.to!r} did not answer {call.what} within {call.patience:g} s."
             call.on_answer(None, errors.DeadlineExceeded(message))
 
     def lost(self, peer: str) -> None:
         """The peer will not answer any more."""
-        for call_id, call in list(self._pending.items()):
+        for call_id, call in list(self.pending.items()):
             if call.to == peer:
-                del self._pending[call_id]
+                del self.pending[call_id]
                 message = f"{peer!r} went away before it answered {call.what}."
                 call.on_answer(None, errors.Unreachable(message))

@@ -19,18 +19,20 @@ from activebroker.node.effects import (
     CancelTimer,
     DropBlocks,
     ForgetPeer,
+    Knock,
+    ReadBlock,
+    SetTimer,
+    StoreBlock,
+    Transmit,
+)
+from activebroker.node.inputs import (
     FrameArrived,
     Input,
-    Knock,
     PeerAbsent,
     PeerEnded,
     PeerHeard,
     PeerHungUp,
-    ReadBlock,
-    SetTimer,
-    StoreBlock,
     TimerFired,
-    Transmit,
 )
 from activebroker.node.node import Node
 from activebroker.node.registrar.messages import Command, Kind, command_of

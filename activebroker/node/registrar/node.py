@@ -15,18 +15,8 @@ from typing import Any
 from activebroker.core.errors import ProtocolError
 from activebroker.directory.deaths import Budget
 from activebroker.events import TypeRegistry
-from activebroker.node.effects import (
-    Effect,
-    ForgetPeer,
-    FrameArrived,
-    Input,
-    Knock,
-    Legacy,
-    PeerHeard,
-    SetTimer,
-    TimerFired,
-    Transmit,
-)
+from activebroker.node.effects import Effect, ForgetPeer, Knock, Legacy, SetTimer, Transmit
+from activebroker.node.inputs import FrameArrived, Input, PeerHeard, TimerFired
 from activebroker.node.links.link import HEARTBEAT_EVERY
 from activebroker.node.links.peers import LOST_AFTER
 from activebroker.node.node import Node

@@ -14,14 +14,15 @@ from pathlib import Path
 
 import pytest
 
-from activebroker.node import effects
+from activebroker.node import effects, inputs
 from activebroker.protocol import flows, messages, orders, requests
 
 ROOT = Path(__file__).parents[3]
 PACKAGES = ("activebroker", "derivation", "predicate_extract", "ray_deploy")
 FILES = [path for package in PACKAGES for path in (ROOT / package).rglob("*.py")]
 PAGE = (ROOT / "docs" / "architecture.md").read_text()
-SAID = {name for module in (messages, requests, orders, flows, effects) for name in vars(module)}
+MODULES = (messages, requests, orders, flows, inputs, effects)
+SAID = {name for module in MODULES for name in vars(module)}
 WALKS = {
     section.partition("\n")[0]: re.split(r"^\d+\. ", section, flags=re.MULTILINE)[1:]
     for section in re.split(r"^## ", PAGE, flags=re.MULTILINE)

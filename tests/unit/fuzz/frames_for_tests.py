@@ -39,14 +39,16 @@ from activebroker.node.effects import (
     DrainSupplier,
     Effect,
     EndSubscription,
+    LoadStage,
+    Transmit,
+)
+from activebroker.node.inputs import (
     FrameArrived,
     InletOpened,
     Input,
-    LoadStage,
     StageLoaded,
     SupplierDrained,
     TimerFired,
-    Transmit,
 )
 from activebroker.node.links.link import Link
 from activebroker.node.node import Node

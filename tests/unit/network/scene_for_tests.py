@@ -15,7 +15,7 @@ from activebroker.directory.parts import Derived
 from activebroker.events import Event, encode
 from activebroker.events.wire import describe
 from activebroker.filters import FIFOFilter
-from activebroker.node.effects import InletClosed
+from activebroker.node.inputs import InletClosed
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.requests import (
     CloseChannel,
@@ -29,7 +29,8 @@ from activebroker.protocol.requests import (
     Unsubscribe,
 )
 from activebroker.simulation.checkers import nothing_left
-from activebroker.simulation.host import Answered, Host, Intake
+from activebroker.simulation.handles import Answered, Intake
+from activebroker.simulation.host import Host
 from activebroker.simulation.reference import ITEM, Item, envelope_of
 from activebroker.simulation.scenario import Options
 from activebroker.simulation.world import World

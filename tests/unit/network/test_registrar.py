@@ -9,7 +9,7 @@ from scene_for_tests import COUNTED, FOUND_LOST, Scene
 
 from activebroker.core.errors import ActiveBrokerError, ProtocolError, UnknownPlace
 from activebroker.events.wire import describe
-from activebroker.node.effects import FrameArrived
+from activebroker.node.inputs import FrameArrived
 from activebroker.node.registrar.machine import Registrar
 from activebroker.node.registrar.messages import MARK, FromRegistrar, ToRegistrar, seal
 from activebroker.node.registrar.node import ReplicatedNode

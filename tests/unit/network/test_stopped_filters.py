@@ -8,7 +8,8 @@ from scene_for_tests import FOUND_LOST, Scene, Sink, Source
 from activebroker.core.errors import Closed, FilterStopped, ReconfigurationFailed
 from activebroker.node.dataplane import inlets
 from activebroker.node.dataplane.subscribers import RETAINED
-from activebroker.node.effects import ChangeFilter, Deliver, InletClosed, RunStage
+from activebroker.node.effects import ChangeFilter, Deliver, RunStage
+from activebroker.node.inputs import InletClosed
 from activebroker.protocol.requests import CloseSupplier, Reconfigure
 from activebroker.simulation.edge import PLANTED, UNDELIVERED
 from activebroker.simulation.reference import Above, Count, CountAbove, envelope_of
@@ -48,7 +49,7 @@ def test_it_does_not_go_on_elsewhere_when_its_broker_dies() -> None:
     scene.unsubscribe(sink)
     scene.net.kill("atlanta")
     scene.net.run_for(FOUND_LOST)
-    assert not scene.host("dallas").executors
+    assert not scene.host("dallas").workers.executors
     with pytest.raises(Closed, match=r"ran the filter of channel 'x\.Count', is gone"):
         scene.subscribe("west", channel)
     scene.finish()

@@ -6,7 +6,8 @@ import pytest
 from scene_for_tests import COUNTED, Scene
 
 from activebroker.core.errors import NameTaken, Unreachable
-from activebroker.node.effects import Knock, PeerAbsent, PeerEnded, PeerHungUp, TimerFired, Transmit
+from activebroker.node.effects import Knock, Transmit
+from activebroker.node.inputs import PeerAbsent, PeerEnded, PeerHungUp, TimerFired
 from activebroker.node.links.peers import QUIET_AFTER
 from activebroker.protocol.requests import ClaimName, Join, OpenSupplier, Subscribe
 from activebroker.simulation.reference import Count

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from activebroker.node.effects import Effect, FrameArrived, Transmit
+from activebroker.node.effects import Effect, Transmit
+from activebroker.node.inputs import FrameArrived
 from activebroker.node.links.link import Link
 from activebroker.node.node import Node
 from activebroker.protocol.frame import decode

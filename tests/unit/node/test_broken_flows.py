@@ -12,7 +12,8 @@ from peer_for_tests import Peer
 from activebroker.core.errors import ProtocolError
 from activebroker.events import TypeDescription, TypeRegistry, describe, dump
 from activebroker.matching import Chunk
-from activebroker.node.effects import Deliver, EndSubscription, FrameArrived, InletOpened
+from activebroker.node.effects import Deliver, EndSubscription
+from activebroker.node.inputs import FrameArrived, InletOpened
 from activebroker.node.node import Node
 from activebroker.protocol.flows import Events, FlowDropped, FlowEnded, FlowOpened, TypeAnnounced
 from activebroker.protocol.messages import ChunkHead

@@ -8,7 +8,8 @@ from chunks_for_tests import chunk, envelope
 from activebroker.directory.deaths import Budget
 from activebroker.events import TypeRegistry
 from activebroker.node.dataplane.stage import Stage
-from activebroker.node.effects import BatchPublished, Legacy, TimerFired
+from activebroker.node.effects import Legacy
+from activebroker.node.inputs import BatchPublished, TimerFired
 from activebroker.node.node import Node
 from activebroker.protocol.specs import FlowSpec, Member, StageSpec
 

@@ -11,7 +11,8 @@ from plane_for_tests import Parts
 from activebroker.core.errors import FilterStopped, ProtocolError, Unreachable
 from activebroker.node.dataplane.inlets import ACKNOWLEDGE_EVERY, CREDIT_STEP
 from activebroker.node.dataplane.plane import Arrival, InputBegan, InputEnded
-from activebroker.node.effects import Deliver, EndSubscription, InletOpened
+from activebroker.node.effects import Deliver, EndSubscription
+from activebroker.node.inputs import InletOpened
 from activebroker.protocol.flows import (
     Acknowledged,
     CreditReturned,

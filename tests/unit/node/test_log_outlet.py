@@ -14,7 +14,8 @@ from activebroker.core.errors import NotInLog, flatten
 from activebroker.matching import EVERYTHING, Chunk, Interest
 from activebroker.node.dataplane.logged import LogOutlet
 from activebroker.node.dataplane.subscribers import WINDOW, OutFlow
-from activebroker.node.effects import LogRead, ReadLog
+from activebroker.node.effects import ReadLog
+from activebroker.node.inputs import LogRead
 from activebroker.node.logwriter import LogWriter
 from activebroker.protocol.flows import FlowEnded, StreamEnded
 from activebroker.protocol.specs import FlowSpec, Offsets, Since

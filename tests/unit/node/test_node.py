@@ -5,13 +5,8 @@ from __future__ import annotations
 import pytest
 
 from activebroker.events import TypeRegistry
-from activebroker.node.effects import (
-    FrameArrived,
-    LeaveFabric,
-    RequestMade,
-    TimerFired,
-    Transmit,
-)
+from activebroker.node.effects import LeaveFabric, Transmit
+from activebroker.node.inputs import FrameArrived, RequestMade, TimerFired
 from activebroker.node.links.peers import LOST_AFTER, Peers
 from activebroker.node.node import Node
 from activebroker.protocol.frame import decode

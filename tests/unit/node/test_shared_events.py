@@ -13,14 +13,8 @@ from activebroker.events import TypeRegistry, describe, dump
 from activebroker.matching import EVERYTHING, Interest, Selection
 from activebroker.node.dataplane import outlets
 from activebroker.node.dataplane.sharing import Shipment, part_of, shares_of
-from activebroker.node.effects import (
-    BatchPublished,
-    Deliver,
-    Effect,
-    InletClosed,
-    InletOpened,
-    SupplierDrained,
-)
+from activebroker.node.effects import Deliver, Effect
+from activebroker.node.inputs import BatchPublished, InletClosed, InletOpened, SupplierDrained
 from activebroker.node.node import Node
 from activebroker.protocol.flows import Events, FlowEnded, FlowOpened, Share, TypeAnnounced
 from activebroker.protocol.specs import FlowSpec, Member, StageSpec

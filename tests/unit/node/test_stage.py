@@ -15,7 +15,8 @@ from activebroker.node.dataplane.logged import LogOutlet
 from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.dataplane.stage import FIRST_EVENTS, WORK_BYTES, WORK_SECONDS, Stage
 from activebroker.node.dataplane.subscribers import WINDOW, OutFlow
-from activebroker.node.effects import AppendLog, LogState, RunStage, SnapshotStage
+from activebroker.node.effects import AppendLog, RunStage, SnapshotStage
+from activebroker.node.inputs import LogState
 from activebroker.protocol.flows import FlowEnded, StreamEnded
 from activebroker.protocol.specs import LOG, Checkpoint, FlowSpec, StageSpec
 

@@ -34,8 +34,6 @@ from activebroker.node.effects import (
     EndSubscription,
     EndSupplier,
     ForgetPeer,
-    FrameArrived,
-    InletClosed,
     Knock,
     LeaveFabric,
     LoadStage,
@@ -54,6 +52,7 @@ from activebroker.node.effects import (
     Transmit,
     UnloadStage,
 )
+from activebroker.node.inputs import FrameArrived, InletClosed
 from activebroker.protocol.requests import ReportStatus
 from activebroker.runtime import Runtime
 from activebroker.runtime.workers import Workers

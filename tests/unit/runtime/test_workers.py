@@ -14,17 +14,9 @@ import pytest
 import activebroker as ab
 from activebroker.events import Event, EventType, TypeRegistry, encode
 from activebroker.filters import FilterSpec, analyse, pack
-from activebroker.node.effects import (
-    Input,
-    RestoreStage,
-    RunStage,
-    SnapshotStage,
-    StageLoaded,
-    StateFailed,
-    StateSnapshotted,
-    WorkDone,
-)
+from activebroker.node.effects import RestoreStage, RunStage, SnapshotStage
 from activebroker.node.executor import python_runner
+from activebroker.node.inputs import Input, StageLoaded, StateFailed, StateSnapshotted, WorkDone
 from activebroker.protocol.specs import StageSpec
 from activebroker.runtime.pool import POOL
 from activebroker.runtime.workers import Workers

@@ -12,7 +12,8 @@ from activebroker.directory.recovery import Recovery
 from activebroker.matching import Chunk
 from activebroker.node.dataplane.appending import LogStage
 from activebroker.node.dataplane.logged import LogOutlet
-from activebroker.node.effects import LogRead, LogState, ReadLog
+from activebroker.node.effects import ReadLog
+from activebroker.node.inputs import LogRead, LogState
 from activebroker.node.logwriter import LogWriter
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.specs import FlowSpec

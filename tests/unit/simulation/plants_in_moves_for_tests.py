@@ -151,7 +151,7 @@ def _(original: Original) -> Original:
 @PLANTS.add("the buffer is merged after the new events", Stage, "put_first")
 def _(original: Original) -> Original:
     def put_last(self: Stage, items: list[Any]) -> None:
-        self._inbox.extend((None, item) for item in items)
+        self.inbox.items.extend((None, item) for item in items)
 
     return put_last
 
@@ -168,7 +168,7 @@ def _(original: Original) -> Original:
 def _(original: Original) -> Original:
     def end(self: Moves, end: Cancel | End) -> None:
         if isinstance(end, Cancel) and (at := self._origins.get(end.move)) is not None:
-            at.stage._inbox.clear()
+            at.stage.inbox.items.clear()
         original(self, end)
 
     return end

@@ -21,14 +21,16 @@ from activebroker.events.wire import describe
 from activebroker.matching import Chunk
 from activebroker.node.dataplane.inlet import LOST
 from activebroker.node.dataplane.subscribers import RETAINED, WINDOW
-from activebroker.node.effects import InletOpened
+from activebroker.node.inputs import InletOpened
 from activebroker.protocol.messages import CheckpointTaken
 from activebroker.protocol.requests import OpenSupplier
 from activebroker.protocol.specs import Checkpoint, FlowSpec, StageSpec
 from activebroker.simulation import checkers
 from activebroker.simulation.allowance import Allowance
 from activebroker.simulation.contents import Content
-from activebroker.simulation.host import Answered, Host, Intake, Supply
+from activebroker.simulation.handles import Answered, Intake, Supply
+from activebroker.simulation.host import Host
+from activebroker.simulation.records import Channel, Consumer, Supplier
 from activebroker.simulation.reference import (
     ITEM,
     Count,
@@ -39,7 +41,7 @@ from activebroker.simulation.reference import (
     envelope_of,
 )
 from activebroker.simulation.scenario import Fault, Options, Scenario, Step
-from activebroker.simulation.users import Channel, Consumer, Supplier, Users
+from activebroker.simulation.users import Users
 from activebroker.simulation.world import World
 
 EVENTS: list[Seen] = [(n, n % 4, f"/{n + 1}") for n in range(6)]

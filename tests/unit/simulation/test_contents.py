@@ -13,7 +13,8 @@ from hypothesis import strategies as st
 from activebroker.events import Event
 from activebroker.simulation.checkers import Subscriber, fitting
 from activebroker.simulation.contents import Change, Content, Stream
-from activebroker.simulation.host import Intake
+from activebroker.simulation.handles import Intake
+from activebroker.simulation.records import Channel, Consumer
 from activebroker.simulation.reference import (
     GROUPS,
     ITEM,
@@ -30,7 +31,6 @@ from activebroker.simulation.reference import (
     Twice,
     envelope_of,
 )
-from activebroker.simulation.users import Channel, Consumer
 from activebroker.simulation.world import World
 
 END = -1  # in place of a group

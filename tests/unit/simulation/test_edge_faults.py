@@ -14,7 +14,8 @@ from activebroker.simulation.allowance import explains
 from activebroker.simulation.contents import Content
 from activebroker.simulation.drawing import draw
 from activebroker.simulation.edge import Cost
-from activebroker.simulation.host import Intake
+from activebroker.simulation.handles import Intake
+from activebroker.simulation.records import Channel, Consumer
 from activebroker.simulation.reference import (
     REASON,
     Count,
@@ -23,7 +24,6 @@ from activebroker.simulation.reference import (
 )
 from activebroker.simulation.run import run
 from activebroker.simulation.scenario import TOUCHY, Scenario
-from activebroker.simulation.users import Channel, Consumer
 from activebroker.simulation.world import World
 
 

@@ -1,0 +1,229 @@
+"""The inputs of a node: what has happened, in the past tense.
+
+The node's driver gives them: the runtime, with threads and sockets, or the simulation, in virtual
+time. Many answer one of the node's `effects`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from msgspec import Struct, field
+
+from activebroker.events import Batch
+from activebroker.filters import Failure, RunResult
+from activebroker.matching import Chunk
+from activebroker.protocol.flows import StreamEnded
+from activebroker.protocol.messages import CallBody
+from activebroker.protocol.specs import Offsets
+from derivation.protocol import Error, State
+
+
+class FrameArrived(Struct, frozen=True):
+    """A frame came from the wire: its encoded head, the buffers that follow, and the node at the
+    other end of the connection."""
+
+    head: bytes | memoryview
+    buffers: Sequence[Any]
+    source: str
+
+
+class PeerHeard(Struct, frozen=True):
+    """Part of a frame has come from a peer: the peer is alive, though its link may be slow."""
+
+    peer: str
+
+
+class PeerHungUp(Struct, frozen=True):
+    """A peer has closed its connection: its process may have ended."""
+
+    peer: str
+
+
+class PeerEnded(Struct, frozen=True):
+    """No process listens any more at the address where a peer was dialled."""
+
+    peer: str
+
+
+class PeerAbsent(Struct, frozen=True):
+    """No process listens at the address of a silent peer: the answer to `Knock`."""
+
+    peer: str
+
+
+class BatchPublished(Struct, frozen=True):
+    """The user's supplier published a batch at `outlet`, which must be ready."""
+
+    outlet: int
+    batch: Batch
+
+
+class SupplierDrained(Struct, frozen=True):
+    """All that the user's supplier had published was handed over: the answer to
+    `DrainSupplier`."""
+
+    outlet: int
+    finished: bool
+
+
+class BatchConsumed(Struct, frozen=True):
+    """The user took `nbytes` of a flow from a subscription."""
+
+    inlet: int
+    flow: int
+    nbytes: int
+
+
+class RequestMade(Struct, frozen=True):
+    """The user asked the directory for something; `Reply` with the same id answers."""
+
+    id: int
+    body: CallBody
+    patience: float  # seconds
+
+
+class SyncAsked(Struct, frozen=True):
+    """The user wants to know when all that was published at an outlet so far is acknowledged.
+    `Reply` with the same id tells."""
+
+    id: int
+    outlet: int
+
+
+class InletOpened(Struct, frozen=True):
+    """The user opened the receiving end of a subscription."""
+
+    inlet: int
+    received: Offsets = field(default_factory=dict)  # at the program's node before this one
+    logged: bool = False  # what comes is from a log, whose offsets hold in any fabric
+    ends: bool = False  # it ends with its flow, though the channel goes on
+
+
+class InletClosed(Struct, frozen=True):
+    inlet: int
+
+
+class LogState(Struct, frozen=True):
+    """What a log has: all from the position `first` to `position`, and of each supplier all before
+    its offset."""
+
+    first: int
+    position: int
+    offsets: Offsets
+
+
+class StageLoaded(Struct, frozen=True):
+    """A payload was verified and unpacked, or refused with `error`."""
+
+    stage: int
+    error: str | None = None
+    log: LogState | None = None  # of a log's stage
+
+
+class WorkDone(Struct, frozen=True):
+    """The answer to `RunStage`."""
+
+    stage: int
+    result: RunResult
+    cpu_seconds: float = 0.0  # used by the filter since the last answer, also for snapshots
+
+
+class LogAppended(Struct, frozen=True):
+    """The items are on disk, or could not be written; then nothing more can."""
+
+    stage: int
+    first: int  # the first position that is kept
+    error: Error | None = None
+
+
+class LogRead(Struct, frozen=True):
+    """What was read for a flow."""
+
+    stage: int
+    flow: int
+    position: int  # of the first item
+    items: tuple[Chunk | StreamEnded, ...] = ()
+    since: Offsets = field(default_factory=dict)  # what `start` leaves out, if it was looked up
+    error: Error | None = None
+
+
+class StateSnapshotted(Struct, frozen=True):
+    stage: int
+    state: dict[str, State]
+    blocks: dict[str, bytes] = field(default_factory=dict)  # those that are new
+    divisible: bool = False  # see `Taken`
+    cpu_seconds: float = 0.0  # that it took
+
+
+class StateRestored(Struct, frozen=True):
+    """The blocks of a stage's state have been read. A state without blocks is not answered."""
+
+    stage: int
+
+
+class StateRead(Struct, frozen=True):
+    """The answer to `ReadAhead`."""
+
+    channel: str
+
+
+class BlockStored(Struct, frozen=True):
+    name: str
+    nbytes: int
+
+
+class BlockRead(Struct, frozen=True):
+    name: str
+    peer: str
+    data: bytes | None  # None: there is no such block
+
+
+class StateFailed(Struct, frozen=True):
+    """A filter's `snapshot` or `restore` raised: the filter goes on without the state of its old
+    place."""
+
+    stage: int
+    failures: tuple[Failure, ...]
+
+
+class StageChanged(Struct, frozen=True):
+    """A filter has taken other parameters, and this is its state; or it could not: `error`."""
+
+    stage: int
+    state: dict[str, State]
+    error: str | None = None
+    blocks: dict[str, bytes] = field(default_factory=dict)  # those that are new
+
+
+class TimerFired(Struct, frozen=True):
+    key: str
+
+
+Input = (
+    FrameArrived
+    | PeerHeard
+    | PeerHungUp
+    | PeerEnded
+    | PeerAbsent
+    | BatchPublished
+    | SupplierDrained
+    | BatchConsumed
+    | RequestMade
+    | SyncAsked
+    | InletOpened
+    | InletClosed
+    | StageLoaded
+    | WorkDone
+    | LogAppended
+    | LogRead
+    | StateSnapshotted
+    | StateRestored
+    | StateRead
+    | BlockStored
+    | BlockRead
+    | StateFailed
+    | StageChanged
+    | TimerFired
+)

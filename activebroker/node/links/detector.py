@@ -1,0 +1,85 @@
+"""The failure detector: which peers a node takes for lost, and whether it has lost its fabric.
+
+Only the directory takes members for lost. Any other node that misses a peer accuses it there,
+since the node itself may be the one that is cut off.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from activebroker.node.context import Context
+from activebroker.node.effects import Knock
+from activebroker.node.links.peers import Peers
+from activebroker.protocol.frame import Frame
+from activebroker.protocol.messages import PeerSuspected
+
+
+class FailureDetector:
+    """Judges the silence of peers. The node frees what it had for a peer that is lost."""
+
+    def __init__(self, context: Context, peers: Peers) -> None:
+        self.orphaned = ""  # why there is no directory any more
+        self._context = context
+        self._peers = peers
+        self._has_directory = context.here == context.directory
+        self._expelled = False  # a peer has said that the fabric took this process for lost
+
+    def lost(self) -> Iterator[str]:
+        """Yield the silent peers that this node has to give up by itself, and accuse the others.
+
+        Each peer is judged after the loss of the one before, which may have been the directory.
+        """
+        for peer in self._peers.silent(self._context.now):
+            if not self._accuse(peer):
+                yield peer
+
+    def knock(self) -> None:
+        """At the directory's node, look for the brokers that should have been heard by now. Only
+        for brokers: other processes may listen at addresses that cannot be reached from here."""
+        context = self._context
+        for name, member in self._peers.members.items() if self._has_directory else ():
+            address = member.address if member.is_broker and name != context.here else None
+            if address is not None and self._peers.is_quiet(name, context.now):
+                context.effects.append(Knock(name, address))
+
+    def expelled(self, frame: Frame) -> str | None:
+        """A frame says that the fabric took this process for lost. Returns the peer that is lost to
+        this node in turn; None if the frame is not meant for this process."""
+        if frame.to != self._peers.me.incarnation or frame.sender not in self._peers.links:
+            return None
+        self._expelled = True
+        # The sender has heard it from the directory.
+        return frame.sender if self._is_alone else self._context.directory
+
+    def orphan(self) -> None:
+        """The directory is lost: note why, for the user."""
+        context = self._context
+        self.orphaned = (
+            f"The fabric took this process, {context.here!r}, for lost: it did not answer, or "
+            "another process has taken its name. Connect again."
+            if self._expelled
+            else f"The fabric's directory at {context.directory!r} does not answer any more. "
+            "Connect again."
+        )
+
+    @property
+    def _is_alone(self) -> bool:
+        """Whether no other node can decide for this one."""
+        return self._has_directory or bool(self.orphaned)
+
+    def _accuse(self, peer: str) -> bool:
+        """Ask the directory to decide which is lost, a silent peer or this node. Returns False if
+        this node has to decide by itself."""
+        context, peers = self._context, self._peers
+        member = peers.members.get(peer)
+        if self._is_alone or peer == context.directory or member is None:
+            return False
+        if peers.reached(peer) != member.incarnation:
+            if peers.gives_up(peer):
+                context.send(context.directory, PeerSuspected(peer, member.incarnation, False), ())
+            return False
+        if peers.accuse(peer, context.now):
+            heard = peers.incarnation(peer) != 0
+            context.send(context.directory, PeerSuspected(peer, member.incarnation, heard), ())
+        return True

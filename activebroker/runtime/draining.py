@@ -1,0 +1,32 @@
+"""Whether the peers of a node have taken over all that it has sent.
+
+These functions read the node from another thread: each value by itself is consistent, all together
+may not be.
+"""
+
+from __future__ import annotations
+
+from activebroker.node.node import Node
+from activebroker.runtime.supplies import Supplies
+
+
+def progress(node: Node, supplies: Supplies) -> int:
+    """A number that grows when something that was sent is taken over."""
+    return (
+        sum(buffer.taken for buffer in list(supplies.buffers.values()))
+        + sum(stage.taken_events for stage in list(node.plane.stages.values()))
+        + sum(link.acknowledged for link in list(node.peers.links.values()))
+    )
+
+
+def drained(node: Node, supplies: Supplies) -> bool:
+    """Whether no event waits in a buffer, a stage, an outlet or a link."""
+    return (
+        all(buffer.empty for buffer in list(supplies.buffers.values()))
+        and not any(stage.busy for stage in list(node.plane.stages.values()))
+        and all(
+            outlet.ready and not (outlet.supplier and outlet.unacknowledged)
+            for outlet in list(node.plane.outlets.values())
+        )
+        and all(link.unacknowledged == 0 for link in list(node.peers.links.values()))
+    )

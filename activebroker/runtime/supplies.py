@@ -1,0 +1,97 @@
+"""The buffers of a process's suppliers, by the outlets through which their events leave."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+
+from activebroker.core.errors import ActiveBrokerError, Closed
+from activebroker.node.dataplane.outlet import Outlet
+from activebroker.node.effects import DrainSupplier, EndSupplier, Legacy
+from activebroker.node.inputs import BatchPublished, SupplierDrained
+from activebroker.runtime.publishing import PublishBuffer
+
+
+class Supplies:
+    """Turns what is published into inputs for the node, and ends buffers with their outlets."""
+
+    def __init__(self) -> None:
+        self.buffers: dict[int, PublishBuffer] = {}
+        self.filled: deque[int] = deque()  # outlets with events to take
+        self._draining: dict[int, bool] = {}  # buffers to empty before their outlets end
+        # Outlets that ended before they got a buffer, with the reason unless they were closed.
+        self._unclaimed: dict[int, ActiveBrokerError | None] = {}
+
+    def attach(self, outlet: int, buffer: PublishBuffer, wake: Callable[[], None]) -> None:
+        """Begin to take from one of the `buffers`, or close it if its outlet has ended already.
+        `wake` is called in the publisher's thread when there is something to take."""
+
+        def filled() -> None:
+            self.filled.append(outlet)
+            wake()
+
+        if outlet in self._unclaimed:
+            del self.buffers[outlet]
+            why = self._unclaimed.pop(outlet)
+            buffer.close(why or Closed(f"Channel {buffer.channel!r} was closed."))
+        else:
+            buffer.attach(filled)
+
+    def outlet_of(self, buffer: PublishBuffer) -> int | None:
+        """None if the outlet has ended."""
+        return next((id for id, each in list(self.buffers.items()) if each is buffer), None)
+
+    def take(self, id: int, outlet: Outlet | None) -> Iterator[BatchPublished | SupplierDrained]:
+        """Yield the batches of a buffer while its outlet is ready. The node has to handle each
+        before the next is asked for."""
+        buffer = self.buffers.get(id)
+        if outlet is not None and buffer is not None:
+            published = buffer.published
+            while outlet.ready and (batch := buffer.take()) is not None:
+                yield BatchPublished(id, batch)
+                if buffer.taken > published:  # a publisher may never pause: all else has a turn
+                    self.filled.append(id)
+                    break
+        if id in self._draining and (buffer is None or buffer.empty):
+            yield SupplierDrained(id, self._draining.pop(id))
+
+    def drain(self, effect: DrainSupplier) -> None:
+        """Refuse further events, and hand over those that wait."""
+        self._close(effect.outlet, effect.finished)
+        self._draining[effect.outlet] = effect.finished
+        self.filled.append(effect.outlet)
+
+    def end(self, effect: EndSupplier) -> None:
+        if effect.error is None:
+            self._close(effect.outlet, effect.finished)
+        elif (buffer := self._claimed(effect.outlet, effect.error)) is not None:
+            buffer.fail(effect.error, effect.acknowledged or 0)
+        self.buffers.pop(effect.outlet, None)
+
+    def fail(self, why: Callable[[], ActiveBrokerError], acknowledged: dict[int, int]) -> None:
+        """The node has ended; its subscribers had `acknowledged` so many events, by outlet."""
+        for outlet, buffer in list(self.buffers.items()):
+            buffer.fail(why(), acknowledged.get(outlet, 0))
+
+    def put_back(self, left: Legacy, why: Callable[[], ActiveBrokerError]) -> None:
+        """The node has departed. The next one publishes again what may not have arrived, and
+        subscribers that have it drop it."""
+        for buffer in self.buffers.values():
+            if buffer.stream is None:
+                buffer.put_back(left.unacknowledged_of(buffer.channel, buffer.supplier))
+            else:
+                buffer.fail(why(), 0)
+
+    def _close(self, outlet: int, finished: bool) -> None:
+        if (buffer := self._claimed(outlet, None)) is not None:
+            what = f"Channel {buffer.channel!r}" if finished else f"Supplier {buffer.supplier!r}"
+            buffer.close(Closed(f"{what} was closed."))
+
+    def _claimed(self, outlet: int, why: ActiveBrokerError | None) -> PublishBuffer | None:
+        """The buffer of an outlet that ends. If it has none yet, `attach` will find `why`."""
+        # The user's thread accesses these two in the opposite order, so that one of the threads
+        # sees what the other did.
+        self._unclaimed.setdefault(outlet, why)
+        if (buffer := self.buffers.get(outlet)) is not None:
+            del self._unclaimed[outlet]
+        return buffer

@@ -1,0 +1,61 @@
+"""What a simulated user holds at a host: an answer to come, a supplier, a subscription."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from activebroker.core.errors import ActiveBrokerError
+from activebroker.events import Batch
+
+
+class Answered:
+    """The answer to a request, once it is there."""
+
+    def __init__(self, on_result: Callable[[Any], None], on_error: Callable[[], None]) -> None:
+        self.on_result = on_result
+        self.on_error = on_error
+        self.done = False
+        self.result: Any = None
+        self.error: ActiveBrokerError | None = None
+
+
+class Supply:
+    """A user's supplier: what waits until its outlet is ready; `handed` gets what the node took,
+    and None at the end."""
+
+    def __init__(self, handed: Callable[[Batch | None], None]) -> None:
+        self.waiting: deque[Batch] = deque()
+        self.handed = handed
+        self.again = 0  # batches, first of those that wait, that were handed over before
+        self.closed: bool | None = None  # then: whether its channel was finished
+
+    def put_back(self, batches: Sequence[Batch]) -> None:
+        """What was handed over may not have arrived: the next node is given it once more."""
+        self.waiting.extendleft(reversed(batches))
+        self.again += len(batches)
+
+    def take(self) -> Batch:
+        """The next that waits."""
+        batch = self.waiting.popleft()
+        if self.again:
+            self.again -= 1
+        else:
+            self.handed(batch)
+        return batch
+
+    def close(self, finished: bool) -> None:
+        if self.closed is None:
+            self.closed = finished
+            self.handed(None)
+
+
+class Intake:
+    """A user's subscription. `pace`: seconds to consume a batch; None consumes at once."""
+
+    def __init__(self, pace: float | None) -> None:
+        self.pace = pace
+        self.batches: list[Batch] = []
+        self.ended = False
+        self.error: ActiveBrokerError | None = None
