@@ -7,18 +7,16 @@ import gc
 import os
 import secrets
 import signal
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
 import hypothesis
 import pytest
+import sizes_for_tests
 from brokers_for_tests import Brokers, OnRay, Plain, joining
 
 import activebroker as ab
-
-# A busy machine is slow; whatever does not end is ended by the time limit of its test.
-hypothesis.settings.register_profile("no pace", deadline=None)
-hypothesis.settings.load_profile("no pace")
 
 # A shell lets what it runs in the background ignore this, and so would all processes that we start.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -39,18 +37,46 @@ BROKERS = ("atlanta", "dallas", "houston")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--slow", action="store_true", help="Also slow tests, and searches in full.")
     parser.addoption(
-        "--rounds", type=int, default=0, help="Play whole tables, so many rounds each."
+        "--rounds", type=int, default=0, help="As --slow, and whole tables, so many rounds each."
     )
     parser.addoption("--seed", type=int, default=1, help="What is drawn in them depends on it.")
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    gc.set_threshold(20_000)
+    sizes_for_tests.whole = bool(config.getoption("slow") or config.getoption("rounds"))
+    # A busy machine is slow; whatever does not end is ended by the time limit of its test.
+    examples = sizes_for_tests.share(100)
+    hypothesis.settings.register_profile("no pace", deadline=None, max_examples=examples)
+    hypothesis.settings.load_profile("no pace")
+
+
+def pytest_report_header() -> list[str]:
+    left_out = "left out: slow tests and four fifths of most searches (--slow plays them)"
+    return [] if sizes_for_tests.whole else [left_out]
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Whole tables take long, and are played only on request."""
+    """Whole tables and slow tests are played only on request."""
     if not config.getoption("rounds"):
         items[:] = [item for item in items if item.get_closest_marker("table") is None]
+    if not sizes_for_tests.whole:
+        items[:] = _quick(items)
     _gather(items)
+
+
+def _quick(items: list[pytest.Item]) -> Iterator[pytest.Item]:
+    """The tests that are not slow, and of one that is `slow(sample=n)` every nth case."""
+    cases: Counter[str] = Counter()
+    for item in items:
+        test = item.nodeid.partition("[")[0]
+        slow = item.get_closest_marker("slow")
+        if slow is None or (slow.kwargs and cases[test] % slow.kwargs["sample"] == 0):
+            yield item
+        cases[test] += 1
 
 
 def _gather(items: list[pytest.Item]) -> None:
@@ -84,7 +110,6 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 def _rare_collections() -> None:
     """Modules and thousands of collected tests stay: the garbage collector need not look again."""
     gc.freeze()
-    gc.set_threshold(20_000)
 
 
 @pytest.fixture

@@ -18,6 +18,8 @@ from processes_for_tests import Programs
 import activebroker as ab
 from activebroker.core.errors import PayloadRefused
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def programs(tmp_path: Path, brokers: Brokers) -> Iterator[Programs]:

@@ -20,6 +20,8 @@ import pytest
 
 import activebroker as ab
 
+pytestmark = pytest.mark.slow
+
 PATIENCE = 60.0  # seconds; a deadline for slow machines, no pace
 
 Process = subprocess.Popen[str]

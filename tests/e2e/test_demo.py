@@ -73,11 +73,13 @@ def test_quick_in_one_process() -> None:
     check_complete(output, process.returncode)
 
 
+@pytest.mark.slow
 def test_ctrl_c_in_one_process() -> None:
     with demo("--quick", "--local", "--no-spark") as process:
         assert "Interrupted" in interrupt_amid(process)
 
 
+@pytest.mark.slow
 @pytest.mark.ray
 @pytest.mark.spark
 @pytest.mark.timeout(240)
@@ -95,6 +97,7 @@ def test_ctrl_c_on_ray() -> None:
         interrupt_amid(process)
 
 
+@pytest.mark.slow
 def test_a_difference_is_found() -> None:
     flights = expected.flights(months=1)
     right = expected.late_delta(flights)

@@ -139,6 +139,7 @@ def test_on_ray(check: Callable[[ModuleType, Any], None], ray_fabric: Any) -> No
     check(module, module.run(ray_fabric))
 
 
+@pytest.mark.slow
 def test_a_filter_adapts_at_a_broker_too(fabric: ab.Fabric) -> None:
     module = load("adaptive")
     adaptive(module, module.run(fabric, at="dallas"))

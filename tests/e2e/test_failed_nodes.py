@@ -10,6 +10,8 @@ import pytest
 
 import activebroker as ab
 
+pytestmark = pytest.mark.slow
+
 FAILING = """
 import sys
 from activebroker.runtime import Runtime

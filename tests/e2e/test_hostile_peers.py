@@ -105,6 +105,7 @@ def test_whatever_is_sent_costs_its_sender_the_connection(
     well(hub, before)
 
 
+@pytest.mark.slow
 def test_connections_that_say_nothing_lock_nobody_out(programs: Programs) -> None:
     hub, address = programs.broker("hub", files=128)
     before = hub.process.memory_info().rss
@@ -116,6 +117,7 @@ def test_connections_that_say_nothing_lock_nobody_out(programs: Programs) -> Non
     well(hub, before)
 
 
+@pytest.mark.slow
 def test_members_that_are_too_many_are_refused_aloud_and_cost_nothing(programs: Programs) -> None:
     hub, address = programs.broker("hub", files=64)
     before = hub.process.memory_info().rss

@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
 
+import pytest
+
 import activebroker as ab
 
 
@@ -74,6 +76,7 @@ class Marking(ab.FIFOFilter):
         self.note += f" {self.seen}"
 
 
+@pytest.mark.slow
 def test_what_hooks_did_survives_the_broker(brokers: Any, joined: ab.Fabric) -> None:
     ticks = joined.channel("ticks", Tick)
     marked = ticks.derive(Marking, at="dallas")

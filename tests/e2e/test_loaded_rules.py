@@ -6,9 +6,12 @@ import os
 import shutil
 from pathlib import Path
 
+import pytest
 from brokers_for_tests import PATIENCE
 
 import activebroker as ab
+
+pytestmark = pytest.mark.slow
 
 # The calls of getpid keep the predicates inexact, and show where the code runs.
 FILES = {

@@ -117,6 +117,7 @@ def of_each(events: Any) -> dict[str, list[int]]:
     return found
 
 
+@pytest.mark.slow
 def test_a_log_survives_the_death_of_its_broker_under_load(
     pair: Brokers, tmp_path: Path, pytestconfig: pytest.Config
 ) -> None:
@@ -140,6 +141,7 @@ def test_a_log_survives_the_death_of_its_broker_under_load(
         assert of_each(trades.subscribe(since=0, follow=False, timeout=PATIENCE)) == everything
 
 
+@pytest.mark.slow
 def test_a_log_survives_the_fabric(pair: Brokers, tmp_path: Path) -> None:
     """The directory's broker is killed: the program and the log's broker join again."""
     with ab.connect(pair.address, pair.key, name="user") as fabric:
@@ -159,6 +161,7 @@ def test_a_log_survives_the_fabric(pair: Brokers, tmp_path: Path) -> None:
         assert of_each(itertools.islice(even, sum(map(len, halves.values())))) == halves
 
 
+@pytest.mark.slow
 def test_a_name_that_has_outlived_a_fabric_begins_a_new_stream_when_it_is_opened_again(
     pair: Brokers, tmp_path: Path
 ) -> None:
@@ -179,6 +182,7 @@ def test_a_name_that_has_outlived_a_fabric_begins_a_new_stream_when_it_is_opened
             assert of_each(itertools.islice(events, 9)) == {"A": list(range(9))}
 
 
+@pytest.mark.slow
 def test_a_reader_of_what_there_is_ends_there_though_the_broker_dies(
     pair: Brokers, tmp_path: Path
 ) -> None:
@@ -242,6 +246,7 @@ class Running(ab.FIFOFilter):
         super().enqueue(event.replace(Trade(self.count)))
 
 
+@pytest.mark.slow
 def test_a_filter_that_takes_from_a_log_goes_on_after_the_death_of_the_log(
     pair: Brokers, tmp_path: Path
 ) -> None:
@@ -257,6 +262,7 @@ def test_a_filter_that_takes_from_a_log_goes_on_after_the_death_of_the_log(
         assert got == {"NYSE": list(range(1, publishing.total + 1))}
 
 
+@pytest.mark.slow
 def test_one_who_reads_the_past_holds_up_nobody(pair: Brokers, tmp_path: Path) -> None:
     """It takes nothing for a while, longer than a flow's credit lasts, then all."""
     with ab.connect(pair.address, pair.key, name="user") as fabric:
@@ -276,6 +282,7 @@ def test_one_who_reads_the_past_holds_up_nobody(pair: Brokers, tmp_path: Path) -
         assert swift == sent
 
 
+@pytest.mark.slow
 def test_old_events_go_and_who_wants_them_is_told(pair: Brokers, tmp_path: Path) -> None:
     with ab.connect(pair.address, pair.key, name="user") as fabric:
         blobs = fabric.channel("blobs", object)
@@ -290,6 +297,7 @@ def test_old_events_go_and_who_wants_them_is_told(pair: Brokers, tmp_path: Path)
             list(blobs.subscribe(since=1, follow=False, timeout=5))
 
 
+@pytest.mark.slow
 def test_a_log_stays_where_its_disk_is(pair: Brokers, tmp_path: Path) -> None:
     with ab.connect(pair.address, pair.key, name="user") as fabric:
         trades = fabric.channel("trades", Trade)

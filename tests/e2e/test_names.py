@@ -92,6 +92,7 @@ except ab.ActiveBrokerError as error:
 ON_RAY = pytest.mark.ray
 
 
+@pytest.mark.slow(sample=6)
 @pytest.mark.parametrize(
     ("brokers", "end", "listen", "name"),
     [
@@ -129,6 +130,7 @@ def test_a_process_that_does_not_answer_loses_its_names_at_once(
                 assert "took this process, " in (told := first.line()) and "Unreachable" in told
 
 
+@pytest.mark.slow
 def test_a_frozen_broker_whose_name_is_taken_does_not_take_it_back(
     programs: Programs, hub: str
 ) -> None:

@@ -69,6 +69,7 @@ say(json.dumps({name: len(stream) for name, stream in streams.items()}))
 """
 
 
+@pytest.mark.slow
 def test_a_filter_moves_between_processes_while_events_flow(programs: Programs) -> None:
     _, address = programs.broker("atlanta")
     programs.broker("dallas", join=address)
@@ -114,6 +115,7 @@ with ab.connect(sys.argv[1], name="newer") as fabric:
 """
 
 
+@pytest.mark.slow
 def test_processes_have_several_versions_of_a_class(programs: Programs) -> None:
     """A filter that reads the new field runs in the process that supplies events without it."""
     _, address = programs.broker("atlanta")
@@ -179,6 +181,7 @@ sys.stdin.readline()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(90)
 def test_who_dies_is_found_lost_and_the_survivors_go_on(programs: Programs) -> None:
     """One wait for three deaths: of a consumer, of a broker, and of another fabric's directory."""

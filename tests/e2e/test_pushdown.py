@@ -122,6 +122,7 @@ def numbers(events: ab.Subscription, count: int | None = None) -> list[int]:
     return [event.content.n for event in islice(events, count)]
 
 
+@pytest.mark.slow(sample=2)
 def test_what_is_sent_follows_the_subscribers_of_a_chain(meter: Meter) -> None:
     even = meter.channel.derive(lambda r: r.n % 2 == 0, at="atlanta")
     cold = even.derive(lambda r: r.celsius < 50, at="dallas")
@@ -169,6 +170,7 @@ def test_two_filters_and_a_relay_at_a_broker_get_each_event_once(meter: Meter) -
     assert (numbers(low, 700), numbers(high, 700)) == ([*range(700)], [*range(300, 1000)])
 
 
+@pytest.mark.slow
 def test_a_chain_stays_narrow_when_a_broker_and_a_subscriber_die(
     brokers: Any, joined: ab.Fabric
 ) -> None:

@@ -49,6 +49,7 @@ def test_a_broker_that_dies_is_started_again_and_its_filters_go_on(fabric: RayFa
     assert got == [float(n) for n in range(3000)]
 
 
+@pytest.mark.slow
 def test_a_broker_that_was_taken_for_lost_joins_anew(fabric: RayFabric) -> None:
     pid, before = OnRay(fabric).pid("dallas"), address(fabric, "dallas")
     with OnRay(fabric).lost_after(5.0):
@@ -64,6 +65,7 @@ def test_a_broker_that_was_taken_for_lost_joins_anew(fabric: RayFabric) -> None:
     later.close()
 
 
+@pytest.mark.slow
 def test_brokers_are_started_and_stopped_while_the_fabric_runs(fabric: RayFabric) -> None:
     import ray
 

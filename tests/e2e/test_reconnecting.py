@@ -231,6 +231,7 @@ def test_what_waited_for_a_consumer_that_takes_nothing_comes_when_it_does(broker
         assert [next(iter(events)).content[0] for _ in range(count + 1)] == list(range(count + 1))
 
 
+@pytest.mark.slow
 def test_one_that_is_closed_waits_no_longer_than_it_may_for_who_is_gone(broker: Broker) -> None:
     with (
         ab.connect(broker.address, KEY, name="source") as source,
@@ -363,6 +364,7 @@ def test_what_waits_for_a_filter_at_a_supplier_that_leaves_is_filtered_first(
     assert seen == list(range(1200))
 
 
+@pytest.mark.slow
 def test_a_filter_waits_for_its_broker_which_is_back_later(broker: Broker) -> None:
     dallas = serve("dallas", "tcp://127.0.0.1:*", KEY, join_address=broker.address)
     try:

@@ -12,6 +12,8 @@ from processes_for_tests import PATIENCE, Programs
 
 import activebroker as ab
 
+pytestmark = pytest.mark.slow
+
 KEY = ab.generate_key()
 
 

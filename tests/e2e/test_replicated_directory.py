@@ -111,6 +111,7 @@ def outlive(brokers: Brokers, strikes: list[str]) -> list[float]:
     return away
 
 
+@pytest.mark.slow
 def test_the_first_broker_dies_and_then_its_successor(three: Brokers) -> None:
     outlive(three, ["kill", "kill"])
     if isinstance(three, OnRay):  # nothing starts this one again

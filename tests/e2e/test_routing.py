@@ -114,6 +114,7 @@ def test_embedded(fabric: ab.Fabric, policy: str) -> None:
     keep_the_contract(lambda n: fabric, policy, consumers=2)
 
 
+@pytest.mark.slow(sample=6)
 @each_policy
 def test_three_brokers(brokers: Brokers, policy: str) -> None:
     among(brokers, policy, consumers=3)

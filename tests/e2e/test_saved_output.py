@@ -55,6 +55,7 @@ def batch(first: int, count: int = 100) -> list[Number]:
     return [Number(n) for n in range(first, first + count)]
 
 
+@pytest.mark.slow
 def test_a_large_state_moves_and_is_recovered(brokers: Any, joined: ab.Fabric) -> None:
     numbers = joined.channel("numbers for a large state", Number)
     derived, supplier = numbers.derive(Remembering), numbers.supplier()
@@ -72,6 +73,7 @@ def test_a_large_state_moves_and_is_recovered(brokers: Any, joined: ab.Fabric) -
     brokers.pid("dallas")  # it is back, for other tests
 
 
+@pytest.mark.slow(sample=4)
 @pytest.mark.parametrize("parents", [1, 2])
 def test_output_that_cannot_be_made_again_is_neither_lost_nor_changed(
     brokers: Any, joined: ab.Fabric, parents: int
@@ -110,6 +112,7 @@ class Tickets(ab.FIFOFilter):
         super().enqueue(event.replace(self.taken.value))
 
 
+@pytest.mark.slow
 def test_no_number_is_given_twice_under_a_lease(brokers: Any, joined: ab.Fabric) -> None:
     numbers = joined.channel("numbers under a lease", Number)
     derived, dallas = numbers.derive(Tickets), brokers.pid("dallas")

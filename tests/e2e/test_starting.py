@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 DEVICE = """
 import sys
 import activebroker as ab
@@ -18,6 +20,7 @@ with ab.Fabric() as fabric:
 """
 
 
+@pytest.mark.slow
 def test_only_a_process_that_derives_imports_the_analysis() -> None:
     printed = subprocess.check_output([sys.executable, "-c", DEVICE], text=True, timeout=120)
     assert printed.split() == ["False", "True"]

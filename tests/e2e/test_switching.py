@@ -47,6 +47,7 @@ class Twice(ab.FIFOFilter):
         super().enqueue(event)
 
 
+@pytest.mark.slow(sample=2)
 def test_there_and_back_while_events_flow(anywhere: ab.Fabric) -> None:
     ticks = anywhere.channel(f"ticks {secrets.token_hex(4)}", Tick)
     twice = ticks.derive(Twice, at="dallas")
@@ -81,6 +82,7 @@ def test_there_and_back_while_events_flow(anywhere: ab.Fabric) -> None:
         assert [event.content for event in undisturbed if event.supplier == each.name] == raw
 
 
+@pytest.mark.slow
 def test_a_broker_on_the_way_is_dead_and_nobody_knows_yet(brokers: Any, joined: ab.Fabric) -> None:
     ticks = joined.channel("ticks", Tick)
     events, clock = ticks.derive(Twice, at="dallas").subscribe(timeout=60), ticks.supplier("A")

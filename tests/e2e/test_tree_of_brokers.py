@@ -15,6 +15,7 @@ import activebroker as ab
 from activebroker.core.errors import InvalidName, InvalidOption, UnknownPlace
 
 
+@pytest.mark.slow
 def test_a_broker_in_the_middle_dies(brokers: Any, joined: ab.Fabric) -> None:
     numbers = joined.channel("numbers in a tree", object)
     supplier = numbers.supplier("S")
@@ -42,6 +43,7 @@ def test_a_broker_in_the_middle_dies(brokers: Any, joined: ab.Fabric) -> None:
     brokers.pid("dallas")  # it is back, for other tests
 
 
+@pytest.mark.slow
 @pytest.mark.ray
 @pytest.mark.timeout(180)
 def test_ray_starts_the_broker_that_a_tree_lacks_and_stops_it_later(ray_cluster: Any) -> None:

@@ -124,6 +124,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     yield built
 
 
+@pytest.mark.slow
 def test_the_core_alone(wheel: Path, tmp_path: Path) -> None:
     fresh = Environment(tmp_path, wheel)
     fresh.run(PIP[0])

@@ -124,6 +124,7 @@ def test_an_exact_predicate_needs_no_python(ticks: Any) -> None:
     assert "MapInArrow" not in found._jdf.queryExecution().toString()
 
 
+@pytest.mark.slow(sample=3)
 @pytest.mark.parametrize(
     ("filter", "expected"),
     [
@@ -144,6 +145,7 @@ def test_rows_keep_their_columns(
     ]
 
 
+@pytest.mark.slow
 def test_streams_in_order(ticks: Any) -> None:
     assert numbers(apply(ticks, Rising, order_by="number")) == [0, 1, 5]
     by_name = apply(ticks, Rising, supplier="name", order_by=["number"])
@@ -169,6 +171,7 @@ def test_a_filter_that_remembers_should_know_its_streams(
     assert "order_by=" in caplog.text
 
 
+@pytest.mark.slow
 def test_an_error_fails_the_job_or_is_counted(spark: Any, ticks: Any) -> None:
     from pyspark.errors import PythonException, SparkRuntimeException
 
@@ -248,6 +251,7 @@ def test_a_missing_value_is_refused(spark: Any) -> None:
         apply(df, Even, event_type=Tick).toArrow()
 
 
+@pytest.mark.slow(sample=3)
 @pytest.mark.parametrize(
     ("filter", "arguments", "expected"),
     [

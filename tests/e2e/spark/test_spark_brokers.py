@@ -295,6 +295,7 @@ def test_moves_to_and_from_spark(stage: Stage) -> None:
     assert stage.log().count("WARNING") == 1 and "brokers take all 2 slots" in stage.log()
 
 
+@pytest.mark.slow
 def test_what_is_to_run_again_and_what_is_not(stage: Stage) -> None:
     driver = stage.driver("place = SparkPlace()", COUNTED, "say()")
     driver.line(STARTING)

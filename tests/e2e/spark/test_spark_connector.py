@@ -87,6 +87,7 @@ def scene(spark: Any, tmp_path: Path) -> Iterator[Scene]:
                 query.stop()
 
 
+@pytest.mark.slow
 def test_a_query_gets_what_it_wants_and_writes_it_once(
     spark: Any, scene: Scene, pytestconfig: pytest.Config, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -87,6 +87,7 @@ def written(df: Any, filter: object, folder: Path) -> None:
     apply(df, filter, event_type=Tick).write.parquet(f"{folder}/result")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("run", "filter"),
     [
@@ -126,6 +127,7 @@ def line_of(function: Callable[..., object], part: str) -> int:
     return first + next(number for number, line in enumerate(lines) if part in line)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("filter", "row", "error"),
     [
@@ -153,6 +155,7 @@ def test_so_is_one_that_spark_itself_raises(
     )
 
 
+@pytest.mark.slow
 def test_a_micro_batch_tells_the_same_of_its_events() -> None:
     with Fabric() as fabric:
         ticks = fabric.channel("ticks", Tick)

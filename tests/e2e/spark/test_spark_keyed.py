@@ -183,6 +183,7 @@ def collected(df: Any, cls: type) -> list[str]:
     return sorted(repr(cls(**row)) for row in rows)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("partitions")
 def test_in_a_batch(spark: Any, at_broker: Any) -> None:
     told, lost, thirds = at_broker
@@ -195,6 +196,7 @@ def test_in_a_batch(spark: Any, at_broker: Any) -> None:
     assert collected(apply(rows, Thirds, event_type=Landed, **by), Landed) == thirds
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("partitions")
 def test_in_a_streaming_query(spark: Any, at_broker: Any, tmp_path: Path) -> None:
     told, lost, thirds = at_broker

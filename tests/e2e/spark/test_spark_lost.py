@@ -301,6 +301,7 @@ def test_a_session_of_the_program(programs: Programs, tmp_path: Path) -> None:
     until(lambda: not left.is_running() or left.status() == psutil.STATUS_ZOMBIE)
 
 
+@pytest.mark.slow
 def test_a_session_that_cannot_start(programs: Programs, tmp_path: Path) -> None:
     program = programs.run(REFUSED)
     said = program.line()

@@ -18,7 +18,7 @@ from activebroker.events import Event, Zone
 from activebroker.filters import FIFOFilter
 from activebroker.spark import apply, udf
 
-pytestmark = [pytest.mark.spark, pytest.mark.timeout(300)]  # the first one starts Spark
+pytestmark = [pytest.mark.slow, pytest.mark.spark, pytest.mark.timeout(300)]
 
 
 class Odd(FIFOFilter):

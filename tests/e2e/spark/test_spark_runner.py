@@ -116,6 +116,7 @@ FILTERS: list[object] = [
 ]
 
 
+@pytest.mark.slow(sample=11)
 @pytest.mark.parametrize("filter", FILTERS, ids=lambda f: FilterSpec.of(f).name)
 def test_same_as_plain_python(filter: object) -> None:
     plain, spark = make_runners(filter, EventType.of(Sample))
@@ -168,6 +169,7 @@ def test_stops_at_the_first_error() -> None:
     assert told(spark.run(items)) == expected
 
 
+@pytest.mark.slow(sample=4)
 @pytest.mark.parametrize(
     "filter",
     [(samples.Outlier, 30.0), samples.Pairs, samples.Hooked, samples.PerName],
@@ -187,6 +189,7 @@ def test_moves_with_its_state(filter: object) -> None:
     assert spark.snapshot() == {}
 
 
+@pytest.mark.slow
 def test_parameters_are_reconfigured() -> None:
     runners = make_runners(samples.Above, EventType.of(Sample))
     for seed, least in enumerate((3, 6, 0)):
@@ -226,6 +229,7 @@ def _plain(rng: np.random.Generator, number: int) -> Sample:
     return made
 
 
+@pytest.mark.slow
 def test_a_state_that_cannot_travel_is_told() -> None:
     _, spark = make_runners(samples.Locked, EventType.of(Sample))
     result = spark.run(make_items(0))
@@ -252,6 +256,7 @@ def test_nothing_to_do() -> None:
         assert told(result) == ([], [], 0, False)
 
 
+@pytest.mark.slow
 def test_the_trigger_sets_the_time_between_jobs(
     spark: Any, caplog: pytest.LogCaptureFixture
 ) -> None:

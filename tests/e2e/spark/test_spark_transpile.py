@@ -134,6 +134,7 @@ def in_python(function: Callable[..., Any], arguments: str) -> list[Any]:
     return [function(*row) for row in rows]
 
 
+@pytest.mark.slow(sample=5)
 @pytest.mark.parametrize(("function", "arguments"), TRANSPILED)
 def test_a_udf_runs_without_python(
     frame: Any, function: Callable[..., Any], arguments: str
@@ -141,6 +142,7 @@ def test_a_udf_runs_without_python(
     assert run(frame, function, arguments) == (in_python(function, arguments), False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("function", [without_end, a_number, reads_a_global, odd, far])
 def test_what_may_differ_is_left_to_python(frame: Any, function: Callable[..., Any]) -> None:
     found, ran = run(frame, function, "i")

@@ -19,7 +19,7 @@ from activebroker.events import type_of
 from activebroker.filters import FilterSpec, analyse
 from activebroker.spark import apply
 
-pytestmark = [pytest.mark.spark, pytest.mark.timeout(300)]  # the first one starts Spark
+pytestmark = [pytest.mark.slow, pytest.mark.spark, pytest.mark.timeout(300)]
 
 ROWS = rows(150)
 CONTENTS = contents(ROWS)

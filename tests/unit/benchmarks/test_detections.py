@@ -22,6 +22,7 @@ def test_one_source_alone() -> None:
         detections.events(1, source="octa")
 
 
+@pytest.mark.slow
 def test_only_the_opaque_templates_have_no_predicate_and_all_predicates_are_sound() -> None:
     rules = {detections.template_of(name): rule for name, rule in detections.rules(1000).items()}
     events = detections.events(1000)

@@ -17,6 +17,7 @@ def simulate(*arguments: object) -> Result:
     return CliRunner().invoke(app, ["simulate", *map(str, arguments)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", EXPERIMENTS)
 def test_an_experiment(command: str, tmp_path: Path) -> None:
     plots = ["--plots", tmp_path] * (command == "jedi")

@@ -122,6 +122,7 @@ def test_a_host_that_is_none_is_named_at_once() -> None:
     assert "no host 'no.such.host.invalid'" in result.stderr
 
 
+@pytest.mark.slow(sample=4)
 @pytest.mark.parametrize(
     ("shell", "code", "said"),
     [

@@ -33,6 +33,7 @@ def tree(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
+@pytest.mark.slow
 def test_they_find_what_one_finds(tree: Path) -> None:
     files, rules = source_files(tree), load_rules()
     alone = list(look_through(tree, rules, files, 1))
@@ -41,6 +42,7 @@ def test_they_find_what_one_finds(tree: Path) -> None:
     assert [len(file["filters"]) for file in alone] == [0, 1, 1, 1, 1, 1]
 
 
+@pytest.mark.slow
 def test_one_that_dies_is_an_error_that_says_what_to_do(
     tree: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -82,6 +84,7 @@ def test_they_end_when_their_owner_is_killed(tree: Path) -> None:
     _until(lambda: not any(map(psutil.pid_exists, pids)))
 
 
+@pytest.mark.slow
 def test_a_second_ctrl_c_ends_them_too(tree: Path) -> None:
     for number in range(300):
         (tree / f"more{number}.py").write_text(RULE.format(number))

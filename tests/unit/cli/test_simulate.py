@@ -65,6 +65,7 @@ def moving() -> int:
 # --- many seeds -----------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_some_seeds_in_processes(tmp_path: Path, moving: int) -> None:
     result = simulate("--seeds", 4, "--first", moving, "--jobs", 1, "--json", "out.json")
     found = json.loads((tmp_path / "out.json").read_text())

@@ -11,6 +11,7 @@ from math import fsum
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from sizes_for_tests import share
 
 from derivation.balance import Balance, BrokerLoad, Decision
 from derivation.split import FilterLoad, MoveTo
@@ -217,7 +218,7 @@ def fabrics(draw: st.DrawFn) -> list[BrokerLoad]:
     return [BrokerLoad(name, tuple(filters)) for name, filters in brokers.items()]
 
 
-@settings(max_examples=60)
+@settings(max_examples=share(60))
 @given(fabrics())
 def test_constant_loads_come_to_rest(brokers: list[BrokerLoad]) -> None:
     there = World(brokers)

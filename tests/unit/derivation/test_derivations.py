@@ -7,6 +7,7 @@ from collections.abc import Callable
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from parties_for_tests import Derivation
+from sizes_for_tests import share
 
 from derivation.initiator import InitiatorState
 from derivation.protocol import Finish, Outcome
@@ -34,7 +35,7 @@ def everything(run: Derivation) -> bool:
 
 
 @given(shapes, st.data())
-@settings(max_examples=80)
+@settings(max_examples=share(80))
 def test_without_faults_it_completes_and_nothing_is_lost(
     shape: tuple[int, int, int, bool], data: st.DataObject
 ) -> None:
@@ -46,7 +47,7 @@ def test_without_faults_it_completes_and_nothing_is_lost(
 
 
 @given(shapes, st.data())
-@settings(max_examples=50)
+@settings(max_examples=share(50))
 def test_a_refusal_rolls_it_back_and_the_filter_stays(
     shape: tuple[int, int, int, bool], data: st.DataObject
 ) -> None:
@@ -60,7 +61,7 @@ def test_a_refusal_rolls_it_back_and_the_filter_stays(
 
 
 @given(shapes, st.data())
-@settings(max_examples=50)
+@settings(max_examples=share(50))
 def test_past_its_deadline_it_is_rolled_back_or_completes_late(
     shape: tuple[int, int, int, bool], data: st.DataObject
 ) -> None:
@@ -78,7 +79,7 @@ def test_past_its_deadline_it_is_rolled_back_or_completes_late(
 
 
 @given(shapes, st.data())
-@settings(max_examples=50)
+@settings(max_examples=share(50))
 def test_a_lost_source_costs_only_its_own_events(
     shape: tuple[int, int, int, bool], data: st.DataObject
 ) -> None:
@@ -98,7 +99,7 @@ def test_a_lost_source_costs_only_its_own_events(
 
 
 @given(shapes, st.data())
-@settings(max_examples=50)
+@settings(max_examples=share(50))
 def test_a_lost_origin_is_named_unless_it_had_handed_over(
     shape: tuple[int, int, int, bool], data: st.DataObject
 ) -> None:
@@ -114,7 +115,7 @@ def test_a_lost_origin_is_named_unless_it_had_handed_over(
 
 
 @given(shapes, st.data())
-@settings(max_examples=50)
+@settings(max_examples=share(50))
 def test_a_lost_destination_rolls_it_back_or_ends_the_channel(
     shape: tuple[int, int, int, bool], data: st.DataObject
 ) -> None:

@@ -10,6 +10,7 @@ from failures_for_tests import FailingDerivation
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
+from sizes_for_tests import share
 
 from derivation.destination import DestinationState
 from derivation.initiator import ENDED
@@ -124,7 +125,7 @@ class DerivationsThatFail(RuleBasedStateMachine):
 
 
 TestDerivationsThatFail = DerivationsThatFail.TestCase
-TestDerivationsThatFail.settings = settings(max_examples=300, stateful_step_count=30)
+TestDerivationsThatFail.settings = settings(max_examples=share(300), stateful_step_count=30)
 
 
 def test_what_a_lost_source_sent_behind_a_gap_is_not_taken() -> None:

@@ -7,6 +7,7 @@ from every_input_for_tests import inputs, machines, plan_of, shapes
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
+from sizes_for_tests import share
 
 from derivation.initiator import DeadlinePassed
 from derivation.machine import UnexpectedInput
@@ -99,4 +100,4 @@ class MachineAlone(RuleBasedStateMachine):
 
 
 TestMachineAlone = MachineAlone.TestCase
-TestMachineAlone.settings = settings(max_examples=200, stateful_step_count=30)
+TestMachineAlone.settings = settings(max_examples=share(200), stateful_step_count=30)

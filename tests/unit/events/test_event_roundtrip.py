@@ -14,6 +14,7 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from sizes_for_tests import share
 
 from activebroker.core.errors import ProtocolError
 from activebroker.events import (
@@ -79,7 +80,7 @@ def instant(value):
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("optional", [False, True])
-@settings(max_examples=40)
+@settings(max_examples=share(40))
 @given(data=st.data())
 def test_round_trip_of_each_kind(kind, optional, data):
     annotation, values = KINDS[kind]

@@ -70,6 +70,7 @@ def test_moves_while_events_flow(fabric: ab.Fabric, channel: ab.Channel) -> None
     assert [each.name for each in policy.seen[0]] == ["atlanta", "dallas"]
 
 
+@pytest.mark.slow
 def test_the_policy_is_told_what_filters_ask_for(fabric: ab.Fabric, channel: ab.Channel) -> None:
     class Busy(ab.FIFOFilter):
         def enqueue(self, event: ab.Event) -> None:

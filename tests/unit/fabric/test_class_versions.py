@@ -199,6 +199,7 @@ def test_each_reader_gets_its_own_version(order: list[str], times: int, fabric: 
     }
 
 
+@pytest.mark.slow(sample=3)
 @pytest.mark.parametrize("at", ["supplier", "consumer", "atlanta"])
 def test_a_filter_decides_on_its_own_version(at: str, fabric: ab.Fabric) -> None:
     """Whatever its predicate is over, and wherever that and the filter are."""

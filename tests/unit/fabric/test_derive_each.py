@@ -102,6 +102,7 @@ def test_as_plain_python_does(fabric: ab.Fabric, at: str, type_: type) -> None:
         check(each, events, FILTERS, quotes(0, 540))
 
 
+@pytest.mark.slow
 def test_detection_rules(fabric: ab.Fabric) -> None:
     rules, logs = detections.rules(100), detections.events(3_000)
     channel = fabric.channel("logs", object)

@@ -86,6 +86,7 @@ def stuff(supplier: ab.Supplier, monkeypatch: pytest.MonkeyPatch) -> int:
 # --- behind a consumer that takes nothing -----------------------------------------------------
 
 
+@pytest.mark.slow(sample=3)
 @pytest.mark.parametrize("error", [KeyboardInterrupt, SystemExit, ZeroDivisionError])
 def test_an_error_leaves_its_blocks_as_what_it_is_and_in_time(
     error: type[BaseException], hasty: float, monkeypatch: pytest.MonkeyPatch
@@ -345,6 +346,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(sys, "getdlopenflags"), reason="no fork here")
 def test_forked_children_of_all_kinds_end_at_once(tmp_path: Path) -> None:
     script = tmp_path / "forks.py"

@@ -105,6 +105,7 @@ FILTERS = ["Typed", "Counted", "Based", "annotated"]
 AGAIN = pytest.mark.parametrize("again", [["quote"], ["base", "quote"], ["side", "base", "quote"]])
 
 
+@pytest.mark.slow(sample=5)
 @AGAIN
 def test_a_filter_gets_what_its_own_code_means(
     again: list[str], notebook: Notebook, fabric: ab.Fabric
@@ -112,6 +113,7 @@ def test_a_filter_gets_what_its_own_code_means(
     check_filters(again, notebook, fabric)
 
 
+@pytest.mark.slow(sample=5)
 @AGAIN
 @pytest.mark.parametrize("notebook", ["__main__"], indirect=True)
 def test_so_it_does_in_processes_of_brokers(

@@ -78,6 +78,7 @@ def test_explain_of_one_file_takes_roots_too(
     del sys.modules["helpers_of_one_file"]
 
 
+@pytest.mark.slow(sample=5)
 @pytest.mark.parametrize(
     ("statement", "value"),
     [
@@ -152,6 +153,7 @@ def test_an_attribute_that_a_helper_sets_is_no_constant(tmp_path: Path) -> None:
     assert extract(rules["r"]).predicate.matches({"n": 1})
 
 
+@pytest.mark.slow(sample=5)
 @pytest.mark.parametrize(
     ("text", "name", "reason"),
     [

@@ -162,6 +162,7 @@ def condition(random: Random, depth: int) -> str:
     return random.choice((" AND ", " OR ")).join(f"({condition(random, depth - 1)})" for _ in "ab")
 
 
+@pytest.mark.slow
 def test_generated_transforms_lose_nothing(request: pytest.FixtureRequest) -> None:
     programs, narrowed = 100 * (request.config.getoption("rounds") or 1), 0
     values = (-1, 0, 1, 2), (0.0, 1.0, 2.5, float("nan")), ("", "a", "ab"), (None, 1, 2), [*Level]

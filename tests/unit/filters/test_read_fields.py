@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from sizes_for_tests import share
 
 from activebroker.events import Event, EventType, encode
 from activebroker.filters import (
@@ -141,7 +142,7 @@ orders = st.lists(
 def test_the_same_as_with_whole_events(filter: object) -> None:
     envelope = packed(filter)
 
-    @settings(max_examples=30, database=None)
+    @settings(max_examples=share(30), database=None)
     @given(orders, orders)
     def check(one: list[Order], two: list[Order]) -> None:
         quick, plain = runner(envelope, envelope.reads), runner(envelope, None)

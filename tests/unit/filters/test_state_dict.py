@@ -95,6 +95,7 @@ def thousands() -> Place:
     return place
 
 
+@pytest.mark.slow(sample=3)
 @pytest.mark.parametrize("changing", [1, 50, 500])
 def test_a_snapshot_costs_what_has_changed_and_the_journal_stays_bounded(changing: int) -> None:
     place, rng = thousands(), random.Random(1)
@@ -109,6 +110,7 @@ def test_a_snapshot_costs_what_has_changed_and_the_journal_stays_bounded(changin
     assert place.made() == 0
 
 
+@pytest.mark.slow
 def test_keys_that_come_and_go_leave_nothing() -> None:
     place = thousands()
     whole, state = place.made(), place.filter.state

@@ -80,6 +80,7 @@ def check_error(error: LogDamaged, path: Path) -> None:
         assert 0 <= int(match[2].replace(",", "")) == error.byte <= file.stat().st_size
 
 
+@pytest.mark.slow
 def test_each_byte_changed(tmp_path, request):
     path = tmp_path / "log"
     write_log(path, COMMITS, segment_bytes=2000)
@@ -145,6 +146,7 @@ def noise(data: bytes, cut: int) -> bytes:
     return data[:cut] + random.Random(cut).randbytes(len(data) - cut)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("torn", [short, zeros, noise])
 @pytest.mark.parametrize("told", [True, False])
 def test_a_write_torn_at_each_byte(tmp_path, half, torn, told, request):
@@ -188,6 +190,7 @@ def test_what_was_not_committed_is_lost_in_any_order(tmp_path, half):
         assert len(found) >= 3
 
 
+@pytest.mark.slow(sample=5)
 @pytest.mark.parametrize("told", range(len(COMMITS) + 1))
 def test_what_can_be_told_from_a_torn_write(tmp_path, told):
     """Damage to a commit, if the file `committed` tells of this many: it is taken for a torn write

@@ -7,6 +7,7 @@ import shutil
 import tempfile
 from pathlib import Path
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import (
@@ -224,6 +225,7 @@ class LogMachine(RuleBasedStateMachine):
             assert reader.read() == []
 
 
+@pytest.mark.slow
 def test_a_log_is_a_list(request):
     rounds = request.config.getoption("rounds")
     run_state_machine_as_test(

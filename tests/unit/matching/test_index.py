@@ -24,6 +24,7 @@ from drawing_for_tests import (
     a_rich,
     predicates,
 )
+from sizes_for_tests import share
 
 from activebroker.events import ANY, Batch, EventType, encode
 from activebroker.matching import Index, layouts, lookups, nodes, runs, table, tree, witnesses
@@ -131,7 +132,7 @@ def wrong_on_columns(seed: int) -> str | None:
 def test_it_finds_what_brute_force_finds(
     wrong: Callable[[int], str | None], pytestconfig: pytest.Config
 ) -> None:
-    for seed in range(SEEDS * max(1, pytestconfig.getoption("rounds"))):
+    for seed in range(share(SEEDS) * max(1, pytestconfig.getoption("rounds"))):
         assert wrong(seed) is None, f"seed {seed}"
 
 
@@ -183,6 +184,7 @@ PLANTED: dict[str, tuple[Any, Any, str, Any]] = {
 LATE = {"a test that is left out decides": 62}  # the first seeds that find them
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", PLANTED)
 def test_a_planted_fault_is_found(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
     wrong, *where = PLANTED[fault]

@@ -7,6 +7,7 @@ import re
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from sizes_for_tests import share
 
 from activebroker.matching import Index
 from activebroker.matching.literals import literals
@@ -46,7 +47,7 @@ TEXTS = st.lists(
 )
 
 
-@settings(max_examples=200)
+@settings(max_examples=share(200))
 @given(PATTERNS, st.sampled_from([0, int(re.IGNORECASE)]), st.lists(TEXTS.map("".join), max_size=8))
 def test_no_text_that_python_matches_is_missed(pattern: str, flags: int, texts: list[str]) -> None:
     search = Truthy(Call("search", (Field(()), Const(pattern), Const(flags))))

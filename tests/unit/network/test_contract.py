@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
+from sizes_for_tests import share
 
 from activebroker.simulation.drawing import draw
 from activebroker.simulation.run import run
@@ -42,7 +43,7 @@ def blocks(first: int, end: int) -> list[object]:
 
 
 def check(first: int, scenario_of: Callable[[int], Scenario]) -> None:
-    for seed in range(first, first + SEEDS_A_TEST):
+    for seed in range(first, first + share(SEEDS_A_TEST)):
         outcome = run(scenario_of(seed), record=False)
         assert not outcome.violations, f"seed {seed}: " + "\n".join(outcome.violations)
 

@@ -66,6 +66,7 @@ def test_the_status_tells_why_a_filter_is_elsewhere(scene: Scene) -> None:
 # --- one broker, one filter ---------------------------------------------------------------------
 
 
+@pytest.mark.slow(sample=5)
 @pytest.mark.parametrize("filter", MADE)
 @pytest.mark.parametrize("milliseconds", [0, 10, 40, 100, 400, 4000])
 def test_what_a_filter_makes_goes_on(filter: type[ab.FIFOFilter], milliseconds: int) -> None:

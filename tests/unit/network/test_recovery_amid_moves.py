@@ -51,6 +51,7 @@ class Moving:
             assert self.looks_on.of(source.name) == ["0", "1", "2", "3", "4", "5"]
 
 
+@pytest.mark.slow(sample=3)
 @pytest.mark.parametrize(
     ("at", "to", "dead"),
     [
@@ -68,6 +69,7 @@ def test_a_broker_dies_amid_a_move(at: str, to: str, dead: str, milliseconds: in
     moving.check(*moving.sources)
 
 
+@pytest.mark.slow(sample=3)
 @pytest.mark.parametrize(
     ("at", "to", "dead"),
     [

@@ -6,6 +6,7 @@ import logging
 
 import pytest
 from scene_for_tests import COUNTED, FOUND_LOST, Scene
+from sizes_for_tests import share
 
 from activebroker.core.errors import ActiveBrokerError, ProtocolError, UnknownPlace
 from activebroker.events.wire import describe
@@ -181,7 +182,6 @@ def test_what_a_client_says_in_vain(body: ToRegistrar | FromRegistrar) -> None:
 
 
 def test_seeds() -> None:
-    for seed in range(
-        REPLICATED * AIMED, REPLICATED * AIMED + 12
-    ):  # more: `.ci/nightly replicated`
+    first = REPLICATED * AIMED
+    for seed in range(first, first + share(12)):  # `.ci/nightly replicated` plays more
         assert not run(draw(seed), record=False).violations, seed

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from scene_for_tests import FOUND_LOST, Scene, Sink
+from sizes_for_tests import share
 
 from activebroker.core.errors import InvalidOption
 from activebroker.directory.routes import Routes
@@ -37,6 +38,7 @@ def passed(scene: Scene, sink: Sink) -> tuple[str, ...]:
     return () if relay is None else tuple(each.at for each in relay.lineage)
 
 
+@pytest.mark.slow(sample=5)
 @each_policy
 @pytest.mark.parametrize("early", [0, 5, 11])
 def test_events_take_the_paths_of_the_routers(policy: str, early: int) -> None:
@@ -63,6 +65,7 @@ def test_a_process_is_the_client_of_a_broker_of_its_zone() -> None:
     assert len({homes[each] for each in CLIENTS}) == 12
 
 
+@pytest.mark.slow(sample=4)
 @each_policy
 def test_brokers_on_the_way_die_one_by_one(policy: str) -> None:
     scene = twelve(policy)
@@ -128,5 +131,5 @@ def test_a_fabric_without_routed_channels_has_no_routers(monkeypatch: pytest.Mon
 
 @pytest.mark.parametrize("kind", ROUTED)
 def test_seeds(kind: int) -> None:
-    for seed in range(kind * AIMED, kind * AIMED + 10):  # `.ci/nightly routed` plays more
+    for seed in range(kind * AIMED, kind * AIMED + share(10)):  # `.ci/nightly routed` plays more
         assert not run(draw(seed), record=False).violations, seed

@@ -9,6 +9,7 @@ import pytest
 from chunks_for_tests import chunk, groups
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from sizes_for_tests import share
 
 from activebroker.core.errors import NotInLog, flatten
 from activebroker.matching import EVERYTHING, Chunk, Interest
@@ -349,7 +350,7 @@ steps = st.one_of(
 )
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=share(100), deadline=None)
 @given(st.lists(steps, max_size=30), st.sampled_from([0, 0, WINDOW // 2]))
 def test_each_gets_what_it_wants_whatever_comes_when(
     script: list[tuple[str, str, int]], size: int

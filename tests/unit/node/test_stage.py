@@ -124,7 +124,7 @@ def test_python_work_is_taken_together_up_to_a_bound(python: Bench) -> None:
     python.put(chunk(1), chunk(2), chunk(3, size=WORK_BYTES), chunk(4))
     work = python.stage.pump()
     assert isinstance(work, RunStage) and len(work.items) == 3
-    assert python.stage.backlog == 1
+    assert len(python.stage.inbox) == 1
 
 
 def test_the_end_of_a_stream_ends_the_work_and_goes_out_behind_it(python: Bench) -> None:
@@ -141,11 +141,11 @@ def test_a_stage_takes_nothing_while_its_outlet_is_not_ready(exact: Bench) -> No
     big = chunk(1, size=WINDOW + 1)
     exact.put(big, big, chunk(3), chunk(4))
     exact.stage.pump()
-    assert not exact.outlet.ready and exact.stage.backlog == 2
+    assert not exact.outlet.ready and len(exact.stage.inbox) == 2
     consumed = exact.consumed
     exact.outlet.return_credit(20, 3 * WINDOW)
     exact.stage.pump()
-    assert exact.stage.backlog == 0 and exact.consumed > consumed
+    assert len(exact.stage.inbox) == 0 and exact.consumed > consumed
 
 
 def test_nothing_is_done_before_the_start() -> None:
@@ -169,7 +169,7 @@ def test_a_hand_over_takes_what_was_not_filtered(python: Bench) -> None:
         ("A", [2]),
         ("B", "StreamEnded"),
     ]
-    assert python.stage.backlog == 0
+    assert len(python.stage.inbox) == 0
 
 
 def test_a_handed_over_buffer_comes_first(python: Bench) -> None:
@@ -260,7 +260,7 @@ def test_a_stop_ends_the_outlet_and_what_still_comes_blocks_nobody(python: Bench
     python.put(chunk(2), ended())
     assert python.stage.pump() is None
     assert python.sent == ["FlowEnded"]
-    assert python.consumed > 0 and python.stage.backlog == 0
+    assert python.consumed > 0 and len(python.stage.inbox) == 0
 
 
 def test_an_error_above_ends_the_channel_below_with_it(exact: Bench) -> None:
@@ -310,7 +310,7 @@ def test_a_piece_of_work_takes_no_longer_than_a_while(python: Bench) -> None:
     assert python.stage.queue_length == 5
     python.stage.done(result(), cpu_seconds=FIRST_EVENTS * WORK_SECONDS / 2)
     assert [note.group for note in taken(python)] == [0, 1]  # type: ignore[attr-defined]
-    assert (python.stage.queue_length, python.stage.backlog) == (3, 1)
+    assert (python.stage.queue_length, len(python.stage.inbox)) == (3, 1)
     python.stage.done(result(), cpu_seconds=WORK_SECONDS)
     assert python.stage.saving.inputs == {"A": (1, FIRST_EVENTS + 2)}
     python.put(ended(upto=FIRST_EVENTS + 6))

@@ -251,6 +251,7 @@ def expression(random: Random, depth: int, line: str) -> str:
     return joint.join(part() for _ in range(random.randint(2, 3)))
 
 
+@pytest.mark.slow(sample=5)
 @pytest.mark.parametrize("line", ["", "\n"], ids=["one line", "lines"])
 @pytest.mark.parametrize("depth", [1, 2, 3])
 def test_expressions_at_random(depth, line):
@@ -270,6 +271,7 @@ def test_expressions_at_random(depth, line):
     assert found >= 0.9 * count
 
 
+@pytest.mark.slow(sample=3)
 @pytest.mark.parametrize("block", range(3))
 def test_generated_filters_without_a_file(block, monkeypatch):
     def load(text: str) -> dict:

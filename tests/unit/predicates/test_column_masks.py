@@ -14,6 +14,7 @@ import pyarrow as pa
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from sizes_for_tests import share
 from strategies_for_tests import (
     NUMBERS,
     OPS,
@@ -95,7 +96,7 @@ def batches(draw: st.DrawFn) -> pa.RecordBatch:
     return batch.slice(draw(st.integers(0, size - 1)))
 
 
-@settings(max_examples=300)
+@settings(max_examples=share(300))
 @given(trees(FIELDS) | conditions(FIELDS) | conditions_on_calls(FIELDS), batches())
 def test_mask_agrees_with_python_or_sends_the_row_there(predicate, batch):
     found = mask(predicate, batch)

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from hypothesis import given, settings
+from sizes_for_tests import share
 from strategies_for_tests import conditions_on_calls, contents, trees
 
 from predicate_extract import (
@@ -43,7 +44,7 @@ def agree(predicate: Predicate, content: object) -> bool:
     return reference is Undecided or outcome(lambda: compiled(predicate)(content)) is reference
 
 
-@settings(max_examples=400)
+@settings(max_examples=share(400))
 @given(trees() | conditions_on_calls(), contents)
 def test_on_any_predicate(predicate: Predicate, content: object) -> None:
     assert agree(predicate, content)

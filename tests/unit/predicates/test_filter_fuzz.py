@@ -21,9 +21,10 @@ from databases_for_tests import Spark, register
 from filters_for_tests import FIFOFilter, run
 from library_programs_for_tests import LibraryWriter
 from programs_for_tests import Writer
+from sizes_for_tests import blocks, share
 from test_column_masks import rows_of
 
-from predicate_extract import extract
+from predicate_extract import Extraction, extract
 from predicate_extract.backends.columns import mask
 from predicate_extract.backends.sql import to_sql, where
 from predicate_extract.extraction import FAULT
@@ -122,17 +123,26 @@ def violations(text: str, some: list[dict[str, Any]]) -> Iterator[str]:
         yield from (f"not as it is: {each.shown}" for each in seen if each.other)
 
 
+def violations_in_process(
+    found: Extraction, batch: pa.RecordBatch, seen: list[Seen]
+) -> Iterator[str]:
+    """What contradicts an extraction with a schema, in objects and in columns."""
+    plain = [found.predicate.evaluate(content) for content in rows_of(batch)]
+    columns = mask(found.predicate, batch)
+    raised = [False] * len(plain) if columns.raised is None else columns.raised.tolist()
+    in_columns = [
+        None if error else true for true, error in zip(columns.true.tolist(), raised, strict=True)
+    ]
+    shown = f"{found.predicate} of {batch.schema}"
+    yield from compare(f"objects {shown}", plain, found.exact, seen)
+    yield from compare(f"columns {shown}", in_columns, False, seen)
+
+
 def typed_violations(text: str, batch: pa.RecordBatch, database: Any) -> Iterator[str]:
     """The same where the contents have a schema: in objects, in columns, and in SQL."""
     namespace = load(text)
     found = extract(namespace["Filter"], 1, schema=batch.schema)
     contents = rows_of(batch)
-    plain = [found.predicate.evaluate(content) for content in contents]
-    columns = mask(found.predicate, batch)
-    raised = [False] * len(contents) if columns.raised is None else columns.raised.tolist()
-    in_columns = [
-        None if error else true for true, error in zip(columns.true.tolist(), raised, strict=True)
-    ]
     where, exact = to_sql(found.predicate, batch.schema)
     register(database, batch)
     query = f'SELECT "row number" FROM events WHERE {where or "TRUE"}'
@@ -140,8 +150,7 @@ def typed_violations(text: str, batch: pa.RecordBatch, database: Any) -> Iterato
     in_sql = [place in rows for place in range(len(contents))]
     seen = list(watch(namespace, contents))
     shown = f"{found.predicate} of {batch.schema}"
-    yield from compare(f"objects {shown}", plain, found.exact, seen)
-    yield from compare(f"columns {shown}", in_columns, False, seen)
+    yield from violations_in_process(found, batch, seen)
     yield from compare(f"SQL {where} {shown}", in_sql, found.exact and exact, seen)
 
 
@@ -170,13 +179,12 @@ def typed_library_violations_of(seed: int, database: Any) -> list[str]:
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """1,900 programs; `--rounds 1000`, as at night, makes them 380,000."""
+    """380 programs a block; `--rounds 1000`, as at night, makes them 380,000."""
+    rounds = metafunc.config.getoption("rounds")
     if "block" in metafunc.fixturenames:
-        blocks = metafunc.config.getoption("rounds") or 5
-        metafunc.parametrize("block", range(blocks))
+        metafunc.parametrize("block", range(rounds or share(5)))
     if "many" in metafunc.fixturenames:  # 2,000 programs; 50,000 at night
-        blocks = metafunc.config.getoption("rounds") // 2 or 20
-        metafunc.parametrize("many", range(blocks))
+        metafunc.parametrize("many", blocks(rounds // 2 or 20))
 
 
 def test_generated_filters(block):
@@ -204,7 +212,7 @@ def test_generated_filters_that_use_the_library(block, database):
 @pytest.mark.spark
 @pytest.mark.timeout(300)  # the first starts Spark
 def test_generated_filters_in_spark(many, spark):
-    """Many predicates on the same rows, for a job of Spark takes long."""
+    """Also in objects and columns. Many predicates share their rows, for a job takes long."""
     engine = Spark(spark)
     random = Random(f"spark {many}")
     batch = Writer(random, for_sql=many % 2 == 1).batch(40)
@@ -219,6 +227,7 @@ def test_generated_filters_in_spark(many, spark):
     ):
         verdicts = [None if row in raised else row in keep for row in range(batch.num_rows)]
         seen = list(watch(namespace, rows_of(batch)))
+        assert list(violations_in_process(each, batch, seen)) == []
         exact = each.exact and condition.exact
         assert list(compare(f"{each.predicate}", verdicts, exact, seen)) == []
         if exact and each.raises:

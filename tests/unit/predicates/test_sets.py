@@ -117,6 +117,7 @@ WORLDS = {
 }
 
 
+@pytest.mark.slow(sample=5)
 @pytest.mark.parametrize("name", WORLDS)
 def test_no_answer_is_wrong_and_nearly_all_that_covers_is_seen(
     name: str, pytestconfig: pytest.Config

@@ -52,6 +52,7 @@ def rows(nullable: bool) -> pa.RecordBatch:
     return pa.RecordBatch.from_arrays(arrays, schema=pa.schema([*fields, pa.field("r", type)]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nullable", [False, True])
 def test_conditions_keep_what_python_keeps(engine, nullable, request):
     found: dict[Predicate, None] = {}
@@ -140,6 +141,7 @@ def test_moments_are_read_in_utc_whatever_the_session_says(engine, spark, zone):
         spark.conf.set("spark.sql.session.timeZone", before)
 
 
+@pytest.mark.slow
 def test_texts_are_compared_without_collation_and_padding(engine, spark):
     spark.sql("DROP TABLE IF EXISTS odd")
     spark.sql(

@@ -16,6 +16,7 @@ import pytest
 from databases_for_tests import Duck, Engine, Spark
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from sizes_for_tests import share
 from strategies_for_tests import OPS, constants, not_nan, trees
 from test_column_masks import COLUMNS, FAITHFUL, FIELDS, batches, rows_of
 
@@ -71,6 +72,7 @@ ARGUMENTS: dict[str, tuple[pa.DataType, Any]] = {
 }
 
 
+@pytest.mark.slow
 def test_a_function_of_none_is_what_it_is_in_python(engine: Engine) -> None:
     """Some take a None: `text.strip(None)`, `str(None)`."""
     rows = {
@@ -171,13 +173,13 @@ on_terms = st.recursive(
 )
 
 
-@settings(max_examples=300)
+@settings(max_examples=share(300))
 @given(trees(FIELDS), batches())
 def test_conditions_on_fields_keep_what_python_keeps(duck, predicate, batch):
     duck.check_all([predicate], batch)
 
 
-@pytest.mark.parametrize("examples", [150, pytest.param(2000, marks=pytest.mark.table)])
+@pytest.mark.parametrize("examples", [share(150), pytest.param(2000, marks=pytest.mark.table)])
 def test_conditions_on_terms_keep_what_python_keeps(duck, examples):
     @settings(max_examples=examples)
     @given(on_terms, batches())
@@ -200,6 +202,7 @@ def columns(**of: tuple[pa.DataType, list[Any]]) -> pa.RecordBatch:
     return pa.RecordBatch.from_arrays(arrays, schema=schema)
 
 
+@pytest.mark.slow(sample=5)
 @pytest.mark.parametrize("name", FAITHFUL)
 def test_comparisons_with_constants_are_exact(engine, name):
     batch = columns(**{name: COLUMNS[name]})
@@ -250,6 +253,7 @@ def test_two_nones_are_equal(engine, name):
     assert all(engine.check_all(every, batch))
 
 
+@pytest.mark.slow(sample=8)
 @pytest.mark.parametrize("function", BINARY[:8])
 def test_arithmetic_is_that_of_python(engine, function):
     for one, two in itertools.product(NUMBERS, repeat=2):
@@ -257,6 +261,7 @@ def test_arithmetic_is_that_of_python(engine, function):
         compare_with_its_results(engine, Call(function, (P, Q)), batch, 6)
 
 
+@pytest.mark.slow
 def test_floats_are_written_without_loss(engine):
     values = [0.1, 0.3, 1.1, 2.675, 123456.789, 0.1 + 0.2, 1 / 3, 1e-7, 1.7976931348623157e308]
     values += [random.uniform(-1000, 1000) for random in [Random(3)] for _ in range(40)]
@@ -296,6 +301,7 @@ WORDS = (
 )
 
 
+@pytest.mark.slow
 def test_text_is_that_of_python(engine):
     words = (pa.string(), list(WORDS))
     for function in ("lower", "upper", "casefold", "strip", "lstrip", "rstrip", "len"):
@@ -344,6 +350,7 @@ def searches() -> tuple[list[Predicate], pa.RecordBatch]:
     return every, pa.RecordBatch.from_arrays(arrays, schema=schema)
 
 
+@pytest.mark.slow
 def test_patterns_match_as_in_python(engine):
     every, batch = searches()
     exact = engine.check_all(every, batch)
@@ -436,7 +443,7 @@ on_orders = conditions_on(
 )
 
 
-@settings(max_examples=200)
+@settings(max_examples=share(200))
 @given(
     st.sampled_from(sorted(EXACT)).map(Predicate.parse) | st.recursive(on_orders, combined),
     st.lists(orders, min_size=1, max_size=6),
@@ -534,6 +541,7 @@ def test_what_keeps_everything_needs_no_text():
     assert to_sql(Predicate.parse("nope = 1"), TRADES) == (None, False)
 
 
+@pytest.mark.slow
 def test_any_name_is_a_column(duck, database):
     names = [
         word

@@ -34,6 +34,7 @@ def test_seeds(request: pytest.FixtureRequest) -> None:
         assert violation(seed) is None, seed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", PLANTS)
 def test_a_planted_fault(fault: str) -> None:
     with mutated(PLANTS[fault]):

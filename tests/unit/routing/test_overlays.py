@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -33,6 +34,7 @@ def test_brokers_that_join_at_once_by_one_contact_find_their_leaves() -> None:
         assert set(router.overlay.leaves) == near
 
 
+@pytest.mark.slow
 def test_hops_and_tables_grow_with_the_logarithm() -> None:
     row = hermes.growth(400)
     assert row["hops to a rendezvous"] <= row["log16"]

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import pytest
 from mutating_for_tests import Mutation, mutated
+from sizes_for_tests import share
 
 from activebroker.routing.direct.router import DirectRouter
 from activebroker.routing.hierarchical import router as hierarchical
@@ -67,10 +68,11 @@ PLANTS: dict[str, dict[str, Mutation]] = {
 
 @pytest.mark.parametrize("policy", POLICIES)
 def test_seeds(policy: str) -> None:
-    for seed in range(60):  # 20,000 are played by `.ci/nightly routers`
+    for seed in range(share(60)):  # 20,000 are played by `.ci/nightly routers`
         assert not simulate(policy, seed).violations, seed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("policy", "fault"), [(p, each) for p in PLANTS for each in PLANTS[p]])
 def test_a_planted_fault(policy: str, fault: str) -> None:
     with mutated(PLANTS[policy][fault]):

@@ -97,6 +97,7 @@ def test_the_mix_is_that_of_the_docs() -> None:
     assert 0.05 < share(touchy) < 0.09 and 0.04 < share(at_edge) < 0.08
 
 
+@pytest.mark.slow
 def test_each_kind_takes_effect() -> None:
     counts: Counter[str] = Counter()
     for scenario in drawn():

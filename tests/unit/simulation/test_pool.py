@@ -20,6 +20,7 @@ def whole(
     return total
 
 
+@pytest.mark.slow(sample=2)
 @pytest.mark.parametrize("jobs", [1, 3])
 def test_every_seed_is_run_once(jobs: int) -> None:
     total = whole(range(7, 42), plain, jobs)
@@ -40,6 +41,7 @@ def test_here_and_in_processes_is_the_same() -> None:
     assert whole(seeds, plain, jobs=1, chunk=9) == run_seeds(seeds, plain)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("simulate", "how"), [(dying, "died (SIGKILL)"), (leaving, "died (exit 7)")]
 )
@@ -51,6 +53,7 @@ def test_a_worker_that_dies_is_reported_and_replaced(simulate: Simulate, how: st
     assert not total.clean
 
 
+@pytest.mark.slow
 def test_workers_that_cannot_begin_are_not_replaced_for_ever() -> None:
     total = whole(range(100), Unloadable())
     assert sorted(total.deaths, key=lambda death: death.seeds.start) == [
@@ -77,6 +80,7 @@ def test_a_run_that_never_ends_is_named() -> None:
     assert total.deaths == [Death(range(1, 6), 1, "did not answer")]
 
 
+@pytest.mark.slow
 def test_closing_ends_the_workers() -> None:
     tallies = run_pool(range(10**9), 2, plain, chunk=5)
     assert next(tallies).seeds == 5
@@ -84,6 +88,7 @@ def test_closing_ends_the_workers() -> None:
     assert multiprocessing.active_children() == []
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_everything_without_a_word() -> None:
     code = """
 import multiprocessing, os, signal, sys

@@ -5,6 +5,8 @@ from __future__ import annotations
 import functools
 from collections import Counter
 
+import pytest
+
 from activebroker.simulation.drawing import draw
 from activebroker.simulation.run import run
 from activebroker.simulation.scenario import Scenario
@@ -19,6 +21,7 @@ def test_the_mix_is_that_of_the_docs() -> None:
     assert 50 < len(drawn()) < 90
 
 
+@pytest.mark.slow
 def test_they_are_lost_and_come_back() -> None:
     counts: Counter[str] = Counter()
     for scenario in drawn()[:20]:

@@ -6,13 +6,16 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+from sizes_for_tests import share
+
 import activebroker
 from activebroker.simulation.drawing import draw
 from activebroker.simulation.outcome import Outcome
 from activebroker.simulation.run import run
 
 ROOT = Path(activebroker.__file__).parents[1]
-SEEDS = range(15, 35)  # some with limited bandwidth and filters that raise
+SEEDS = range(15, 15 + share(20))  # some with limited bandwidth and filters that raise
 REPLAY = f"""
 from activebroker.simulation.run import run
 from activebroker.simulation.drawing import draw
@@ -61,6 +64,7 @@ def test_a_run_is_the_same_in_another_process_under_another_hash_seed_and_elsewh
     assert first.split() == [run(draw(seed), record=False).trace_hash for seed in SEEDS]
 
 
+@pytest.mark.slow
 def test_the_history_tells_what_happened() -> None:
     kinds: set[str] = set()
     for seed in SEEDS:

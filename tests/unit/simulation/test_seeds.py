@@ -6,13 +6,14 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from sizes_for_tests import share
 
 from activebroker.node.dataplane.stage import Stage
 from activebroker.simulation.drawing import draw
 from activebroker.simulation.run import run
 from activebroker.simulation.scenario import Scenario
 
-SEEDS, SEEDS_A_TEST = 200, 100  # the first 100,000 are played by `.ci/nightly simulation`
+SEEDS, SEEDS_A_TEST = share(200), share(100)  # `.ci/nightly simulation` plays the first 100,000
 
 
 class Kept(msgspec.Struct, forbid_unknown_fields=True):

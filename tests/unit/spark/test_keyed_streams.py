@@ -13,6 +13,7 @@ import pyarrow as pa
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from keyed_for_tests import Asked, Model, Teller, Told
+from sizes_for_tests import share
 
 from activebroker.events import EventType
 from activebroker.filters import FilterSpec, analyse, pack
@@ -91,7 +92,7 @@ def bucket(supplier: str | None, key: str | None) -> int:
     return (SUPPLIERS.index(supplier) * 7 + KEYS.index(key)) % BUCKETS
 
 
-@settings(max_examples=40)
+@settings(max_examples=share(40))
 @given(st.lists(ASKED, max_size=40), st.integers(1, 15), st.randoms(use_true_random=False))
 def test_micro_batches(steps: list[Any], size: int, chance: random.Random) -> None:
     events, task = drawn(steps), keyed(numbered=False)
@@ -132,7 +133,7 @@ def test_micro_batches(steps: list[Any], size: int, chance: random.Random) -> No
     assert found == modelled(events, end=False)
 
 
-@settings(max_examples=40)
+@settings(max_examples=share(40))
 @given(st.lists(ASKED, max_size=40), st.integers(1, 15))
 def test_partitions_of_a_batch(steps: list[Any], size: int) -> None:
     events, task = drawn(steps), keyed(numbered=True)

@@ -7,6 +7,7 @@ from typing import Any
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from sizes_for_tests import share
 
 from activebroker.transport.pieces import MARK, PIECE, WHOLE, Cutter, Joiner
 
@@ -34,7 +35,7 @@ def test_no_piece_is_larger_than_a_thin_link_takes() -> None:
     assert joined(Joiner(), messages) == [LARGE]
 
 
-@settings(max_examples=50)
+@settings(max_examples=share(50))
 @given(
     st.lists(st.lists(st.integers(0, 3 * PIECE), min_size=1, max_size=4), min_size=1, max_size=4),
     st.data(),
