@@ -64,8 +64,8 @@ class Options:
     refusing: bool = False  # the last of the brokers can load no filter
     loss: float = 0.0
     duplication: float = 0.0
-    reordering: float = 0.0  # a frame is overtaken by those behind it
-    straggling: float = 0.0  # a frame comes late, and those behind it
+    reordering: float = 0.0  # a frame is overtaken by later ones
+    straggling: float = 0.0  # a frame comes late, and holds up later ones
     slowest: float = 0.01  # the longest base delay of a pair of hosts
     jitter: float = 0.5  # part of the base delay by which each frame differs
     bandwidth: float = 0.0  # bytes a second of a route, 0 for any

@@ -85,7 +85,7 @@ def _read_member(text: str) -> Member:
     return Member(of, name, home)
 
 
-# The words that make a constant of the text in quotes behind them.
+# The words that make a constant of the text in quotes after them.
 READERS: dict[str, Callable[[str], Plain]] = {
     "X": bytes.fromhex,
     "DATE": date.fromisoformat,

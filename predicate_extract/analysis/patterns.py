@@ -174,7 +174,7 @@ class Matching:
         state: State,
         then: Then,
     ) -> Tree[Any]:
-        """All the keys are there, and what is behind them matches."""
+        """All the keys are there, and their values match."""
         if not keys:
             return then(state)
         key, part = keys[0], parts[0]

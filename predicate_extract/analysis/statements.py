@@ -167,7 +167,7 @@ class Statements(Calls):
         state: State,
         go: Callable[[Got], Tree[Point]],
     ) -> Tree[Point]:
-        """Go on behind an expression, whose computation may raise."""
+        """Go on after an expression, whose computation may raise."""
 
         def then(got: Got) -> Tree[Point]:
             try:

@@ -368,7 +368,7 @@ def _to_numpy(array: Any, type: pa.DataType) -> npt.NDArray[Any]:
     word = _WORDS.get(type.id) or type.to_pandas_dtype()
     if not len(array):
         return np.empty(0, word)
-    # Behind a null is any value: as good as another.
+    # A null's slot holds some value, which is as good as any other.
     values = np.frombuffer(array.buffers()[1], word, count=array.offset + len(array))[
         array.offset :
     ]

@@ -39,7 +39,7 @@ class Queues(Network):
     def __init__(self, advertisements: bool, wan: float, span: float, rng: random.Random) -> None:
         super().__init__(routers("hierarchical", advertisements=advertisements), rng)
         self.begin = math.inf  # of the run; before it nothing takes time
-        self.takers: dict[str, Callable[[], None]] = {}  # by client
+        self.receivers: dict[str, Callable[[], None]] = {}  # by client
         self._wan = wan
         self._span = span  # of a batch; the two before the first one are the transient
         self._free: dict[object, float] = {}
@@ -57,7 +57,7 @@ class Queues(Network):
         )
 
     def deliver(self, flight: Flight, path: tuple[str, ...], client: str) -> None:
-        self._cross(path[-1], path[-1], EVENTS, self.takers[client])
+        self._cross(path[-1], path[-1], EVENTS, self.receivers[client])
 
     def to_broker(self, source: str, target: str, kind: str, then: Callable[[], object]) -> None:
         """Over a link; over the LAN, if the two are the same."""
@@ -104,18 +104,18 @@ class Sender:
         self._replies = Subscribed(name, f"reply to {name}") if asks else None
         self._receivers = self._awaited = 0
         queues.give(broker, Advertised(name, name))
-        queues.takers[name] = self._replied
+        queues.receivers[name] = self._replied
 
     def heard_at(self, broker: str) -> None:
         """A sink at a broker subscribes; or a reactive agent, which replies."""
         queues, client = self._queues, f"{self._name} at {broker}"
         queues.give(broker, Subscribed(client, self._name))
-        queues.takers[client] = lambda: None
+        queues.receivers[client] = lambda: None
         if self._replies is not None:
             self._receivers += 1
             queues.give(broker, Advertised(client, self._replies.topic))
             reply = partial(queues.publish, broker, client, self._replies.topic, None)
-            queues.takers[client] = partial(queues.to_broker, broker, broker, EVENTS, reply)
+            queues.receivers[client] = partial(queues.to_broker, broker, broker, EVENTS, reply)
 
     def pause(self) -> None:
         self._queues.later(self._random.expovariate(1 / PAUSE), self._send)

@@ -1,0 +1,135 @@
+"""The ends of a node that users hold, without the node: replies, buffers, queues."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import pytest
+
+from activebroker.core.errors import Closed, SlowConsumer, Unreachable
+from activebroker.events import EventType, TypeRegistry, encode
+from activebroker.node.dataplane.outlet import Outlet
+from activebroker.node.effects import Deliver, DrainSupplier, EndSupplier, Reply, SwitchSubscription
+from activebroker.node.inputs import BatchPublished, SupplierDrained
+from activebroker.runtime import EventQueue, PublishBuffer, SlowPolicy
+from activebroker.runtime.replies import Replies
+from activebroker.runtime.subscriptions import Subscriptions
+from activebroker.runtime.supplies import Supplies
+from activebroker.runtime.timers import Timers
+
+
+@dataclass(frozen=True)
+class Tick:
+    number: int
+
+
+TICK = EventType.of(Tick)
+
+
+def test_each_request_gets_its_own_reply_and_the_rest_an_error_each() -> None:
+    replies = Replies()
+    (first, answered), (second, forgotten), (_, left), (_, also) = (
+        replies.expect() for _ in range(4)
+    )
+    replies.forget(second)
+    for request in (first, first, second, replies.new_id()):
+        replies.give(Reply(request, "yes"))
+    replies.fail(lambda: Closed("closed"))
+    assert answered.result(0) == "yes" and not forgotten.done()
+    assert isinstance(left.exception(0), Closed) and left.exception(0) is not also.exception(0)
+
+
+def test_a_timer_is_due_once_unless_it_was_cancelled_or_set_anew() -> None:
+    timers = Timers()
+    for key in ("due", "cancelled", "later"):
+        timers.set(key, 0.0)
+    timers.cancel("cancelled")
+    timers.set("later", 3600.0)
+    assert list(timers.due()) == ["due"] and list(timers.due()) == []
+    assert "later" in timers and 0 < timers.next() <= 3600
+
+
+def attached(supplies: Supplies) -> PublishBuffer:
+    buffer = supplies.buffers[1] = PublishBuffer("ticks", "A", TICK)
+    supplies.attach(1, buffer, lambda: None)
+    return buffer
+
+
+def test_a_supplier_is_drained_only_after_its_last_event() -> None:
+    supplies = Supplies()
+    buffer = attached(supplies)
+    buffer.put(Tick(0), 1.0)
+    assert list(supplies.filled) == [1] and supplies.outlet_of(buffer) == 1
+    supplies.drain(DrainSupplier(1, finished=False))
+    with pytest.raises(Closed, match="Supplier 'A' was closed"):
+        buffer.put(Tick(1), 1.0)
+    assert list(supplies.take(1, None)) == []
+    published, drained = supplies.take(1, Outlet(1, "ticks", "A", lambda *_: None))
+    assert isinstance(published, BatchPublished) and published.batch.contents() == [Tick(0)]
+    assert drained == SupplierDrained(1, finished=False)
+
+
+@pytest.mark.parametrize("error", [None, Unreachable("no fabric")])
+@pytest.mark.parametrize("ends_first", [False, True])
+def test_a_buffer_ends_with_its_outlet_whichever_comes_first(
+    ends_first: bool, error: Unreachable | None
+) -> None:
+    supplies, end = Supplies(), EndSupplier(1, True, error)
+    if ends_first:
+        supplies.end(end)
+    buffer = attached(supplies)
+    if not ends_first:
+        supplies.end(end)
+    with pytest.raises(Closed if error is None else Unreachable):
+        buffer.put(Tick(0), 1.0)
+    assert not supplies.buffers
+
+
+def test_a_supplier_is_told_how_many_events_may_be_lost() -> None:
+    supplies = Supplies()
+    buffer = attached(supplies)
+    for number in range(5):
+        buffer.put(Tick(number), 1.0)
+    supplies.fail(lambda: Unreachable("Gone."), acknowledged={1: 2})
+    with pytest.raises(Unreachable, match="the last 3 events were not acknowledged"):
+        buffer.flush(1.0)
+
+
+def subscribed(policy: SlowPolicy) -> tuple[Subscriptions, EventQueue, Timers]:
+    registry, timers = TypeRegistry(), Timers()
+    registry.register(TICK)
+    subscriptions = Subscriptions(registry, timers)
+    queue = subscriptions.queues[1] = EventQueue("ticks", TICK, policy)
+    return subscriptions, queue, timers
+
+
+def delivery(inlet: int) -> Deliver:
+    return Deliver(inlet, 1, encode(TICK, [Tick(inlet)], "A", 0, 0), 8)
+
+
+def test_a_queue_follows_its_subscription_to_another_inlet() -> None:
+    subscriptions, queue, timers = subscribed(SlowPolicy())
+    subscriptions.switch(SwitchSubscription(1, 2))
+    for inlet in (1, 2):
+        subscriptions.deliver(delivery(inlet))
+    subscriptions.end(2, None)
+    assert queue.batch().contents() == [Tick(2)] and queue.batch() is None
+    assert queue.complete and timers.next() is None
+
+
+@pytest.mark.parametrize(
+    ("patience", "taken", "cut"), [(1e-9, False, True), (1e-9, True, False), (3600, False, False)]
+)
+def test_a_consumer_is_cut_off_if_events_have_waited_for_too_long(
+    patience: float, taken: bool, cut: bool
+) -> None:
+    subscriptions, queue, timers = subscribed(SlowPolicy("disconnect", patience=patience))
+    subscriptions.deliver(delivery(1))
+    assert 1 in timers
+    if taken:
+        queue.batch()
+    assert subscriptions.cut_off(1) is (queue if cut else None)
+    if cut:
+        assert queue.batch().contents() == [Tick(1)]
+        with pytest.raises(SlowConsumer):
+            queue.wait(1.0)
