@@ -100,6 +100,9 @@ def deliveries(users: Users, allowance: Allowance) -> Iterator[str]:
                 for each, seen in zip(mine, got, strict=True)
             ]
             right, wrong = _fit(channel.content, name, subscribers, name in cut)
+            if wrong and name in cut and any(each.first for each in mine):
+                right, still = _fit(channel.content.shortened(), name, subscribers, cut=True)
+                wrong = still and wrong
             gone = [s for s, each in zip(subscribers, mine, strict=True) if allowance.ahead(each)]
             if wrong and gone and name in cut:
                 survivors = [each for each in subscribers if each not in gone]

@@ -287,6 +287,7 @@ class Content:
     closed_until: dict[str, int] | None = None
     settled: dict[str, list[Stream]] = field(default_factory=dict)
     changes: list[Change] = field(default_factory=list)
+    ends_early: bool = False  # see `shortened`
 
     @property
     def root(self) -> Content:
@@ -303,6 +304,16 @@ class Content:
     def unsettled(self) -> Content:
         """The same without what the consumers of it, and of the channels above, have settled."""
         return replace(self, settled={}, parent=self.parent and self.parent.unsettled())
+
+    def shortened(self) -> Content:
+        """`unsettled`, and end hooks may run after any event of a `cut` stream.
+
+        They then forward what a later event would have set free, so that only the moment differs:
+        it is the end of the channel, which may be after a consumer has switched to it.
+        """
+        hook = self.filter is not None and self.filter.on_end is not FIFOFilter.on_end
+        parent = self.parent and self.parent.shortened()
+        return replace(self, settled={}, parent=parent, ends_early=hook)
 
     def lengths(self) -> dict[str, int]:
         """The raw offsets now, by supplier."""
@@ -331,7 +342,7 @@ class Content:
             last = self.lengths() if self.closed_until is None else self.closed_until
             end = Span(self.closed_since.get(supplier, 0), last.get(supplier, 0))
         # Of a shorter stream, other filters make the begin of what they make of the whole one.
-        short = cut and issubclass(self.filter, KeyedFilter)
+        short = cut and (self.ends_early or issubclass(self.filter, KeyedFilter))
         if short and self.closed_since is None:
             end = Span(self.lengths()[supplier], self.lengths()[supplier])
         root, known = Path(), set[Path]()

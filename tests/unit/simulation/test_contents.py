@@ -64,6 +64,21 @@ def test_a_keyed_filter_ends_early_only_where_its_supplier_died(cut: bool, ends:
     assert {trace for trace in found if "end" in trace} == ends
 
 
+@pytest.mark.parametrize(
+    ("filter", "cut", "last"),
+    [(HoldBack, True, {0, 1, 2}), (HoldBack, False, set()), (Count, True, set())],
+)
+def test_only_an_end_hook_makes_something_at_the_close_of_a_stream_that_was_cut(
+    filter: type, cut: bool, last: set[int]
+) -> None:
+    content = Content(Count, Content(filter, root_of([0, 0, 0, END])))
+    streams = content.shortened().possible("s", cut=cut)
+    closing = [
+        [each.seen[0] for each in stream if each.closing and each.event] for stream in streams
+    ]
+    assert {n for each in closing for n in each} == last and max(map(len, closing)) <= 1
+
+
 def exactly(content: Content) -> Iterator[Content]:
     """The same once for each way, of which nothing is left open."""
     lengths = content.lengths()["s"]
