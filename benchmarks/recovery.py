@@ -2,10 +2,10 @@
 
 20,000 events a second go from a supplier's process through a filter at dallas to a consumer's
 process. Dallas is killed (SIGKILL), after the filter has moved there; Ray starts it again, and it
-joins the fabric. The filter goes on from its last checkpoint elsewhere. The time to recover is the
-largest gap between events at the consumer; that nothing is lost, comes twice or out of order is
-checked for every event. Each death is another filter's first: one that has seen several within a
-minute is made to wait.
+joins the fabric. The filter goes on from its last checkpoint elsewhere. The death is known when a
+status no longer has dallas as a member. The time to recover is the largest gap between events at
+the consumer; that nothing is lost, comes twice or out of order is checked for every event. Each
+death is another filter's first: one that has seen several within a minute is made to wait.
 
     uv run python benchmarks/recovery.py [--rounds N] [--json PATH]
 """
@@ -44,19 +44,23 @@ def pid_of(fabric: RayFabric, broker: str) -> int:
     return int(ray.get(look, timeout=PATIENCE))
 
 
-def wait_until_back(fabric: RayFabric, broker: str) -> None:
+def wait_until(fabric: RayFabric, member: bool) -> None:
+    """Wait until the victim is a member, or is none."""
     end = time.monotonic() + PATIENCE
     while time.monotonic() < end:
-        if broker in [member["name"] for member in fabric.status()["members"]]:
+        if any(each["name"] == VICTIM for each in fabric.status()["members"]) is member:
             return
-        time.sleep(0.05)
-    raise SystemExit(f"{broker} has not come back within {PATIENCE:g} s")
+        time.sleep(0.01)
+    raise SystemExit(f"{VICTIM} was not {'back' if member else 'lost'} within {PATIENCE:g} s")
 
 
-def time_to_recover(fabric: RayFabric, consumer: Worker) -> float:
-    """In seconds."""
+def time_to_recover(fabric: RayFabric, consumer: Worker) -> tuple[float, float]:
+    """The seconds until the death is known, and those without an event."""
+    pid = pid_of(fabric, VICTIM)
     killed = time.monotonic()
-    os.kill(pid_of(fabric, VICTIM), signal.SIGKILL)
+    os.kill(pid, signal.SIGKILL)
+    wait_until(fabric, member=False)
+    known = time.monotonic() - killed
     deadline = killed + PATIENCE
     while time.monotonic() < deadline:
         time.sleep(0.5)
@@ -67,11 +71,11 @@ def time_to_recover(fabric: RayFabric, consumer: Worker) -> float:
             break
     consumer.tell((killed, time.monotonic()))
     span: Span = consumer.hear()
-    return span.largest_gap
+    return known, span.largest_gap
 
 
-def play(start: Any, fabric: RayFabric, what: str, number: int) -> tuple[float, int]:
-    """One death: the seconds to recover, and how many events there were."""
+def play(start: Any, fabric: RayFabric, what: str, number: int) -> tuple[float, float, int]:
+    """One death: the seconds to know of it and to recover, and how many events there were."""
     readings = fabric.channel(f"readings, {what} {number}", Reading)
     counted = readings.derive(FILTERS[what], at="atlanta", name=f"counted, {what} {number}")
     where = fabric.address, fabric.key
@@ -80,7 +84,7 @@ def play(start: Any, fabric: RayFabric, what: str, number: int) -> tuple[float, 
     for worker in (consumer, supplier):
         worker.hear()
     supplier.tell("go")
-    wait_until_back(fabric, VICTIM)
+    wait_until(fabric, member=True)
     counted.move(to=VICTIM)
     time.sleep(WARM)
     seconds = time_to_recover(fabric, consumer)
@@ -93,7 +97,7 @@ def play(start: Any, fabric: RayFabric, what: str, number: int) -> tuple[float, 
         raise SystemExit(f"{what}: {published} published, {came} came; {broken[:3]}")
     for worker in (supplier, consumer):
         worker.end()
-    return seconds, published
+    return *seconds, published
 
 
 def main() -> None:
@@ -111,11 +115,12 @@ def main() -> None:
             for what in FILTERS
         }
     table = Table(title=f"seconds to recover, {options.rounds} deaths each, {os.cpu_count()} cores")
-    for heading in ("filter", "least", "median", "most", "events", "lost or twice"):
+    for heading in ("filter", "known after", "least", "median", "most", "events", "lost or twice"):
         table.add_column(heading, justify="left" if heading == "filter" else "right")
     for what, deaths in results.items():
-        seconds, events = zip(*deaths, strict=True)
-        shown = (f"{figure:.2f}" for figure in (min(seconds), median(seconds), max(seconds)))
+        known, seconds, events = zip(*deaths, strict=True)
+        figures = median(known), min(seconds), median(seconds), max(seconds)
+        shown = (f"{figure:.2f}" for figure in figures)
         table.add_row(what, *shown, f"{sum(events):,}", "0")
     out.print(table)
     if options.json:
