@@ -92,7 +92,7 @@ def test_explain_of_one_file_takes_roots_too(
         ("import yaml", "yaml.safe_load('5')"),  # a mere folder has this name
         ("import msgspec", "msgspec.json.decode('5')"),  # as has the rule's own file
         ("import json", "json.loads('5')"),  # and a file beside it
-        ("from datetime import datetime", "datetime.strptime('5', '%d').day"),
+        ("from datetime import datetime", "datetime.strptime('2020 5', '%Y %d').day"),
     ],
 )
 def test_forms_of_import(tmp_path: Path, statement: str, value: str) -> None:
