@@ -358,7 +358,9 @@ class Graph:
         return [name for flow in self.into(outlet.id) for name in self.suppliers(flow.outlet)]
 
     def remove_outlet(self, source: Channel | Relay, outlet_id: int) -> list[Flow]:
-        source.outlets.pop(outlet_id, None)
+        outlet = source.outlets.pop(outlet_id, None)
+        if isinstance(source, Root) and outlet is not None and outlet.supplier is not None:
+            source.remember(outlet.supplier, outlet.node)
         return self._drop(self.out_of(outlet_id))
 
     def remove_inlet(self, channel: Channel, inlet_id: int) -> list[Flow]:

@@ -30,6 +30,7 @@ from activebroker.protocol.specs import (
 
 SUPPLIER, CONSUMER, SPARK = "supplier", "consumer", "spark"
 FIXED_PLACES = (SUPPLIER, CONSUMER, SPARK)
+MOST_FORMER = 4096  # suppliers of a channel that are remembered after their end
 
 
 @dataclass(slots=True)
@@ -175,6 +176,8 @@ class Root(_Channel):
     absent: dict[str, frozenset[str]] = field(default_factory=dict)
     # Of those that have come back: up to here they may publish such events again.
     repeated: Offsets = field(default_factory=dict)
+    # By supplier that has ended, its node: filters there may still have its last events.
+    former: dict[str, str] = field(default_factory=dict)
     routing: str = DIRECT
     chosen: str = ""  # why, if the fabric has chosen that policy
     routes: Routes | None = None  # unless it is direct
@@ -186,6 +189,13 @@ class Root(_Channel):
     @property
     def info(self) -> ChannelInfo:
         return ChannelInfo(self.name, self.type, None, self.routing)
+
+    def remember(self, supplier: str, node: str) -> None:
+        """A supplier has ended at a node."""
+        self.former.pop(supplier, None)
+        self.former[supplier] = node
+        if len(self.former) > MOST_FORMER:
+            del self.former[next(iter(self.former))]
 
     def offsets_at(self, node: str, offsets: Offsets) -> Offsets:
         """The offsets without those of suppliers at other nodes, which may be thousands."""

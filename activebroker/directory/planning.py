@@ -124,6 +124,10 @@ def plan_move(
             began = parent.root.offsets_at(outlet.node, began)
         sources[flow.id] = outlet, flow.spec(after, began=began)
         suppliers += [(supplier, stage.node) for supplier in graph.suppliers(outlet)]
+    if local and isinstance(parent, Derived) and len(new) > 1:
+        # A stream that has ended has no flow, but its state belongs where its last events wait.
+        former = {name: node for name, node in parent.root.former.items() if node in by_node}
+        suppliers = list((former | dict(suppliers)).items())
 
     new_outlets = {stage.node: Outlet(stage.id, stage.node) for stage in new}
     old_flows = [flow for outlet in old_outlets for flow in graph.out_of(outlet.id)]

@@ -11,8 +11,10 @@ from activebroker.core.errors import DeadlineExceeded, InvalidFilter, UnknownCha
 from activebroker.directory.ahead import ROUNDS, copy_ahead
 from activebroker.directory.homes import Home
 from activebroker.directory.horizons import extend_horizons, set_horizon
+from activebroker.directory.planning import plan_move
 from activebroker.directory.sharing import Sharing
 from activebroker.protocol.orders import CopyAhead, ReportOffsets, SetHorizon
+from activebroker.protocol.requests import Move
 from activebroker.protocol.sharing import JoinHome, ToHome
 from activebroker.protocol.specs import Checkpoint
 from derivation.protocol import InBlocks, State
@@ -113,3 +115,25 @@ def test_a_channel_without_shared_objects_cannot_be_read(name: str, error: type)
     ending = Ending()
     shared()[1].read(name, ending.set)
     assert isinstance(ending.error, error)
+
+
+@pytest.mark.parametrize("again", [None, "a", "c"])
+@pytest.mark.parametrize("node", ["a", "c"])
+def test_the_state_of_a_supplier_that_has_ended_goes_where_its_last_events_are(
+    node: str, again: str | None
+) -> None:
+    """Unless its name is in use `again`."""
+    graph = Fabric().graph
+    trade = Trade(graph)
+    trade.supplier("C", "c")
+    above = trade.derive("x.Above", "supplier")
+    below = trade.derive("x.Above.Below", "b1", above)
+    for channel, at in ((above, "a"), (above, "c"), (below, "b1")):
+        trade.put(channel, at)
+    graph.remove_outlet(trade.x, trade.supplier("B", node).id)
+    if again is not None:
+        trade.supplier("B", again)
+    trade.connect()
+    move = Move(below.name, "supplier", "c", 1.0)
+    planned = plan_move(graph, "hub", below, ["a", "c"], "python", move)
+    assert dict(planned.plan.suppliers) == {"A": "a", "B": again or node, "C": "c"}
