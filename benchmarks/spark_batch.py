@@ -28,6 +28,7 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 import pyarrow.parquet as pq
+from report import plotting
 from rich.progress import Progress
 from tables import Figures, write
 
@@ -172,7 +173,7 @@ def transpiled() -> Iterator[Work]:
     """What Spark's own transpiler takes: by `apply`, and as the same UDF by ours."""
     for function, columns, filter in TRANSPILED:
         peers = {"Spark's transpiler": by_transpiler("catalyst", function, *columns)}
-        bounds = {"Spark's transpiler": 1.1}
+        bounds = {"Spark's transpiler": 1.0}
         name = f"UDF {function.__name__}"
         yield Work(f"{name}, by apply", lambda df, f=filter: apply(df, f), peers, bounds)
         yield Work(name, by_transpiler("activebroker", function, *columns), peers, bounds)
@@ -230,7 +231,7 @@ def works() -> Iterator[Work]:
         "year >= 2010",
         lambda df: apply(df, lambda x: x.year >= 2010),
         {"SQL": by_sql("year >= 2010"), "pandas UDF": by_pandas(lambda x: x >= 2010, "year")},
-        {"SQL": 1.15},
+        {"SQL": 1.15, "pandas UDF": 1 / 8},
     )
     yield Work(
         "year == 2000",
@@ -331,6 +332,21 @@ def measured(work: Work, df: Frame, rounds: int, without: str) -> dict[str, floa
     return {name: statistics.median(each) for name, each in times.items()}
 
 
+def plot(found: dict[str, dict[str, float]], path: Path) -> None:
+    """The seconds of each work, a mark for each way."""
+    marks = {"ours": "o", "SQL": "|", "Spark's transpiler": "x"}
+    with plotting(path) as axes:
+        if axes is None:
+            return
+        for way in dict.fromkeys(way for times in found.values() for way in times):
+            rows = {row: times[way] for row, times in enumerate(found.values()) if way in times}
+            axes.scatter(list(rows.values()), list(rows), marker=marks.get(way, "+"), label=way)
+        axes.set_yticks(range(len(found)), list(found), fontsize="small")
+        axes.set(xlabel="seconds", xscale="log", ylim=(len(found), -1))
+        axes.xaxis.set_major_formatter("{x:g}")
+        axes.figure.legend(loc="outside upper center", ncols=3, fontsize="small")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--years", type=int, default=60)
@@ -341,6 +357,7 @@ def main() -> None:
     parser.add_argument("--without", default="none", help="peers whose names have this in them")
     parser.add_argument("--json", type=Path)
     parser.add_argument("--markdown", type=Path)
+    parser.add_argument("--plot", type=Path, help="such as docs/figures/spark.svg")
     options = parser.parse_args()
     folder = Path(tempfile.mkdtemp(prefix="spark-batch-"))
     rows, found = [], {}
@@ -375,6 +392,8 @@ def main() -> None:
         options.json.write_text(json.dumps(found, indent=2))
     if options.markdown:
         write([figures], options.markdown)
+    if options.plot:
+        plot(found, options.plot)
 
 
 if __name__ == "__main__":

@@ -1,11 +1,12 @@
 """Filters on channels, at Spark and beside it: latency, events a second, and a heavy transform.
 
 Events go from a supplier's process through the filter to a consumer's process. The filter is at a
-broker in a Spark task, at Spark in a job for each micro-batch, at a broker's process, or in the
-consumer. The light filter forwards one event in ten, by a condition that no analysis sees through;
-the heavy one makes a spectrum of 4,096 numbers (32 KB), and is measured in a plain loop and in an
-embedded fabric, too. With two tasks, two channels have a filter each, one supplier each. All run in
-turns. Every consumer checks how many events come, and their order.
+broker in a Spark task, spread over two tasks, at Spark in a job for each micro-batch, at a broker's
+process, or in the consumer. The light filter forwards one event in ten, by a condition that no
+analysis sees through. The heavy one makes a spectrum of 4,096 numbers (32 KB); the costly one
+computes for about a millisecond on a small event. These two are measured in an embedded fabric,
+too, and in plain loops: one, and two at once, which is all that two tasks could give on this
+machine. All run in turns. Every consumer checks how many events come, and their order.
 
     uv run python benchmarks/spark_live.py [--rounds N] [--json PATH] [--markdown PATH]
 """
@@ -17,9 +18,9 @@ import json
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import cache
 from multiprocessing.connection import Connection
 from pathlib import Path
 from statistics import median
@@ -36,9 +37,11 @@ from activebroker.spark import SparkPlace
 
 NUMBERS = 4096  # of a heavy event
 RATE, PACED = 1_000, 5_000  # events a second, and in all
-LIGHT, HEAVY = 2_000_000, 8_000  # events
-ROWS = {"light": 2_000, "heavy": 64}  # of a batch
-TASKS, JOBS, BROKER, CONSUMER = "Spark task", "Spark job", "broker", "consumer"
+EVENTS = {"paced": PACED, "light": 2_000_000, "heavy": 8_000, "costly": 2_000}
+ROWS = {"light": 2_000, "heavy": 64, "costly": 200}  # of a batch
+TASK, TASKS, JOBS = "a Spark task", "two Spark tasks", "Spark jobs"
+BROKER, CONSUMER = "broker", "consumer"
+EMBEDDED, LOOP, LOOPS = "an embedded fabric", "a loop", "two loops"
 PATIENCE = 300.0
 
 
@@ -87,7 +90,24 @@ def peak(number: int, values: np.ndarray) -> Peak:
     return Peak(number, at, float(power[at]))
 
 
-FILTERS = {"paced": (Reading, Passing), "light": (Reading, Tenth), "heavy": (Signal, Spectrum)}
+class Costly(ab.FIFOFilter):
+    def enqueue(self, event: ab.Event) -> None:
+        if mixed(event.content.number) >= 0:
+            super().enqueue(event)
+
+
+def mixed(number: int) -> int:
+    for _ in range(10_000):
+        number = (number * 31 + 7) % 1_000_003
+    return number
+
+
+FILTERS = {
+    "paced": (Reading, Passing),
+    "light": (Reading, Tenth),
+    "heavy": (Signal, Spectrum),
+    "costly": (Reading, Costly),
+}
 
 
 def signals(first: int, rows: int) -> pa.RecordBatch:
@@ -96,6 +116,11 @@ def signals(first: int, rows: int) -> pa.RecordBatch:
     angles = np.outer(numbers % 1000 + 1, np.arange(NUMBERS) * (2 * np.pi / NUMBERS))
     values = pa.FixedSizeListArray.from_arrays(np.sin(angles).ravel(), NUMBERS)
     return pa.RecordBatch.from_arrays([pa.array(numbers), values], ["number", "values"])
+
+
+@cache
+def sines() -> list[pa.RecordBatch]:
+    return [signals(number * ROWS["heavy"], ROWS["heavy"]) for number in range(16)]
 
 
 def readings(first: int, rows: int) -> pa.RecordBatch:
@@ -107,38 +132,41 @@ def readings(first: int, rows: int) -> pa.RecordBatch:
 
 
 def derive(pipe: Connection, address: str, key: str) -> None:
-    """Derives what it is told: (name, what, place)."""
-    os.environ["SPARK_MASTER"] = "local[4]"  # two slots for brokers, two for jobs
+    """Derives the filter of each cell that it is told."""
+    os.environ["SPARK_MASTER"] = "local[5]"  # three slots for brokers, two for jobs
+    places = {TASK: SparkPlace(), TASKS: SparkPlace(tasks=2), JOBS: SparkPlace()}
     with ab.connect(address, key, name="driver") as fabric:
-        place = SparkPlace(tasks=2)
-        while (order := pipe.recv()) is not None:
-            name, what, at = order
-            type, filter = FILTERS[what]
-            channel = fabric.channel(name, type)
+        while (cell := pipe.recv()) is not None:
+            type, filter = FILTERS[cell.what]
+            channel = fabric.channel(cell.name, type)
             membership = fabric._membership
-            if at == JOBS:
+            if cell.place == JOBS:
                 membership.place = lambda at: "spark"  # not at a broker in a task
-            channel.derive(filter, at=place if at in (TASKS, JOBS) else at, name=f"{name} derived")
+            at = places.get(cell.place, cell.place)
+            channel.derive(filter, at=at, name=f"{cell.name} derived")
             vars(membership).pop("place", None)
             pipe.send("derived")
 
 
 def supply(pipe: Connection, address: str, key: str) -> None:
-    """Publishes as told: (what, channels); each channel's supplier in a thread."""
+    """Publishes the events of each cell that it is told."""
     with ab.connect(address, key, name="source") as fabric:
-        suppliers: dict[str, ab.Supplier] = {}
-        heavy = [signals(first, ROWS["heavy"]) for first in range(0, 1024, ROWS["heavy"])]
-        while (order := pipe.recv()) is not None:
-            what, names = order
-            for name in set(names) - set(suppliers):
-                suppliers[name] = fabric.channel(name, FILTERS[what][0]).supplier(name)
+        suppliers: dict[Cell, ab.Supplier] = {}
+        while (cell := pipe.recv()) is not None:
+            if cell not in suppliers:
+                suppliers[cell] = fabric.channel(cell.name, FILTERS[cell.what][0]).supplier("A")
+            sines()
             pipe.send(time.monotonic_ns())
-            publish = {"paced": pace, "light": spill, "heavy": lambda each: pour(each, heavy)}[what]
-            threads = [threading.Thread(target=publish, args=(suppliers[name],)) for name in names]
-            for thread in threads:
-                thread.start()
-            for thread in threads:
-                thread.join()
+            publish(cell.what, suppliers[cell])
+
+
+def publish(what: str, supplier: ab.Supplier) -> None:
+    if what == "paced":
+        pace(supplier)
+        return
+    for number, first in enumerate(range(0, EVENTS[what], ROWS[what])):
+        heavy = what == "heavy"
+        supplier.publish_batch(sines()[number % 16] if heavy else readings(first, ROWS[what]))
 
 
 def pace(supplier: ab.Supplier) -> None:
@@ -149,55 +177,36 @@ def pace(supplier: ab.Supplier) -> None:
         supplier.publish(Reading(number, time.monotonic_ns()))
 
 
-def spill(supplier: ab.Supplier) -> None:
-    for first in range(0, LIGHT, ROWS["light"]):
-        supplier.publish_batch(readings(first, ROWS["light"]))
-
-
-def pour(supplier: ab.Supplier, batches: list[pa.RecordBatch]) -> None:
-    for number in range(HEAVY // ROWS["heavy"]):
-        supplier.publish_batch(batches[number % len(batches)])
-
-
 def consume(pipe: Connection, address: str, key: str) -> None:
-    """Takes what it is told: (what, channels, events of each). Says when it had all of them, and
-    the latencies."""
-    with ab.connect(address, key, name="sink") as fabric, ExitStack() as stack:
-        subscriptions: dict[str, ab.Subscription] = {}
-        while (order := pipe.recv()) is not None:
-            what, names, count = order
-            for name in names:
-                if name not in subscriptions:
-                    subscription = fabric.channel(f"{name} derived").subscribe(timeout=PATIENCE)
-                    subscriptions[name] = stack.enter_context(subscription)
+    """Takes the events of each cell that it is told. Says when it had all, and the latencies."""
+    with ab.connect(address, key, name="sink") as fabric:
+        subscriptions: dict[Cell, ab.Subscription] = {}
+        while (cell := pipe.recv()) is not None:
+            if cell not in subscriptions:
+                derived = fabric.channel(f"{cell.name} derived")
+                subscriptions[cell] = derived.subscribe(timeout=PATIENCE)
             pipe.send("ready")
-            latencies: list[int] = []
-            threads = [
-                threading.Thread(target=take, args=(what, subscriptions[each], count, latencies))
-                for each in names
-            ]
-            for thread in threads:
-                thread.start()
-            for thread in threads:
-                thread.join()
+            latencies = take(cell.what, subscriptions[cell])
             pipe.send((time.monotonic_ns(), latencies))
 
 
-def take(what: str, events: ab.Subscription, count: int, latencies: list[int]) -> None:
+def take(what: str, events: ab.Subscription) -> list[int]:
+    """Returns the latencies of paced events."""
+    latencies, seen = [], 0
     if what == "paced":
-        for number, event in zip(range(count), events, strict=False):
+        for number, event in zip(range(PACED), events, strict=False):
             latencies.append(time.monotonic_ns() - event.content.made)
             expect(event.content.number, number)
-        return
-    seen = 0
+        return latencies
+    step = 10 if what == "light" else 1
     for batch in events.batches():
-        numbers = batch.columns.column("number").to_numpy()
-        if what == "light":
-            expect(int(numbers[0]), 10 * seen)
+        first = int(batch.columns.column("number")[0].as_py())
+        expect(first, seen % (16 * ROWS[what]) if what == "heavy" else step * seen)
         seen += len(batch)
-        if seen >= count:
-            expect(seen, count)
-            return
+        if seen >= EVENTS[what] // step:
+            break
+    expect(seen, EVENTS[what] // step)
+    return []
 
 
 def expect(found: int, due: int) -> None:
@@ -206,19 +215,29 @@ def expect(found: int, due: int) -> None:
 
 
 def embed(pipe: Connection) -> None:
-    """The heavy filter with its supplier and its consumer in this process; says events a second."""
-    heavy = [signals(first, ROWS["heavy"]) for first in range(0, 1024, ROWS["heavy"])]
-    with ab.Fabric() as fabric:
-        channel = fabric.channel("heavy", Signal)
-        supplier = channel.supplier("source")
-        with channel.derive(Spectrum).subscribe(timeout=PATIENCE) as events:
-            while pipe.recv() is not None:
-                start = time.perf_counter()
-                thread = threading.Thread(target=pour, args=(supplier, heavy))
-                thread.start()
-                take("heavy", events, HEAVY, [])
-                thread.join()
-                pipe.send(HEAVY / (time.perf_counter() - start))
+    """A filter with its supplier and its consumer in this process; says events a second."""
+    sines()
+    while (what := pipe.recv()) is not None:
+        type, filter = FILTERS[what]
+        with ab.Fabric() as fabric:
+            channel = fabric.channel(what, type)
+            thread = threading.Thread(target=publish, args=(what, channel.supplier("A")))
+            events = channel.derive(filter).subscribe(timeout=PATIENCE)
+            start = time.perf_counter()
+            thread.start()
+            take(what, events)
+            thread.join()
+            pipe.send(EVENTS[what] / (time.perf_counter() - start))
+
+
+def loop(pipe: Connection) -> None:
+    """A filter's computation alone, on numbers that are there already; says events a second."""
+    values = signals(0, 512).column("values").flatten().to_numpy().reshape(-1, NUMBERS)
+    while (what := pipe.recv()) is not None:
+        start = time.perf_counter()
+        for number in range(EVENTS[what]):
+            _ = peak(number, values[number % 512]) if what == "heavy" else mixed(number)
+        pipe.send(EVENTS[what] / (time.perf_counter() - start))
 
 
 # --- the rounds ---------------------------------------------------------------------------------
@@ -226,33 +245,21 @@ def embed(pipe: Connection) -> None:
 
 @dataclass(frozen=True)
 class Cell:
-    """What is measured where, with so many channels."""
+    """What is measured where."""
 
     what: str
     place: str
-    channels: int = 1
 
     @property
-    def names(self) -> list[str]:
-        return [f"{self.what} at {self.place} {n} of {self.channels}" for n in range(self.channels)]
-
-    @property
-    def published(self) -> int:
-        return {"paced": PACED, "light": LIGHT, "heavy": HEAVY}[self.what]
-
-    @property
-    def expected(self) -> int:
-        return self.published // 10 if self.what == "light" else self.published
+    def name(self) -> str:
+        return f"{self.what} at {self.place}"
 
 
+PLACES = (TASK, TASKS, JOBS, BROKER, CONSUMER)
+ALONE = (EMBEDDED, LOOP, LOOPS)
 CELLS = [
-    *(Cell("paced", place) for place in (TASKS, JOBS, BROKER, CONSUMER)),
-    *(Cell("light", place) for place in (TASKS, JOBS, BROKER, CONSUMER)),
-    Cell("heavy", TASKS),
-    Cell("heavy", TASKS, 2),
-    Cell("heavy", JOBS),
-    Cell("heavy", BROKER),
-    Cell("heavy", CONSUMER),
+    *(Cell(what, place) for what in FILTERS for place in PLACES),
+    *(Cell(what, place) for what in ("heavy", "costly") for place in ALONE),
 ]
 
 
@@ -261,74 +268,54 @@ class Scene:
         key = ab.generate_key()
         address = start("the hub", broker, key, "hub").hear()
         start("the broker", broker, key, BROKER, address).hear()
-        self._driver = start("the driver", derive, address, key)
+        driver = start("the driver", derive, address, key)
         self._source = start("the source", supply, address, key)
         self._sink = start("the sink", consume, address, key)
+        loops = [start(LOOP, loop), start(LOOP, loop)]
+        self._alone = {EMBEDDED: [start(EMBEDDED, embed)], LOOP: loops[:1], LOOPS: loops}
         for cell in CELLS:
-            for name in cell.names:
-                self._driver.tell((name, cell.what, cell.place))
-                self._driver.hear(PATIENCE)
+            if cell.place in PLACES:
+                driver.tell(cell)
+                driver.hear(PATIENCE)
 
     def run(self, cell: Cell) -> tuple[float, list[int]]:
         """Events a second, and latencies in nanoseconds."""
-        self._sink.tell((cell.what, cell.names, cell.expected))
+        if processes := self._alone.get(cell.place):
+            for each in processes:
+                each.tell(cell.what)
+            return sum(each.hear(PATIENCE) for each in processes), []
+        self._sink.tell(cell)
         self._sink.hear()
-        self._source.tell((cell.what, cell.names))
+        self._source.tell(cell)
         start = self._source.hear()
         end, latencies = self._sink.hear(PATIENCE)
-        return cell.channels * cell.published / (end - start) * 1e9, latencies
-
-
-def by_hand() -> float:
-    """Events a second of the heavy transform in a plain loop over views of the numbers."""
-    batch = signals(0, 512)
-    values = batch.column("values").flatten().to_numpy().reshape(-1, NUMBERS)
-    start = time.perf_counter()
-    for number in range(HEAVY):
-        peak(number, values[number % 512])
-    return HEAVY / (time.perf_counter() - start)
+        return EVENTS[cell.what] / (end - start) * 1e9, latencies
 
 
 def measure(rounds: int) -> dict[str, Any]:
+    """By the name of a cell: events a second; of a paced one, p50 and p99 in milliseconds."""
     found: dict[Cell, list[tuple[float, list[int]]]] = {cell: [] for cell in CELLS}
-    loops: list[float] = []
-    embedded: list[float] = []
     with workers() as start:
-        scene, alone = Scene(start), start("an embedded fabric", embed)
-        for _ in track(range(rounds + 1), "measuring"):
-            loops.append(by_hand())
-            alone.tell("go")
-            embedded.append(alone.hear(PATIENCE))
-            for cell in CELLS:
-                found[cell].append(scene.run(cell))
-    figures: dict[str, Any] = {
-        "heavy in a loop": median(loops[1:]),
-        "heavy embedded": median(embedded[1:]),
-    }
-    for cell, results in found.items():
-        name = f"{cell.what} at {cell.place}" + (" twice" * (cell.channels > 1))
+        scene = Scene(start)
+        for cell in track(CELLS * (rounds + 1), "measuring"):
+            found[cell].append(scene.run(cell))
+    figures: dict[str, Any] = {}
+    for cell, (_, *results) in found.items():
         if cell.what == "paced":
-            latencies = np.concatenate([each for _, each in results[1:]]) / 1e6
-            figures[name] = [float(q) for q in np.percentile(latencies, [50, 99])]
+            latencies = np.concatenate([each for _, each in results]) / 1e6
+            figures[cell.name] = [float(q) for q in np.percentile(latencies, [50, 99])]
         else:
-            figures[name] = median(rate for rate, _ in results[1:])
+            figures[cell.name] = median(rate for rate, _ in results)
     return figures
 
 
-def rows(figures: dict[str, Any]) -> Iterator[list[str]]:
-    for place in (TASKS, JOBS, BROKER, CONSUMER):
-        p50, p99 = figures[f"paced at {place}"]
-        cells = [place, f"{p50:.1f} / {p99:.1f} ms", f"{figures[f'light at {place}']:,.0f}/s"]
-        yield [*cells, *shown(figures[f"heavy at {place}"], figures)]
-        if place == TASKS:
-            two = figures[f"heavy at {TASKS} twice"]
-            yield ["two of them, a filter each", "", "", *shown(two, figures)]
-    yield ["an embedded fabric", "", "", *shown(figures["heavy embedded"], figures)]
-
-
-def shown(heavy: float, figures: dict[str, Any]) -> list[str]:
-    bases = figures["heavy embedded"], figures["heavy in a loop"]
-    return [f"{heavy:,.0f}/s", *(f"{heavy / base:.2f}" for base in bases)]
+def shown(cell: Cell, figures: dict[str, Any]) -> str:
+    if (figure := figures.get(cell.name)) is None:
+        return ""
+    if cell.what == "paced":
+        return "{:.1f} / {:.1f} ms".format(*figure)
+    base = figures.get(Cell(cell.what, EMBEDDED).name)
+    return f"{figure:,.0f}/s" + (f" ({figure / base:.2f})" if base else "")
 
 
 def main() -> None:
@@ -339,9 +326,9 @@ def main() -> None:
     options = parser.parse_args()
     figures = measure(options.rounds)
     table = Figures(
-        "filters on channels",
-        ("place", f"p50 / p99 at {RATE:,}/s", "light", "heavy", "to embedded", "to a loop"),
-        list(rows(figures)),
+        "filters on channels; in brackets: as a multiple of an embedded fabric",
+        ("place", f"p50 / p99 at {RATE:,}/s", "light", "heavy", "costly"),
+        [[at, *(shown(Cell(what, at), figures) for what in FILTERS)] for at in PLACES + ALONE],
     )
     table.show()
     if options.json:

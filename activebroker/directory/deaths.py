@@ -9,7 +9,7 @@ from activebroker.protocol.specs import NOWHERE, Offsets
 
 MINUTE = 60.0
 # Seconds before the filter goes on: after the second death within a minute, and at most.
-FIRST_PAUSE, LONGEST_PAUSE = 1.0, 8.0
+FIRST_PAUSE, LONGEST_PAUSE = 1.0, 4.0
 LOADING = ""  # in place of a supplier: the process died while it loaded the filter
 
 

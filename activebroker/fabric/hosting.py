@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import secrets
 import socket
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Protocol
 from urllib.parse import urlsplit
@@ -192,6 +192,7 @@ def serve(
     zone: str = "",
     routing: str = DIRECT,
     replicated: bool = False,
+    helpers: Sequence[str] = (),
 ) -> Runtime:
     """Start a broker that listens at `listen`; its address is `runtime.transport.address`.
 
@@ -204,7 +205,8 @@ def serve(
 
     `budget` is for recovery in the fabric, and `routing` is the policy of channels that name none;
     the first broker's count. If the first broker is `replicated`, three of the brokers that are
-    have a copy of the directory. `zone` says where the broker is, for routing.
+    have a copy of the directory. `zone` says where the broker is, for routing. Brokers that
+    name each other as `helpers` share the work of their filters.
 
     Raises Unreachable, AccessDenied, NameTaken, InvalidOption.
     """
@@ -222,6 +224,7 @@ def serve(
             replica=replicated,
             replace=replace,
             again=again,
+            helpers=helpers,
         )
     transport = ZeroMQTransport(name, key, listen)
     assert transport.address is not None
@@ -235,6 +238,7 @@ def serve(
         key=signing_key(key),
         engines=engines(signing_key(key)),
         budget=budget,
+        helpers=helpers,
     )
     transport.claimed = runtime.claim
     if replicated:
@@ -255,9 +259,10 @@ def join_fabric(
     again: bool = False,
     on_failures: OnFailures = lambda report: None,
     succession: Succession | None = None,
+    helpers: Sequence[str] = (),
 ) -> Runtime:
-    """Start a node and join the fabric of the broker at `address`. `replace`, `again`: see
-    `serve`."""
+    """Start a node and join the fabric of the broker at `address`. `replace`, `again`, `helpers`:
+    see `serve`."""
     warm_up()  # before the name is claimed: until this node joins, another may get it
     again = again or (succession is not None and bool(succession.before.reason))
     hello = probe(_answering(address, key), key, PATIENCE, Claim(name, replace, again))
@@ -283,6 +288,7 @@ def join_fabric(
         engines=engines(signing_key(key)),
         on_failures=on_failures,
         succession=succession,
+        helpers=helpers,
     )
     transport.claimed = runtime.claim
     try:

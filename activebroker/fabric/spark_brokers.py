@@ -2,7 +2,8 @@
 
 Each broker is the one task of a job, which runs as long as the broker does. When its task, executor
 or Java process is lost, the job is run again, and the broker comes back under its name. Filters
-that were there go on at another place meanwhile, as with any broker.
+that were there go on at another place meanwhile, as with any broker. The brokers of one place
+are each other's helpers: they share the work of a filter (`runtime.spreading`).
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import astuple, dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
@@ -38,7 +39,8 @@ log = logging.getLogger(__name__)
 START = 60.0  # seconds for Spark to start a task, and for its broker to join
 LOOK_UP = 0.1  # seconds, at most, until a broker sees that it has to end
 STOP = 5.0  # seconds for a broker to end by itself
-FIRST_WAIT, LONGEST_WAIT = 0.1, 5.0  # seconds between jobs that fail; each is twice the one before
+# Seconds between the starts of jobs that fail; each is twice the one before.
+FIRST_WAIT, LONGEST_WAIT = 0.1, 5.0
 LASTING = 60.0  # seconds after which a job that fails is none of these
 
 
@@ -52,6 +54,7 @@ class Invitation:
     name: str
     address: str
     key: str = field(repr=False)
+    helpers: tuple[str, ...]  # the other brokers of its place
 
 
 class Joined(Protocol):
@@ -87,8 +90,13 @@ class SparkPlaces:
         if address is None or key is None:
             return None  # an embedded fabric
 
-        def invite() -> Invitation:
-            return Invitation(f"{self._joined.node}-spark-{next(self._names)}", address, key)
+        def invite() -> list[Invitation]:
+            names = [f"{self._joined.node}-spark-{next(self._names)}" for _ in range(place.tasks)]
+            # Each asks the one after it first, so that small pieces of work go to all in turn.
+            return [
+                Invitation(name, address, key, (*names[at + 1 :], *names[:at]))
+                for at, name in enumerate(names)
+            ]
 
         with self._lock:
             if self._closed:
@@ -106,7 +114,9 @@ class SparkPlaces:
 class _Place:
     """The brokers of a place, which are started for its first filter."""
 
-    def __init__(self, place: SparkPlace, invite: Callable[[], Invitation], joined: Joined) -> None:
+    def __init__(
+        self, place: SparkPlace, invite: Callable[[], list[Invitation]], joined: Joined
+    ) -> None:
         self._place = place
         self._invite = invite
         self._joined = joined
@@ -155,7 +165,7 @@ class _Place:
             if spark is None or not is_alive(spark):
                 spark = session()
             _check(spark, self._place.tasks)
-            started = [_Broker(self._invite(), spark) for _ in range(self._place.tasks)]
+            started = [_Broker(each, spark) for each in self._invite()]
             until = time.monotonic() + START
             for each in started:
                 while not self._joined.is_member(each.name):
@@ -255,7 +265,7 @@ class _Broker:
                 return
             wait = FIRST_WAIT if time.monotonic() - began > LASTING else min(2 * wait, LONGEST_WAIT)
             log.warning("broker %r on Spark has ended, and is started again: %s", self.name, error)
-            if self.closing.wait(wait):
+            if self.closing.wait(max(FIRST_WAIT, began + wait - time.monotonic())):
                 return
 
     def _run(self) -> ActiveBrokerError | None:
@@ -292,12 +302,12 @@ def _host(invitation: Broadcast[Invitation], again: bool) -> ActiveBrokerError |
     """In a task: run a broker until it is asked to leave; or return why it is in no fabric."""
     from pyspark import TaskContext
 
-    name, address, key = (getattr(invitation.value, each) for each in ("name", "address", "key"))
+    name, address, key, helpers = astuple(invitation.value)
     listen = f"tcp://{local_host(address)}:*"
     context = TaskContext.get()
     again = again or (context is not None and context.attemptNumber() > 0)
     try:
-        node = serve(name, listen, key, join_address=address, again=again)
+        node = serve(name, listen, key, join_address=address, again=again, helpers=helpers)
     except ActiveBrokerError as error:
         return error
     parent = os.getppid()

@@ -8,6 +8,9 @@ from typing import Any
 from activebroker.events import Event
 from activebroker.filters.keyed import KeyedFilter, Stream
 
+# The attributes of an instance, or the bytes of its own `snapshot`.
+State = dict[str, Any] | bytes | None
+
 
 class Asleep:
     """The state of a key whose instance has not been needed since it came here; in its place."""
@@ -19,7 +22,7 @@ class Asleep:
 
     def __init__(self, stream: Stream, key: Hashable, number: int, last: Any) -> None:
         self.key = key
-        self.state: dict[str, Any] | bytes | None = None
+        self.state: State = None
         self._keyed_stream = stream
         self._keyed_number = number
         self._keyed_last = last

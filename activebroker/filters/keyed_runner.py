@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Self
 
 from activebroker.core.errors import InvalidFilter, LateEvent
 from activebroker.events import Batch, Event, sketch
@@ -13,7 +13,7 @@ from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.keyed_stream import KeyedStream
 from activebroker.filters.keys import Keys
 from activebroker.filters.payload import Envelope, Payload
-from activebroker.filters.runner import SHARED, Failure, FilterRunner, RunResult
+from activebroker.filters.runner import Failure, FilterRunner, RunResult
 
 SAMPLES = 10  # late events of a run of which more is told than that there were some
 
@@ -34,6 +34,13 @@ class KeyedRunner(FilterRunner):
         self._keys = Keys(self._cls, payload.input, self._make)
         self._streams: dict[str, KeyedStream] = {}
         self._result = RunResult()  # of the run under way
+
+    @classmethod
+    def of(cls, payload: Payload, envelope: Envelope, channel: str) -> Self:
+        stop = envelope.on_error == "stop"
+        return cls(
+            payload, channel=channel, name=envelope.name, shared=envelope.shared, stop_on_error=stop
+        )
 
     def run(self, items: Sequence[Batch | str]) -> RunResult:
         result = super().run(items)
@@ -132,7 +139,7 @@ class KeyedRunner(FilterRunner):
         self._keys.anew()
 
     def _stream(self, name: str) -> KeyedStream:
-        name = SHARED if self._shared else name
+        name = self._name_of(name)
         if (stream := self._streams.get(name)) is None:
             stream = self._streams[name] = self._new_stream(name)
         return stream
@@ -175,21 +182,5 @@ def make_runner(payload: Payload, envelope: Envelope, channel: str) -> FilterRun
     """What runs a filter in this process."""
     if payload.parents:
         return JoinRunner(payload, envelope, channel)
-    stop = envelope.on_error == "stop"
-    if issubclass(payload.cls, KeyedFilter):
-        return KeyedRunner(
-            payload,
-            channel=channel,
-            name=envelope.name,
-            shared=envelope.shared,
-            stop_on_error=stop,
-        )
-    return FilterRunner(
-        payload,
-        channel=channel,
-        name=envelope.name,
-        shared=envelope.shared,
-        stop_on_error=stop,
-        only_looks=envelope.only_looks,
-        reads=envelope.reads,
-    )
+    keyed = issubclass(payload.cls, KeyedFilter)
+    return (KeyedRunner if keyed else FilterRunner).of(payload, envelope, channel)

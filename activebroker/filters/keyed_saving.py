@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from activebroker.core.errors import FilterNotPicklable
-from activebroker.filters.asleep import Each
+from activebroker.filters.asleep import Each, State
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.keys import Keys
 from activebroker.filters.shipping import dumps, loads
@@ -22,9 +22,8 @@ from activebroker.filters.shipping import dumps, loads
 ROOM = 1000  # keys that parts may hold above what there are twice
 MOST = 64  # parts
 
-# A key as plain data, its number, the newest time of its events, its timers, and its state: the
-# attributes of the instance, or the bytes of its own `snapshot`.
-Row = tuple[Any, int, Any, dict[Any, int] | None, dict[str, Any] | bytes | None]
+# A key as plain data, its number, the newest time of its events, its timers, and its state.
+Row = tuple[Any, int, Any, dict[Any, int] | None, State]
 
 _decoder = msgspec.msgpack.Decoder(list[bytes])
 
@@ -78,6 +77,14 @@ class Saves:
         self._parts, self._held = parts, held
         return loads(header), sorted(found.items(), key=lambda each: each[1][1])
 
+    def pack(self, some: list[Each]) -> bytes:
+        """The states of some keys, apart from any snapshot. Raises whatever pickling raises."""
+        return dumps((self._keys.plain(each.key for each in some), list(map(self._state, some))))
+
+    def unpack(self, packed: bytes) -> dict[Hashable, State]:
+        keys, states = loads(packed)
+        return dict(zip(self._keys.meant(keys), states, strict=True))
+
     def _part(self, gone: Iterable[Hashable], changed: list[Each]) -> bytes:
         gone = self._keys.plain(gone)
         keys = self._keys.plain(each.key for each in changed)
@@ -98,12 +105,12 @@ class Saves:
                 "Let the method key return plain values."
             ) from error
 
-    def _state(self, each: Each) -> dict[str, Any] | bytes | None:
+    def _state(self, each: Each) -> State:
         if not isinstance(each, KeyedFilter):
             return each.state
         return each._state() if self._by_itself else each.snapshot()
 
-    def _picklable(self, each: Each) -> dict[str, Any] | bytes | None:
+    def _picklable(self, each: Each) -> State:
         """The state of an instance that may hold what cannot be pickled."""
         if not isinstance(each, KeyedFilter) or not self._by_itself:
             return self._state(each)
@@ -117,5 +124,5 @@ class Saves:
         return each.snapshot()
 
 
-def _row(key: Any, each: Each, state: dict[str, Any] | bytes | None) -> Row:
+def _row(key: Any, each: Each, state: State) -> Row:
     return key, each._keyed_number, each._keyed_last, each._keyed_timers, state

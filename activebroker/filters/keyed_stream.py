@@ -7,14 +7,14 @@ the whole: what becomes of a key depends on its own events and on the clock at e
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime, timedelta
 from typing import Any
 
 from activebroker.core.errors import InvalidFilter, TooManyKeys
 from activebroker.events import Event
-from activebroker.filters.asleep import Asleep, Each
+from activebroker.filters.asleep import Asleep, Each, State
 from activebroker.filters.filter import refuse_unrun
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.keyed_saving import Saves
@@ -335,6 +335,23 @@ class KeyedStream:
         except BaseException as error:  # noqa: BLE001 - user code
             del self.forwarded[kept:]
             self.fail(error, None)
+
+    # -- portions, where nothing depends on a clock ----------------------------------------------
+
+    def lend(self, keys: Iterable[Hashable]) -> bytes:
+        """Copies of the states of those keys that have one. Raises whatever pickling raises."""
+        return self._saves.pack([self.instances[key] for key in keys if key in self.instances])
+
+    def read(self, lent: bytes) -> dict[Hashable, State]:
+        """What `lend` has returned, by key."""
+        return self._saves.unpack(lent)
+
+    def take_over(self, key: Hashable, state: State) -> None:
+        """Let a key go on with this state."""
+        known = self.instances.get(key)
+        number = self._next() if known is None else known._keyed_number
+        each = self.instances[key] = Asleep(self, key, number, None)
+        each.state, each._keyed_changed = state, True
 
     # -- moves and checkpoints -----------------------------------------------------------------
 

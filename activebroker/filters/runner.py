@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, make_dataclass
 from functools import lru_cache, partial
 from itertools import groupby
-from typing import Any, Protocol
+from typing import Any, Protocol, Self
 
 import msgspec
 import numpy as np
@@ -77,6 +77,14 @@ class RunResult:
     update: Update | None = None  # of shared objects
     base: bytes | None = None  # of shared objects, if their home has asked for it
 
+    def extend(self, later: RunResult) -> None:
+        """Add what came of the run after this one."""
+        self.batches += later.batches
+        self.failures += later.failures
+        self.late += later.late
+        self.late_samples += later.late_samples
+        self.stopped, self.keys = later.stopped, later.keys
+
 
 class Runner(Protocol):
     """What runs a stage's filter; never called by two threads at once."""
@@ -120,6 +128,19 @@ class FilterRunner:
         # A mutable content may have been changed in place: then identity proves nothing.
         self._immutable = _is_frozen(payload.input.cls)
         self._instances: dict[str, FIFOFilter] = {}
+
+    @classmethod
+    def of(cls, payload: Payload, envelope: Envelope, channel: str) -> Self:
+        """A runner of the filter as its envelope describes it."""
+        return cls(
+            payload,
+            channel=channel,
+            name=envelope.name,
+            shared=envelope.shared,
+            stop_on_error=envelope.on_error == "stop",
+            only_looks=envelope.only_looks,
+            reads=envelope.reads,
+        )
 
     def run(self, items: Sequence[Batch | str]) -> RunResult:
         """Take items in order: a batch, or the name of a supplier whose stream has ended."""
@@ -318,8 +339,12 @@ class FilterRunner:
         self._payload, self._only_looks = payload, envelope.only_looks
         self._reads = envelope.reads
 
+    def _name_of(self, supplier: str) -> str:
+        """The name of the stream that a supplier's events belong to."""
+        return SHARED if self._shared else supplier
+
     def _instance(self, supplier: str, result: RunResult) -> FIFOFilter:
-        key = SHARED if self._shared else supplier
+        key = self._name_of(supplier)
         if (instance := self._instances.get(key)) is None:
             instance = self._instances[key] = self._payload.make()
             self._hook(instance, instance.on_start, supplier, result)

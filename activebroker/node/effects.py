@@ -19,6 +19,7 @@ from activebroker.matching import Chunk
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.frame import Buffers
 from activebroker.protocol.messages import FailuresReported
+from activebroker.protocol.portions import Help
 from activebroker.protocol.sharing import FromHome
 from activebroker.protocol.specs import Offset, Offsets, Since, StageSpec
 from derivation.protocol import State
@@ -231,6 +232,15 @@ class ReadAhead(Struct, frozen=True):
     state: dict[str, State] = field(default_factory=dict)
 
 
+class GiveHelp(Struct, frozen=True):
+    """Do what another broker asks of this one as its helper; `HelpGiven` answers."""
+
+    caller: str
+    incarnation: int  # of the caller
+    call: int
+    body: Help
+
+
 class UnloadStage(Struct, frozen=True):
     stage: int
 
@@ -284,6 +294,7 @@ Effect = (
     | ReadBlock
     | DropBlocks
     | ReadAhead
+    | GiveHelp
     | UnloadStage
     | LeaveFabric
     | ShowFailures

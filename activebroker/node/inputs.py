@@ -11,11 +11,14 @@ from typing import Any
 
 from msgspec import Struct, field
 
+from activebroker.core.errors import ActiveBrokerError
 from activebroker.events import Batch
 from activebroker.filters import Failure, RunResult
 from activebroker.matching import Chunk
+from activebroker.node.effects import GiveHelp
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.messages import CallBody
+from activebroker.protocol.portions import PortionRun
 from activebroker.protocol.specs import Offsets
 from derivation.protocol import Error, State
 
@@ -77,11 +80,13 @@ class BatchConsumed(Struct, frozen=True):
 
 
 class RequestMade(Struct, frozen=True):
-    """The user asked the directory for something; `Reply` with the same id answers."""
+    """The user asked the directory for something, or a filter its helper; `Reply` with the same id
+    answers."""
 
     id: int
     body: CallBody
     patience: float  # seconds
+    helper: str = ""  # that is asked in place of the directory
 
 
 class SyncAsked(Struct, frozen=True):
@@ -197,6 +202,12 @@ class StageChanged(Struct, frozen=True):
     blocks: dict[str, bytes] = field(default_factory=dict)  # those that are new
 
 
+class HelpGiven(Struct, frozen=True):
+    asked: GiveHelp
+    result: PortionRun | None = None
+    error: ActiveBrokerError | None = None
+
+
 class TimerFired(Struct, frozen=True):
     key: str
 
@@ -225,5 +236,6 @@ Input = (
     | BlockRead
     | StateFailed
     | StageChanged
+    | HelpGiven
     | TimerFired
 )

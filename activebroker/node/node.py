@@ -42,6 +42,7 @@ from activebroker.node.effects import (
     CancelTimer,
     Effect,
     ForgetPeer,
+    GiveHelp,
     Legacy,
     Reply,
     SetTimer,
@@ -53,6 +54,7 @@ from activebroker.node.inputs import (
     BlockRead,
     BlockStored,
     FrameArrived,
+    HelpGiven,
     InletClosed,
     InletOpened,
     Input,
@@ -98,7 +100,6 @@ from activebroker.protocol.messages import (
     Answer,
     Body,
     Call,
-    CallBody,
     CheckpointStored,
     ExpectFlow,
     Expelled,
@@ -109,7 +110,8 @@ from activebroker.protocol.messages import (
     News,
 )
 from activebroker.protocol.orders import Order
-from activebroker.protocol.requests import Join
+from activebroker.protocol.portions import Help
+from activebroker.protocol.requests import ChangeRequest, Join, Question
 from activebroker.protocol.routing import ClientsChanged, ToRouter
 from activebroker.protocol.sharing import FromHome
 from activebroker.protocol.specs import UNPLACED, Member
@@ -206,6 +208,8 @@ class Node:
                 self.stages.keeping.read(input)
             case RequestMade():
                 self._request(input)
+            case HelpGiven(asked, result, error):
+                self.calls.answer(asked.caller, asked.incarnation, asked.call, result, error)
             case SyncAsked(id, outlet):
                 self.outlets.sync(id, outlet)
             case InletOpened():
@@ -297,6 +301,10 @@ class Node:
             case BlocksHeld():
                 self.stages.keeping.confirmed(body)
             case Call(call_id, request):
+                if isinstance(request, Help):
+                    caller = self.peers.incarnation(source)
+                    self._context.effects.append(GiveHelp(source, caller, call_id, request))
+                    return
                 answer = self.calls.answerer(source, call_id)
                 try:
                     self._serve(request, answer)
@@ -410,10 +418,13 @@ class Node:
 
         if self.orphaned:
             done(None, Unreachable(self.orphaned))
+        elif request.helper and not self.peers.is_there(request.helper):
+            done(None, Unreachable(f"{request.helper!r} is not in the fabric."))
         else:
-            self.calls.call(self._context.directory, request.body, request.patience, done)
+            to = request.helper or self._context.directory
+            self.calls.call(to, request.body, request.patience, done)
 
-    def _serve(self, body: CallBody, done: Done) -> None:
+    def _serve(self, body: Question | ChangeRequest | Order, done: Done) -> None:
         """Carry out a call: an order here, other calls at the directory."""
         if isinstance(body, Order):
             self.orders.carry_out(body, done)

@@ -42,6 +42,7 @@ from activebroker.protocol.orders import (
     SendMarks,
     SetPredicate,
 )
+from activebroker.protocol.portions import Help, PortionRun, RunPortion
 from activebroker.protocol.requests import (
     ChangeRequest,
     Derive,
@@ -91,7 +92,7 @@ class Answer(Message, frozen=True):
     error: Error | None = None
 
 
-CallBody = Question | ChangeRequest | Order
+CallBody = Question | ChangeRequest | Order | Help
 
 # The types of the answers that nodes work with; the others are for users.
 ANSWERS: dict[type[Message], Any] = {
@@ -114,6 +115,7 @@ ANSWERS: dict[type[Message], Any] = {
     ReportNode: NodeStatus,
     ReadShared: tuple[bytes | None, list[bytes]],
     ReportStory: dict[str, Any],
+    RunPortion: PortionRun,
 }
 
 

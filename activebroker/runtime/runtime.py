@@ -11,7 +11,8 @@ import threading
 import time
 import weakref
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Any, assert_never
 
@@ -40,6 +41,7 @@ from activebroker.node.effects import (
     EndSubscription,
     EndSupplier,
     ForgetPeer,
+    GiveHelp,
     Knock,
     LeaveFabric,
     Legacy,
@@ -77,13 +79,16 @@ from activebroker.node.inputs import (
 from activebroker.node.node import Node
 from activebroker.node.registrar.node import ReplicatedNode
 from activebroker.protocol.messages import CallBody, FailuresReported
+from activebroker.protocol.portions import Help
 from activebroker.protocol.requests import ClaimName, Unsubscribe
 from activebroker.protocol.specs import REGISTRAR, Member, Offsets
 from activebroker.runtime.draining import drained, progress
+from activebroker.runtime.helping import Helping
 from activebroker.runtime.pool import POOL
 from activebroker.runtime.publishing import PublishBuffer
 from activebroker.runtime.queue import EventQueue
 from activebroker.runtime.replies import Replies
+from activebroker.runtime.spreading import Crew
 from activebroker.runtime.subscriptions import Subscriptions
 from activebroker.runtime.supplies import Supplies
 from activebroker.runtime.timers import Timers
@@ -116,7 +121,7 @@ class Runtime:
     `directory` is the name of the node with the directory, None if it is this one. If it is the
     registrar, `contact` is a member that knows where that is; None founds it here. With a
     `succession`, the node departs when the directory is lost, and leaves buffers and queues as they
-    are.
+    are. `helpers` are the brokers that share the work of filters with this one.
 
     A bad message from a peer ends the peer's connection, and an effect that cannot be carried out
     ends its subscription or filter. Anything else that goes wrong ends the node at once: it logs
@@ -136,6 +141,7 @@ class Runtime:
         on_failures: Callable[[FailuresReported], None] = lambda report: None,
         budget: Budget = Budget(),  # noqa: B008 - a frozen value
         succession: Succession | None = None,
+        helpers: Sequence[str] = (),
     ) -> None:
         warm_up()
         self.name = member.name
@@ -168,6 +174,10 @@ class Runtime:
         self._timers = Timers()
         self._subscriptions = Subscriptions(self.registry, self._timers)
         self._complaints = Complaints(log)
+        self._helping = Helping(helpers, key, self.registry, self.post)
+        if helpers:
+            crew = Crew(helpers, self.member, self._ask_helper, self.registry)
+            engines = {**engines, "python": crew.runner}
         self._thread = threading.Thread(target=self._run, name=f"node {self.name}", daemon=True)
         try:
             self._workers = Workers(key, engines, self.registry, self.post)
@@ -220,18 +230,27 @@ class Runtime:
     def _wait_for_reply(
         self, ask: Callable[[int], Input], patience: float, late: str, grace: float = 0.0
     ) -> Any:
-        request_id, future = self._replies.expect()
-        # The node's thread accesses these two in the opposite order, so that one of the threads
-        # sees what the other did.
-        if self._stopping or self._ended is not None:
-            self._replies.forget(request_id)
-            raise self._why_ended()
-        self.post(ask(request_id))
+        request_id, future = self._ask(ask)
         concurrent.futures.wait([future], patience + grace)
         if future.done():
             return future.result()
         self._replies.forget(request_id)
         raise DeadlineExceeded(f"{late} within {patience:g} s.")
+
+    def _ask(self, ask: Callable[[int], Input]) -> tuple[int, Future[Any]]:
+        request_id, future = self._replies.expect()
+        # The node's thread accesses these two in the opposite order, so that one of the threads
+        # sees what the other did.
+        if self._stopping or self._ended is not None:
+            self._replies.forget(request_id)
+            future = Future()
+            future.set_exception(self._why_ended())
+        else:
+            self.post(ask(request_id))
+        return request_id, future
+
+    def _ask_helper(self, helper: str, body: Help, patience: float) -> Future[Any]:
+        return self._ask(lambda id: RequestMade(id, body, patience, helper))[1]
 
     def sync(self, buffer: PublishBuffer, patience: float) -> None:
         """Wait until all that the node has taken from a buffer is acknowledged. Raises as `request`
@@ -345,8 +364,8 @@ class Runtime:
 
     def _run(self) -> None:
         """Run the loop, then the parts of the end, each even if an earlier one fails."""
-        parts = (self._loop, self._end_users, self._workers.close, self.transport.close)
-        for part in (*parts, self._succeed):
+        closing = (self._workers.close, self._helping.close, self.transport.close)
+        for part in (self._loop, self._end_users, *closing, self._succeed):
             try:
                 part()
             except BaseException as failure:
@@ -470,6 +489,8 @@ class Runtime:
                 self._workers.store(effect)
             case ReadAhead():
                 self._workers.read_ahead(effect)
+            case GiveHelp():
+                self._helping.give(effect)
             case Depart(legacy):
                 self._departed = legacy
             case ResumeOutlet(outlet):
@@ -493,6 +514,7 @@ class Runtime:
                 self._on_failures(report)
             case ForgetPeer(peer):
                 self.transport.forget(peer)
+                self._helping.lost(peer)
             case Knock(peer, address):
                 self.transport.knock(peer, address)
             case DrainSupplier():

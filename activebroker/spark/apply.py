@@ -20,6 +20,7 @@ from activebroker.filters import (
     analyse,
     pack,
 )
+from activebroker.filters.portions import remembers
 from activebroker.spark.executors import check
 from activebroker.spark.frame import (
     Frame,
@@ -34,7 +35,6 @@ from activebroker.spark.frame import (
     required,
 )
 from activebroker.spark.keyed import apply_keyed
-from activebroker.spark.runner import remembers
 from activebroker.spark.session import require_extra
 from activebroker.spark.streams import KEY, SKIP, Task, skips
 from activebroker.spark.words import Words

@@ -21,14 +21,13 @@ from activebroker.filters import (
     SHARED,
     Envelope,
     Failure,
-    FIFOFilter,
     FilterRunner,
-    KeyedFilter,
     Payload,
     RunResult,
     make_runner,
 )
-from activebroker.filters.intercepts import INTERCEPTS, Interception
+from activebroker.filters.intercepts import Interception
+from activebroker.filters.portions import remembers
 from activebroker.matching import Interest
 from activebroker.spark.executors import check
 from activebroker.spark.gateway import ended, is_alive, is_remote
@@ -56,7 +55,6 @@ ALONE = 60.0  # seconds that a job waits for others that are run again
 TRIGGER = "spark.activebroker.trigger"  # a session's setting: the time between the starts of jobs
 LONGEST = 5.0  # seconds of it; closing a fabric waits only twice as long for events
 _again = threading.Lock()
-_HOOKS = ("on_start", "on_end", "on_idle", *INTERCEPTS)
 
 
 class SparkRunner:
@@ -97,7 +95,7 @@ class SparkRunner:
                 self._run(batches, result)
                 batches = []
                 if not result.stopped and item in self._states:
-                    _extend(result, self._here([item]).run([item]))
+                    result.extend(self._here([item]).run([item]))
                     del self._states[item]
         self._run(batches, result)
         return result
@@ -294,14 +292,6 @@ def _parallelism(spark: SparkSession) -> int:
     return int(spark.sparkContext.defaultParallelism)
 
 
-def _extend(result: RunResult, more: RunResult) -> None:
-    result.batches += more.batches
-    result.failures += more.failures
-    result.late += more.late
-    result.late_samples += more.late_samples
-    result.stopped = more.stopped
-
-
 def _column(envelope: Envelope, input: EventType) -> Column | None:
     from pyspark.sql import functions
 
@@ -319,11 +309,3 @@ def _struct(schema: pa.Schema) -> Any:
     from pyspark.sql.pandas.types import from_arrow_schema
 
     return from_arrow_schema(schema, prefer_timestamp_ntz=True)
-
-
-def remembers(cls: type[FIFOFilter], envelope: Envelope) -> bool:
-    """Whether a stream of this filter needs one instance from its start to its end."""
-    hooks = {hook for hook in _HOOKS if getattr(cls, hook) is not getattr(FIFOFilter, hook)}
-    if envelope.shared or issubclass(cls, KeyedFilter) or hooks - {"on_start"}:
-        return True
-    return (envelope.stateful or bool(hooks)) and not cls.stateless

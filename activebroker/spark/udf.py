@@ -10,9 +10,9 @@ import pyarrow as pa
 from activebroker.core.errors import InvalidFilter
 from activebroker.events import EventType
 from activebroker.filters import FilterSpec, analyse, pack
+from activebroker.filters.portions import remembers
 from activebroker.spark.executors import check
 from activebroker.spark.gateway import find
-from activebroker.spark.runner import remembers
 from activebroker.spark.session import require_extra
 from activebroker.spark.streams import KEY, Task, alone, skips
 

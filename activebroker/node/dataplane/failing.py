@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from activebroker.core.errors import flatten
+from activebroker.core.errors import ActiveBrokerError, flatten
 from activebroker.filters import Failure, RunResult
 from activebroker.node.dataplane.stage import Stage
 from activebroker.node.effects import (
@@ -12,6 +12,7 @@ from activebroker.node.effects import (
     ChangeFilter,
     Deliver,
     Effect,
+    GiveHelp,
     LoadStage,
     ReadLog,
     RestoreStage,
@@ -20,6 +21,7 @@ from activebroker.node.effects import (
     SwitchSubscription,
 )
 from activebroker.node.inputs import (
+    HelpGiven,
     InletClosed,
     Input,
     LogAppended,
@@ -36,7 +38,7 @@ def instead(
     effect: Effect, stages: Mapping[int, Stage], error: Exception
 ) -> Sequence[Input] | None:
     """The inputs for the node instead of the effect's own answer; None if the effect was not for
-    one stage or subscription.
+    one stage, subscription or call.
 
     A stage whose work fails stops, and its subscribers get the error.
     """
@@ -60,6 +62,8 @@ def instead(
             return [failed, StateSnapshotted(stage, {})]
         case ChangeFilter(stage):
             return [StageChanged(stage, {}, text)]
+        case GiveHelp():
+            return [HelpGiven(effect, error=ActiveBrokerError(text))]
     return None
 
 

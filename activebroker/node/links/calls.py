@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -47,15 +48,16 @@ class Calls:
         self._context.send(to, Call(call_id, body), ())
 
     def answerer(self, caller: str, call_id: int) -> OnAnswer:
-        """A function that sends the answer to a call, unless the caller is gone by then."""
-        asked = self._peers.incarnation(caller)
+        """A function that sends the answer to a call."""
+        return partial(self.answer, caller, self._peers.incarnation(caller), call_id)
 
-        def answer(result: Any, error: ActiveBrokerError | None) -> None:
-            if self._peers.incarnation(caller) == asked:
-                flat = errors.flatten(error) if error else None
-                self._context.send(caller, Answer(call_id, result, flat), ())
-
-        return answer
+    def answer(
+        self, caller: str, incarnation: int, call: int, result: Any, error: ActiveBrokerError | None
+    ) -> None:
+        """Send the answer to a call, unless the process that made it is gone."""
+        if self._peers.incarnation(caller) == incarnation:
+            flat = errors.flatten(error) if error else None
+            self._context.send(caller, Answer(call, result, flat), ())
 
     def answered(
         self, source: str, call_id: int, result: Any, error: tuple[str, str] | None

@@ -76,6 +76,10 @@ class Peers:
     def was_lost(self, member: Member) -> bool:
         return (member.name, member.incarnation) in self._gone
 
+    def is_there(self, name: str) -> bool:
+        """Whether a member has this name, and has not been lost."""
+        return name in self.members and not self.was_lost(self.members[name])
+
     def is_stale(self, frame: Frame) -> bool:
         """Whether the frame, with its acknowledgement, is for an earlier process of our name."""
         return frame.to not in (0, self.me.incarnation)

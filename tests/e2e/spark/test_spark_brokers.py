@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -89,6 +90,18 @@ STARTING = PATIENCE + START
 OURS = "place = SparkPlace()"
 OWN = "place = SparkPlace(own({master!r}))"
 COUNTED = "counted = trades.derive(Count, at=place, name='counted')"
+SPREAD = """
+import os, time
+
+class Where(ab.{base}):
+    output, stateless, key = Counted, True, "name"
+
+    def enqueue(self, event):
+        time.sleep(0.001)
+        super().enqueue(event.replace(Counted(event.content.price, os.getpid())))
+
+trades.derive(Where, at=SparkPlace(tasks=2), name="counted")
+"""
 
 
 @dataclass(frozen=True)
@@ -293,6 +306,25 @@ def test_moves_to_and_from_spark(stage: Stage) -> None:
     stage.check(feeding.count)
     subscription.close()
     assert stage.log().count("WARNING") == 1 and "brokers take all 2 slots" in stage.log()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("base", ["FIFOFilter", "KeyedFilter"])
+def test_one_filter_is_spread_over_the_tasks_of_its_place(base: str, stage: Stage) -> None:
+    driver = stage.driver(SPREAD.format(base=base), "say()")
+    driver.line(STARTING)
+    pids = {host(port).pid for port in stage.brokers().values()}
+    assert len(pids) == 2
+    events = stage.fabric.channel("counted").subscribe(timeout=PATIENCE)
+    with events, stage.trades.supplier("NYSE") as supplier:
+
+        def spread() -> bool:
+            supplier.publish_batch([Trade(str(n % 5), float(n)) for n in range(100)])
+            found = [event.content for event in islice(events, 100)]
+            assert [each.price for each in found] == list(range(100))
+            return {each.count for each in found} == pids
+
+        until(spread)
 
 
 @pytest.mark.slow

@@ -34,6 +34,7 @@ from activebroker.node.effects import (
     EndSubscription,
     EndSupplier,
     ForgetPeer,
+    GiveHelp,
     Knock,
     LeaveFabric,
     LoadStage,
@@ -53,6 +54,7 @@ from activebroker.node.effects import (
     UnloadStage,
 )
 from activebroker.node.inputs import FrameArrived, InletClosed
+from activebroker.protocol.portions import EndHelp
 from activebroker.protocol.requests import ReportStatus
 from activebroker.runtime import Runtime
 from activebroker.runtime.workers import Workers
@@ -283,6 +285,7 @@ def test_for_each_effect_it_is_settled_what_its_failure_costs() -> None:
         ChangeFilter: ChangeFilter(1, None),  # type: ignore[arg-type]
         AppendLog: AppendLog(1, ()),
         ReadLog: ReadLog(1, 7, 0, 0, 0),
+        GiveHelp: GiveHelp("lead", 1, 1, EndHelp(1)),
     }
     for effect in stage.values():
         assert instead(effect, {}, Planted("planted"))

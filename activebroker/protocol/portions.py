@@ -1,0 +1,67 @@
+"""What a broker asks of its helpers, over which it spreads the work of a filter."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from activebroker.events import Batch, TypeDescription, TypeRegistry, describe, dump, load
+from activebroker.filters import Envelope, Failure
+from activebroker.protocol.specs import Count
+from derivation.protocol import Message
+
+
+class Batches(msgspec.Struct, frozen=True):
+    """Batches inside a message: of each its supplier, the index of its type, and its rows."""
+
+    types: list[TypeDescription]
+    rows: list[tuple[str, Count, bytes]]
+
+    @classmethod
+    def of(cls, batches: Sequence[Batch]) -> Batches:
+        types = {batch.type.fingerprint: batch.type for batch in batches}
+        index = {fingerprint: number for number, fingerprint in enumerate(types)}
+        return cls(
+            [describe(each) for each in types.values()],
+            [(each.supplier, index[each.type.fingerprint], bytes(*dump(each))) for each in batches],
+        )
+
+    def read(self, registry: TypeRegistry) -> list[Batch]:
+        """Raises ProtocolError or IndexError if they are malformed."""
+        types = [registry.resolve(each) for each in self.types]
+        return [load(types[index], supplier, [rows]) for supplier, index, rows in self.rows]
+
+
+class BeginHelp(Message, frozen=True):
+    """Load the filter of the caller's stage, in place of the one before."""
+
+    stage: int
+    channel: str
+    envelope: Envelope
+
+
+class RunPortion(Message, frozen=True):
+    """Run that filter on some events; a keyed one with these states. `PortionRun` answers."""
+
+    stage: int
+    batches: Batches
+    states: dict[str, bytes]
+
+
+class PortionRun(msgspec.Struct, frozen=True):
+    """An `Outcome` on the wire."""
+
+    batches: Batches
+    failures: list[Failure]
+    stopped: bool
+    keyed: bytes
+
+
+class EndHelp(Message, frozen=True):
+    """Drop that filter."""
+
+    stage: int
+
+
+Help = BeginHelp | RunPortion | EndHelp
