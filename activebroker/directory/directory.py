@@ -315,7 +315,7 @@ class Directory:
 
     def lost(self, node: str) -> None:
         """A member fell silent: all that it had is gone."""
-        self._wiring.pushdown.lost(node)
+        self._wiring.pushdown.lost(node, self._moves.coming_relays())
         self._membership.lost(node)
         self._sharing.review()
 

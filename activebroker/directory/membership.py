@@ -209,7 +209,7 @@ class Membership:
         comes again some seconds after that answer.
 
         A member that cannot be dialled, and has never been heard by the other, is expelled at once:
-        the other one has given it up. This holds for accuser and accused.
+        it had to dial, and has not. This holds for accuser and accused.
 
         This does not wait for changes, since they may wait for what cannot come.
         """

@@ -193,6 +193,14 @@ class Moves:
         self._wiring.greet(planned.pairs())
         yield from self._carry_out(planned)
 
+    def coming_relays(self) -> list[Relay]:
+        """The relays of the offloads whose sources have been asked to swap."""
+        return [
+            each.channel
+            for each in self._queue.planned.values()
+            if isinstance(each.channel, Relay) and each.machine.state is InitiatorState.SWAPPING
+        ]
+
     def _served(self, outlet: Outlet) -> list[Flow]:
         """The flows that can be handed over. Flows inside a node stay: they use no link."""
         return [f for f in self._graph.out_of(outlet.id) if f.crosses and not f.inlet.relays]

@@ -7,7 +7,7 @@ and a filter takes new parameters after them.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import reduce
 
 from activebroker.core.errors import DeadlineExceeded
@@ -56,14 +56,16 @@ class Pushdown:
         whole = yield from self._whole_after(channel)
         return later(whole, channel.root.repeated) if channel.sequenced else whole
 
-    def lost(self, node: str) -> None:
-        """The suppliers of a process hear of no further subscriber."""
+    def lost(self, node: str, coming: Sequence[Relay]) -> None:
+        """The suppliers of a process hear of no further subscriber. They may have handed some over
+        to the `coming` relays, which are not in the picture yet."""
         for root in self._graph.roots:
             suppliers = [each.supplier for each in root.outlets.values() if each.node == node]
             below = self._graph.below(root) if suppliers else ()
             served = frozenset(name for each in below for name in each.subscribers)
             for supplier in filter(None, suppliers):
-                relays = self._graph.relays_of(root, supplier)
+                its = (each for each in coming if each.root is root and each.supplier == supplier)
+                relays = (*self._graph.relays_of(root, supplier), *its)
                 inlets = (inlet for each in relays for inlet in each.wanting)
                 relayed = (each.subscriber for each in inlets if each.makes is None)
                 root.absent.setdefault(supplier, served.union(relayed))

@@ -75,10 +75,8 @@ class FailureDetector:
         member = peers.members.get(peer)
         if self._is_alone or peer == context.directory or member is None:
             return False
-        if peers.reached(peer) != member.incarnation:
-            if peers.gives_up(peer):
-                context.send(context.directory, PeerSuspected(peer, member.incarnation, False), ())
-            return False
+        if peers.reached(peer) != member.incarnation and not peers.awaits_flow(peer):
+            return False  # that process has had nothing from here, and misses nothing
         if peers.accuse(peer, context.now):
             heard = peers.incarnation(peer) != 0
             context.send(context.directory, PeerSuspected(peer, member.incarnation, heard), ())

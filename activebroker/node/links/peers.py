@@ -164,9 +164,9 @@ class Peers:
         link.accused_at = now
         return True
 
-    def gives_up(self, peer: str) -> bool:
-        """Whether a peer that we drop waits for a flow from us and cannot know that it will not
-        come: the peer had to dial us, and never did."""
+    def awaits_flow(self, peer: str) -> bool:
+        """Whether a peer that was never heard waits for a flow from here. If we dropped the link,
+        the peer could not know that the flow will not come."""
         link = self.links[peer]
         waiting = (body for body, _ in link.unacknowledged_bodies())
         return not link.peer_incarnation and any(isinstance(each, FlowOpened) for each in waiting)

@@ -45,8 +45,8 @@ def test_who_gave_up_for_it_never_heard_the_directory_takes_no_orders() -> None:
 @pytest.mark.parametrize("address", [None, "tcp://late:1"])
 @pytest.mark.parametrize("waits", ["for a flow", "for nothing of ours", "for nothing"])
 def test_who_never_dials_for_what_is_given_up_has_to_go(address: str | None, waits: str) -> None:
-    """It would wait for that for good: it cannot know. Others are accused as long as they are
-    silent."""
+    """It would wait for that for good: it cannot know. Its link stays until the directory has
+    decided, since it may be this node that is cut off."""
     here = Node(Member("here", "here", True, 1), "hub", TypeRegistry())
     late = Member("late", address, False, 3)
     here.peers.members |= {"hub": Member("hub", "hub", True, 0), "late": late}
@@ -66,7 +66,7 @@ def test_who_never_dials_for_what_is_given_up_has_to_go(address: str | None, wai
     told = [decode(head).body for each in sent for head, _ in each.frames]
     accused = PeerSuspected("late", 3, heard=False)
     assert (accused in told) is (waits == "for a flow" or address is not None)
-    assert ("late" in here.peers.links) is (address is not None)
+    assert ("late" in here.peers.links) is (accused in told)
 
 
 def test_who_is_asked_to_leave_lets_its_process_do_so() -> None:
