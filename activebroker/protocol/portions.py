@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
@@ -10,6 +10,8 @@ from activebroker.events import Batch, TypeDescription, TypeRegistry, describe, 
 from activebroker.filters import Envelope, Failure
 from activebroker.protocol.specs import Count
 from derivation.protocol import Message
+
+MOST_BYTES = 256 << 20  # of a portion, and of what comes of it: other messages wait meanwhile
 
 
 class Batches(msgspec.Struct, frozen=True):
@@ -65,3 +67,8 @@ class EndHelp(Message, frozen=True):
 
 
 Help = BeginHelp | RunPortion | EndHelp
+
+
+def fits(batches: Iterable[Batch], pickles: Iterable[bytes]) -> bool:
+    """Whether these may go into one message."""
+    return sum(each.nbytes for each in batches) + sum(map(len, pickles)) <= MOST_BYTES

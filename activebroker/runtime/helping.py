@@ -11,7 +11,7 @@ from activebroker.filters import load
 from activebroker.filters.portions import ByKeys, ByRows, Portion, divisible
 from activebroker.node.effects import GiveHelp
 from activebroker.node.inputs import HelpGiven, Input
-from activebroker.protocol.portions import Batches, BeginHelp, EndHelp, PortionRun, RunPortion
+from activebroker.protocol.portions import Batches, BeginHelp, EndHelp, PortionRun, RunPortion, fits
 from activebroker.runtime.pool import POOL
 
 
@@ -104,6 +104,8 @@ class _Filter:
                     raise ProtocolError("Its filter has not been loaded.")
                 outcome = self._runner.run_portion(Portion(batches.read(self._registry), states))
                 result = outcome.result
+                if not fits(result.batches, [outcome.keyed]):
+                    raise InvalidFilter("What it has made of a portion is too large to be sent.")
                 forwarded = Batches.of(result.batches)
                 return PortionRun(forwarded, result.failures, result.stopped, outcome.keyed)
             case _:

@@ -16,12 +16,12 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Any
 
-from activebroker.core.errors import Closed, Unreachable
+from activebroker.core.errors import Closed, InvalidFilter, Unreachable
 from activebroker.events import Batch, TypeRegistry
 from activebroker.filters import Envelope, Payload, Runner, RunResult
 from activebroker.filters.portions import ByKeys, ByRows, Outcome, Portion, divisible
 from activebroker.node.executor import python_runner
-from activebroker.protocol.portions import Batches, BeginHelp, EndHelp, Help, RunPortion
+from activebroker.protocol.portions import Batches, BeginHelp, EndHelp, Help, RunPortion, fits
 from activebroker.protocol.specs import Member, StageSpec
 
 log = logging.getLogger(__name__)
@@ -134,6 +134,8 @@ class SpreadRunner:
             if (division := self._runner.divide(batches, 1 + len(helpers))) is None:
                 return None
             own, *others = division.portions
+            if not all(fits(each.batches, each.states.values()) for each in others):
+                raise InvalidFilter("Its events or states are too large to be sent along.")
             asked = [(h, p, self._ask(h, p)) for h, p in zip(helpers, others, strict=False)]
             outcomes = [self._runner.run_portion(own), *(self._outcome(*each) for each in asked)]
             return division.join(outcomes)

@@ -100,10 +100,16 @@ def served(hub: Node) -> dict[str, str | None]:
 
 
 def checkpointed(hub: Node, node: Node) -> Iterator[tuple[str, Offsets]]:
-    """The filters at a node, each with how far it has come, as the directory at `hub` knows it."""
+    """The filters at a node or on their way there, each with how far it has come, as the directory
+    at `hub` knows it."""
     assert hub.directory is not None
-    for name in dict.fromkeys(stage.spec.makes for stage in node.plane.stages.values()):
-        if (made := hub.directory.graph.made(name)) is not None:
+    graph = hub.directory.graph
+    names = [stage.spec.makes for stage in node.plane.stages.values()]
+    if hub.peers.incarnation(node.name) == node.peers.me.incarnation:
+        places = ((made, stage) for made in graph.all_made() for stage in made.stages.values())
+        names += [made.name for made, stage in places if stage.node == node.name]
+    for name in dict.fromkeys(names):
+        if (made := graph.made(name)) is not None:
             yield name, inputs_of(made)
 
 

@@ -17,6 +17,7 @@ from activebroker.core.errors import DeadlineExceeded, ProtocolError, Unreachabl
 from activebroker.events import EventType, TypeRegistry, encode
 from activebroker.filters import Envelope, FilterSpec, analyse, pack, unpack
 from activebroker.node.effects import GiveHelp
+from activebroker.protocol import portions
 from activebroker.protocol.portions import Batches, BeginHelp, EndHelp, Help, PortionRun, RunPortion
 from activebroker.protocol.specs import Member, StageSpec
 from activebroker.runtime import spreading
@@ -182,6 +183,15 @@ def test_a_helper_that_cannot_load_the_filter_is_asked_again_after_a_rest(
     bench.helpers["b"]._key = KEY
     bench.helpers["b"].lost("a")
     assert bench.run() == [("b", BeginHelp), *RUN]
+
+
+def test_what_is_too_large_to_be_sent_runs_here_from_then_on(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(portions, "MOST_BYTES", 100)
+    assert bench.run() == [*BEGIN, ("b", EndHelp), ("c", EndHelp)]
+    assert bench.run() == []
+    assert caplog.text.count("cannot be spread, and runs at one broker from now on") == 1
 
 
 def test_without_helpers_all_runs_here(bench: Bench) -> None:
