@@ -105,8 +105,8 @@ def checkpointed(hub: Node, node: Node) -> Iterator[tuple[str, Offsets]]:
     assert hub.directory is not None
     graph = hub.directory.graph
     names = [stage.spec.makes for stage in node.plane.stages.values()]
-    if hub.peers.incarnation(node.name) == node.peers.me.incarnation:
-        places = ((made, stage) for made in graph.all_made() for stage in made.stages.values())
+    places = ((made, stage) for made in graph.all_made() for stage in made.stages.values())
+    if is_member(hub, node.peers.me):
         names += [made.name for made, stage in places if stage.node == node.name]
     for name in dict.fromkeys(names):
         if (made := graph.made(name)) is not None:

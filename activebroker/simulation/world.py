@@ -69,6 +69,7 @@ class World(Surroundings):
         self._killers: dict[str, None] = {}  # channels whose filters have killed their hosts
         # How often a filter's process has crashed, by channel and by the inputs of its checkpoint.
         self.crashes: Counter[tuple[str, frozenset[tuple[str, Offset]]]] = Counter()
+        self._crashed: dict[Host, list[str]] = {}  # still members; for whom they have counted
         self._logs: dict[tuple[str, str], MemoryLog] = {}  # by host and path, whatever processes do
         self.network = Network(self, calm(options), self._arrive)  # calm until there are faults
         self._swapped: dict[tuple[str, int], None] = {}
@@ -183,9 +184,19 @@ class World(Surroundings):
 
     def crash(self, name: str) -> None:
         """A process dies, and none of its filters is the cause."""
-        for channel, inputs in checkpointed(self.directory, self.hosts[name].node):
-            self.crashes[channel, frozenset(inputs.items())] += 1
+        self._crashed[self.hosts[name]] = []
+        self._count_crashes()
         self.kill(name)
+
+    def _count_crashes(self) -> None:
+        """A crash counts for each filter that is placed there before the directory knows of it."""
+        for host, counted in list(self._crashed.items()):
+            for channel, inputs in checkpointed(self.directory, host.node):
+                if channel not in counted:
+                    counted.append(channel)
+                    self.crashes[channel, frozenset(inputs.items())] += 1
+            if not is_member(self.directory, host.member):
+                del self._crashed[host]
 
     def kill(self, name: str) -> None:
         """The process is gone. The directory alone may be told, before there is another one."""
@@ -382,6 +393,8 @@ class World(Surroundings):
             self.violations += [each for each in self.inspect(host) if each not in self.violations]
         if self.options.replicated:
             self._watch_registrar(host)
+        if self._crashed and host.name in self.hubs:
+            self._count_crashes()
         if host.joined and not host.expelled and is_orphan(host.node):
             self._expelled(host)
         now = machines(host.node)
