@@ -17,7 +17,8 @@ class SparkPlace:
 
     Each broker takes one of the application's slots (a core, unless `spark.task.cpus` says
     otherwise) for as long as the fabric of the program is open. Equal places are one place: filters
-    that go there take its brokers in turn.
+    that go there take its brokers in turn. The work of a filter that remembers nothing, or of a
+    keyed one without a clock, is spread over all of them where that is faster.
 
     `session` is the program's own session; without it, the active one, or else a small local one
     that ends with the program. `tasks` is the number of brokers.

@@ -194,6 +194,15 @@ def test_what_is_too_large_to_be_sent_runs_here_from_then_on(
     assert caplog.text.count("cannot be spread, and runs at one broker from now on") == 1
 
 
+def test_an_answer_that_is_too_large_is_made_here(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(spreading, "fits", lambda batches, pickles: True)
+    monkeypatch.setattr(portions, "MOST_BYTES", 100)
+    assert bench.run() == BEGIN + RUN
+    assert caplog.text.count("too large to be sent") == 2
+
+
 def test_without_helpers_all_runs_here(bench: Bench) -> None:
     bench.members.clear()
     assert bench.run() == []
