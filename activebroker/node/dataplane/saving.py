@@ -52,6 +52,7 @@ class Saving:
         self.blocks: tuple[str, ...] = ()  # of the last state, if that is large
         self.unheld = 0  # the `HoldBlocks` that the checkpoint under way waits for
         self._rarity = 1.0
+        self._took = 0.0  # seconds, of the last snapshot
         self._urged = self._outdated = False
         self._owed = 0  # checkpoints that have to be stored before the filter goes on
 
@@ -173,9 +174,11 @@ class Saving:
         self._urged = False
 
     def pace(self, seconds: float, divisible: bool) -> None:
-        """Set the time to the next checkpoint by what the last snapshot took. One that is
-        `divisible` is taken more often: that costs no more, and makes shorter pauses."""
-        self._rarity = OFTENEST if divisible else min(max(1.0, seconds / CHEAP), RAREST)
+        """Set the time to the next checkpoint by what snapshots take. One that is `divisible` is
+        taken more often: that costs no more, and makes shorter pauses."""
+        # One slow snapshot says little: the first of a process has to look at all its modules.
+        cost, self._took = min(seconds, self._took), seconds
+        self._rarity = OFTENEST if divisible else min(max(1.0, cost / CHEAP), RAREST)
 
     def to_send(self) -> Checkpoint | None:
         """The checkpoint, once, when all that the filter made before it is acknowledged."""

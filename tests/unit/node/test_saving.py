@@ -187,6 +187,30 @@ def test_it_is_due_after_some_bytes_or_some_time(bench: Bench) -> None:
     assert big.saving.due
 
 
+@pytest.mark.parametrize(
+    ("seconds", "ticks"),
+    [
+        ([0.001, 0.001], 10),
+        ([0.1, 0.1], 20),
+        ([9.0, 9.0], 40),
+        ([0.3], 10),
+        ([0.001, 0.3], 10),
+        ([0.3, 0.3, 0.001], 10),
+    ],
+)
+def test_it_is_rarer_after_two_slow_snapshots(
+    bench: Bench, seconds: list[float], ticks: int
+) -> None:
+    """Recovery repeats all input since the last checkpoint: one outlier must not prolong that."""
+    for each in seconds:
+        bench.saving.pace(each, divisible=False)
+    bench.run(chunk(1))
+    for _ in range(ticks):
+        assert not bench.saving.due
+        bench.saving.tick()
+    assert bench.saving.due
+
+
 def test_the_end_of_a_stream_makes_it_due(bench: Bench) -> None:
     """So that what the supplier's process keeps can go with it."""
     bench.run(chunk(1), StreamEnded(10, 1, "A", (1, 2)))
