@@ -64,8 +64,8 @@ class Checkpoints:
             if earlier:
                 return
             if made.returning and moving is None:
+                # Until its turn, checkpoints are kept: a change before it may wait for the filter.
                 self._queue.submit(self._stay(made), lambda result, error: None)
-                return
         waiting = self.waiting.get(name, {})
         if moving is None and not made.recovers:
             waiting.clear()  # sent before the filter was lost with its suppliers again
@@ -97,8 +97,10 @@ class Checkpoints:
     def _stay(self, channel: Derived) -> Change:
         """A filter has come to its suppliers, and what it made before is safe: from now on it is
         lost with them."""
-        if channel.closed or not channel.returning or self._queue.move_of(channel.name):
+        if channel.closed or not channel.returning:
             return
+        if channel.left or self._queue.move_of(channel.name):
+            return  # it has moved again before this change had its turn
         if any(stage.node not in self._context.members for stage in channel.stages.values()):
             return  # it was lost with one of them, and goes on elsewhere
         channel.returning, channel.checkpoint = False, None

@@ -77,9 +77,6 @@ class Moves:
         """Give a move the answer of a party. The last one that is prepared waits until a large
         state has been copied ahead: only now a filter at its suppliers has a checkpoint."""
         planned = self._queue.planned.get(body.move)
-        if planned and isinstance(planned.channel, Derived) and planned.channel.returning:
-            # Its checkpoint waited for it to stay at its suppliers, and it may wait for that one.
-            self._checkpoints.accept(planned.channel.name)
         if not (
             isinstance(body, Prepared)
             and planned is not None

@@ -7,6 +7,7 @@ from outside_for_tests import Fabric
 from picture_for_tests import LOW, Trade, envelope
 
 from activebroker.directory.parts import SUPPLIER, Next
+from activebroker.directory.requests import Change
 from activebroker.protocol.messages import CheckpointStored, CheckpointTaken
 from activebroker.protocol.orders import ForgetSaved, ForgetSubscriber, ReportNode, SetPredicate
 from activebroker.protocol.requests import Move
@@ -132,6 +133,35 @@ def test_a_filter_that_is_back_at_its_suppliers_is_not_kept_for_when_all_is_safe
         ("a", ForgetSubscriber(bench.trade.own.id, "x.Late")),
     ]
     assert not bench.late.recovers and bench.late.checkpoint is None
+
+
+def wait_for_its_turn(bench: Bench) -> None:
+    """The filter is back at its suppliers, and a checkpoint comes within another change."""
+    bench.late.at, bench.late.returning = SUPPLIER, True
+    bench.checkpoints.taken(CheckpointTaken("x.Late", bench.trade.stage.id, FIRST))
+
+
+def test_its_checkpoints_are_kept_while_another_change_is_carried_out(bench: Bench) -> None:
+    """That change may wait for the filter, and the filter for its checkpoint."""
+
+    def other() -> Change:
+        wait_for_its_turn(bench)
+        yield []
+        assert bench.told == [("b1", CheckpointStored(bench.trade.stage.id))]
+        assert bench.late.recovers and bench.late.checkpoint == FIRST
+
+    bench.carry_out(other())
+    assert not bench.late.recovers and bench.late.checkpoint is None
+
+
+def test_it_is_kept_for_if_that_change_has_moved_it_there_once_more(bench: Bench) -> None:
+    def other() -> Change:
+        wait_for_its_turn(bench)
+        yield []
+        bench.late.left[999] = bench.trade.own  # any outlet that has not drained
+
+    bench.carry_out(other())
+    assert bench.asked == [] and bench.late.returning
 
 
 def test_it_is_kept_for_if_one_of_its_places_is_lost_by_then(bench: Bench) -> None:
