@@ -22,6 +22,7 @@ from activebroker.simulation.reference import (
     REASON,
     RECONFIGURED,
     Adapting,
+    Deadly,
     Seen,
     envelope_of,
 )
@@ -176,9 +177,12 @@ class Ways:
             if element.raw > before:
                 ways = self._merged(self._choices(ways, before, element.raw))
                 before = element.raw
-            if element.closing and not closing and self._start.between(before, before + 1):
-                # It may have begun after the last event, and before its parent was closed.
-                ways += [way.begin() for way in ways if not way.begun]
+            if element.closing and not closing:
+                # It may have begun or changed after the last event, before its parent was closed.
+                if self._start.between(before, before + 1):
+                    ways += [way.begin() for way in ways if not way.begun]
+                changed = (each for way in ways for each in self._changes(way, before, before + 1))
+                ways = self._merged(itertools.chain(ways, changed))
             closing = element.closing
             if issubclass(self._filter, Adapting):
                 ways = self._merged(each for way in ways for each in way.adapted())
@@ -342,7 +346,8 @@ class Content:
             last = self.lengths() if self.closed_until is None else self.closed_until
             end = Span(self.closed_since.get(supplier, 0), last.get(supplier, 0))
         # Of a shorter stream, other filters make the begin of what they make of the whole one.
-        short = cut and (self.ends_early or issubclass(self.filter, KeyedFilter))
+        # Without the event that it does not get over, a deadly one comes to the end of the stream.
+        short = cut and (self.ends_early or issubclass(self.filter, KeyedFilter | Deadly))
         if short and self.closed_since is None:
             end = Span(self.lengths()[supplier], self.lengths()[supplier])
         root, known = Path(), set[Path]()

@@ -57,6 +57,12 @@ def traces(content: Content) -> list[str | None]:
     return [None if each.event is None else f"{each.seen[0]}{each.seen[2]}" for each in stream]
 
 
+def forwarded(content: Content, cut: bool = False) -> set[tuple[int, ...]]:
+    """The numbers of the events of each right content."""
+    streams = content.possible("s", cut=cut)
+    return {tuple(each.seen[0] for each in stream if each.event) for stream in streams}
+
+
 @pytest.mark.parametrize(("cut", "ends"), [(False, {"/end3"}), (True, {"/end1", "/end2", "/end3"})])
 def test_a_keyed_filter_ends_early_only_where_its_supplier_died(cut: bool, ends: set[str]) -> None:
     streams = Content(Grouped, root_of([0, 0, 0, END])).possible("s", cut=cut)
@@ -220,6 +226,19 @@ def test_where_it_begins_changes_and_ends() -> None:
     assert traces(closed) == ["0", "1", "2", None]
     changed = Content(CountAbove, root, changes=[Change((2,), over, over, may_fail=False)])
     assert traces(changed) == ["0/1", "1/2", "2/3", "3/4"]
+
+
+def test_it_may_change_before_what_its_parent_makes_at_the_close() -> None:
+    over = {"s": 2}
+    closed = Content(HoldBack, root_of([2, 2]), closed_since=over, closed_until=over)
+    changed = Content(Above, closed, changes=[Change((2,), over, over, may_fail=False)])
+    assert forwarded(changed) == {(), (1,)}
+
+
+@pytest.mark.parametrize("cut", [False, True])
+def test_only_a_stream_that_was_cut_may_end_before_a_deadly_event(cut: bool) -> None:
+    held = Content(HoldBack, Content(Deadly, root_of([0, 0, 3])))
+    assert forwarded(held, cut) == ({(), (0,), (0, 1)} if cut else {(0,)})
 
 
 def test_of_ten_million_ways_few_are_gone_to_their_end(hosts: World) -> None:
