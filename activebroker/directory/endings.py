@@ -166,7 +166,8 @@ class Endings:
         serving = [flow.outlet for flow in self._graph.into(stage.id)]
         before = self._graph.retaining(channel.parent, channel.name)
         alone = len(channel.stages) == 1  # else each stage has the streams of its own node
-        channel.stopped = alone
+        # A filter is recovered as a whole, and from now on the events of this stage are missing.
+        channel.stopped = alone or channel.recovers
         for outlet in (*serving, *(each for each in before if alone or each.node == stage.node)):
             self._context.ask(outlet.node, ForgetSubscriber(outlet.id, channel.name))
 

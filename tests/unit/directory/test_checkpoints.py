@@ -135,6 +135,15 @@ def test_a_filter_that_is_back_at_its_suppliers_is_not_kept_for_when_all_is_safe
     assert not bench.late.recovers and bench.late.checkpoint is None
 
 
+@pytest.mark.parametrize("stages", [1, 2])
+def test_then_a_stage_that_was_stopped_does_not_stop_the_others(bench: Bench, stages: int) -> None:
+    if stages == 2:
+        bench.trade.put(bench.late, "b2")
+    bench.late.at, bench.late.returning, bench.late.stopped = SUPPLIER, True, True
+    bench.checkpoints.accept("x.Late")
+    assert not bench.late.returning and bench.late.stopped == (stages == 1)
+
+
 def wait_for_its_turn(bench: Bench) -> None:
     """The filter is back at its suppliers, and a checkpoint comes within another change."""
     bench.late.at, bench.late.returning = SUPPLIER, True

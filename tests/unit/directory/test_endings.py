@@ -11,7 +11,7 @@ from picture_for_tests import Trade
 
 from activebroker.core.errors import DeadlineExceeded
 from activebroker.directory.endings import CLOSED_KEPT
-from activebroker.directory.parts import Derived, Outlet, Root
+from activebroker.directory.parts import SUPPLIER, Derived, Outlet, Root
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.orders import (
     AbandonInlet,
@@ -180,11 +180,14 @@ def test_a_relay_stays_until_it_has_passed_on_all_of_its_supplier(
 
 
 @pytest.mark.parametrize(
-    ("places", "goes_on"), [(["b1"], False), (["b1", "b2"], True)], ids=["the one", "one of two"]
+    ("places", "returning", "goes_on"),
+    [(["b1"], False, False), (["b1", "b2"], False, True), (["b1", "b2"], True, False)],
+    ids=["the one", "one of two", "one of two that would be recovered together"],
 )
 def test_for_a_filter_that_was_stopped_nothing_is_kept(
-    fabric: Fabric, trade: Trade, places: list[str], goes_on: bool
+    fabric: Fabric, trade: Trade, places: list[str], returning: bool, goes_on: bool
 ) -> None:
+    trade.late.at, trade.late.returning = SUPPLIER, returning
     for node in places[1:]:
         trade.put(trade.late, node)
     fabric.endings.drained(trade.stage.id, stopped=True)
