@@ -73,8 +73,7 @@ class Importer:
             exec(code, names)
         finally:
             sys.modules.pop(name, None)
-        # The analysis finds the file of a class by its module. Other modules are not kept: each
-        # one in sys.modules makes the shipping of every filter dearer.
+        # The analysis finds the file of a class by its module. Other modules are not kept.
         if any(isinstance(each, type) and each.__module__ == name for each in names.values()):
             sys.modules[name] = module
             cloudpickle.register_pickle_by_value(module)  # also if it lies in site-packages

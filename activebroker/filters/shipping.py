@@ -22,6 +22,7 @@ import sys
 import threading
 from collections import ChainMap
 from collections.abc import Iterable
+from contextlib import ExitStack
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, TypeVar
 from weakref import WeakSet
@@ -30,12 +31,11 @@ import cloudpickle
 from cloudpickle import cloudpickle as internals
 
 from activebroker.filters.origins import is_users_own
-from activebroker.filters.wrapped import REDUCERS, reduce_function
+from activebroker.filters.wrapped import REDUCERS, Cached, reduce_function
 
 _NO_FILE = "<dynamic-code>"  # what cloudpickle gives for the name of a file
+_NAMED = (type, FunctionType, Cached, TypeVar)  # what may be pickled as a name in a module
 _lock = threading.RLock()  # which modules travel by value is a setting of the whole process
-_seen: tuple[ModuleType, ...] = ()  # all modules, when it was last looked which of them travel
-_travelling: list[ModuleType] = []
 _shipped: WeakSet[type] = WeakSet()  # classes that other processes have defined
 
 
@@ -60,19 +60,12 @@ def functions_in(value: Any) -> list[FunctionType]:
 
 
 def _pickled(pickler: type[P], value: Any, also: Iterable[ModuleType] = ()) -> tuple[bytes, P]:
-    with _lock:
-        known = cloudpickle.list_registry_pickle_by_value()  # by the user, who keeps them
-        travelling = dict.fromkeys([*_travellers(), *also])
-        modules = [each for each in travelling if each.__name__ not in known]
-        for module in modules:
-            cloudpickle.register_pickle_by_value(module)
-        file = io.BytesIO()
-        used = pickler(file, protocol=5)
-        try:
-            used.dump(value)
-        finally:
-            for module in modules:
-                cloudpickle.unregister_pickle_by_value(module)
+    file = io.BytesIO()
+    with _lock, ExitStack() as afterwards:
+        used = pickler(file, afterwards)
+        for module in also:
+            used.let_travel(module)
+        used.dump(value)
     return file.getvalue(), used
 
 
@@ -88,18 +81,43 @@ def _reduce_code(code: CodeType) -> tuple[Any, ...]:
 
 
 class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
+    """Asks whether a module travels when it meets the module: a process has thousands of others."""
+
     dispatch_table = ChainMap(
         REDUCERS, {CodeType: _reduce_code}, cloudpickle.Pickler.dispatch_table
     )
 
+    def __init__(self, file: io.BytesIO, afterwards: ExitStack) -> None:
+        super().__init__(file, protocol=5)
+        self._afterwards = afterwards
+        self._met: set[str] = set()
+
+    def let_travel(self, module: ModuleType) -> None:
+        """Pickle a module by value this once. What the user has registered stays registered."""
+        if not internals._is_registered_pickle_by_value(module):
+            cloudpickle.register_pickle_by_value(module)
+            self._afterwards.callback(cloudpickle.unregister_pickle_by_value, module)
+
+    def _meet(self, name: str) -> None:
+        """A module travels if it is the user's own, or if a package around it is."""
+        while name and name not in self._met:
+            self._met.add(name)
+            if _travels(name):
+                self.let_travel(sys.modules[name])
+            name = name.rpartition(".")[0]
+
     def reducer_override(self, value: Any) -> Any:
+        if isinstance(value, ModuleType):
+            self._meet(value.__name__)
+        elif isinstance(value, _NAMED) and (found := internals._lookup_module_and_qualname(value)):
+            self._meet(found[0].__name__)
         reduced = reduce_function(value) if isinstance(value, FunctionType) else None
         return super().reducer_override(value) if reduced is None else reduced
 
 
 class _Finder(_Pickler):
-    def __init__(self, file: io.BytesIO, protocol: int) -> None:
-        super().__init__(file, protocol=protocol)
+    def __init__(self, file: io.BytesIO, afterwards: ExitStack) -> None:
+        super().__init__(file, afterwards)
         self.classes: dict[type, None] = {}
         self.functions: list[FunctionType] = []
 
@@ -156,18 +174,9 @@ def _is_of_session(cls: type) -> bool:
     return cls.__module__ == "__main__" and not hasattr(sys.modules["__main__"], "__file__")
 
 
-def _travellers() -> list[ModuleType]:
-    """The modules to be pickled by value. Looked for again when there are others than before."""
-    global _seen, _travelling
-    now = tuple(sys.modules.values())
-    if now != _seen:
-        # A module can be there under two names, as __main__ is in a spawned process.
-        _seen, _travelling = now, [each for each in dict.fromkeys(now) if _travels(each)]
-    return _travelling
-
-
-def _travels(module: ModuleType | None) -> bool:
+def _travels(name: str) -> bool:
     """Whether a module is to be pickled by value. `__main__` is, without being told."""
-    if not isinstance(module, ModuleType) or module.__name__ == "__main__":
+    module = sys.modules.get(name)
+    if not isinstance(module, ModuleType) or module.__name__ != name or name == "__main__":
         return False
-    return sys.modules.get(module.__name__) is module and is_users_own(module)
+    return is_users_own(module)

@@ -17,7 +17,7 @@ from cloudpickle import cloudpickle as internals
 
 Reduced = tuple[Any, ...]
 
-_Cached: type = type(functools.lru_cache(len))
+Cached: type = type(functools.lru_cache(len))
 # The code is one for all functions that singledispatch returns.
 _DISPATCHING = functools.singledispatch(len).__code__  # type: ignore[attr-defined]
 
@@ -54,7 +54,7 @@ def _reduce_property(cached: functools.cached_property[Any]) -> Reduced:
 
 
 REDUCERS: dict[type, Callable[[Any], Reduced | str]] = {
-    _Cached: _reduce_cached,
+    Cached: _reduce_cached,
     functools.cached_property: _reduce_property,
     type(dataclasses.MISSING): lambda _: "MISSING",
     type(dataclasses.KW_ONLY): lambda _: "KW_ONLY",

@@ -176,7 +176,7 @@ class Saving:
     def pace(self, seconds: float, divisible: bool) -> None:
         """Set the time to the next checkpoint by what snapshots take. One that is `divisible` is
         taken more often: that costs no more, and makes shorter pauses."""
-        # One slow snapshot says little: the first of a process has to look at all its modules.
+        # One slow snapshot says little: it may have waited for the GIL, or for an import.
         cost, self._took = min(seconds, self._took), seconds
         self._rarity = OFTENEST if divisible else min(max(1.0, cost / CHEAP), RAREST)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -13,6 +14,7 @@ import cloudpickle
 import pytest
 
 from activebroker.events import EventType, describe
+from activebroker.filters import shipping
 from activebroker.filters.shipping import dumps, loads
 
 HELPERS = "LIMIT = 3\n\ndef above(number):\n    return number > LIMIT\n"
@@ -200,3 +202,47 @@ def test_what_the_user_lets_travel_goes_on_doing_so(rules: Any) -> None:
         assert "shipped_rules" in cloudpickle.list_registry_pickle_by_value()
     finally:
         cloudpickle.unregister_pickle_by_value(rules)
+
+
+NAMED = """\
+import functools, typing
+T = typing.TypeVar("T")
+class Rule: pass
+def helper(): pass
+@functools.cache
+def cached(): pass
+@functools.singledispatch
+def dispatching(value): pass
+"""
+
+
+@pytest.mark.parametrize("name", ["", "T", "Rule", "helper", "cached", "dispatching"])
+def test_whatever_has_a_name_in_an_own_module_travels_by_itself(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "shipped_named.py").write_text(NAMED)
+    monkeypatch.syspath_prepend(str(tmp_path))
+    module = importlib.import_module("shipped_named")
+    try:
+        payload = dumps(getattr(module, name, module))
+    finally:
+        sys.modules.pop("shipped_named")
+    loads(payload)
+    assert "shipped_named" not in sys.modules
+
+
+def test_only_the_modules_of_a_value_are_looked_at(
+    rules: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Else a pickle would cost as much as the process has modules."""
+    looked_at = []
+    monkeypatch.setattr(shipping, "is_users_own", lambda each: looked_at.append(each.__name__))
+    dumps(rules.above)
+    assert looked_at == ["shipped_helpers"]
+
+
+def test_no_module_stays_registered_after_a_failure(rules: Any) -> None:
+    before = cloudpickle.list_registry_pickle_by_value()
+    with pytest.raises(TypeError, match="cannot pickle"):
+        dumps([rules.Rule, threading.Lock()])
+    assert cloudpickle.list_registry_pickle_by_value() == before
