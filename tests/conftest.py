@@ -15,6 +15,7 @@ import hypothesis
 import pytest
 import sizes_for_tests
 from brokers_for_tests import Brokers, OnRay, Plain, joining
+from xdist.scheduler import LoadGroupScheduling
 
 import activebroker as ab
 
@@ -45,7 +46,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    gc.set_threshold(20_000)
+    gc.set_threshold(50_000, 50)
     sizes_for_tests.whole = bool(config.getoption("slow") or config.getoption("rounds"))
     # A busy machine is slow; whatever does not end is ended by the time limit of its test.
     examples = sizes_for_tests.share(100)
@@ -84,7 +85,7 @@ def _gather(items: list[pytest.Item]) -> None:
     and on clusters of their own: so no more than two clusters run at a time. A third has those at
     the session's plain brokers, which else each process would start.
 
-    These groups are handed out first, and each other test to the process that is free.
+    These groups are handed out first, and the other tests to the process that is free.
     """
     for item in items:
         needs = {mark.name for mark in item.iter_markers()} | set(getattr(item, "fixturenames", ()))
@@ -96,6 +97,39 @@ def _gather(items: list[pytest.Item]) -> None:
             needs & {"brokers", "anywhere"} and "plain" in item.callspec.params.values()
         ):
             item.add_marker(pytest.mark.xdist_group("plain"))
+    items.sort(key=_group, reverse=True)
+
+
+def _group(item: pytest.Item) -> str:
+    mark = item.get_closest_marker("xdist_group")
+    return mark.args[0] if mark else ""
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> None:
+    """A cluster ends with the last test of its group: an idle one takes time from the others."""
+    if nextitem is not None and _group(item) not in ("", _group(nextitem)):
+        item.session._setupstate.teardown_exact(None)
+
+
+class ByFile(LoadGroupScheduling):
+    """Hands out whole files, so that what a file imports, parses and starts is paid for once.
+
+    The tests of a folder in `WAITING` stay together: if every process had some of them at the same
+    time, the cores would be idle.
+    """
+
+    WAITING = ("tests/e2e/", "tests/unit/fabric/")
+
+    def _split_scope(self, nodeid: str) -> str:
+        if (group := super()._split_scope(nodeid)) != nodeid:
+            return group
+        return next(filter(nodeid.startswith, self.WAITING), nodeid.partition("::")[0])
+
+
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> ByFile | None:
+    """A slow test is long enough to be handed out by itself."""
+    return None if sizes_for_tests.whole else ByFile(config, log)
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
@@ -135,6 +169,7 @@ def ray_cluster() -> Iterator[Any]:
     from ray.cluster_utils import Cluster
 
     head = {"num_cpus": 1, "include_dashboard": False, "resources": {"head": 1}}
+    head |= {"include_log_monitor": False, "no_monitor": True}  # nobody reads logs, nothing scales
     cluster = Cluster(initialize_head=True, head_node_args=head)
     try:
         cluster.add_node(num_cpus=1, resources={"east": 1}, labels={"side": "east"})
