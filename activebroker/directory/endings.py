@@ -236,10 +236,11 @@ class Endings:
                 yield from self.lose_relay(relay)
             elif relay.own.node == name and not relay.fed:
                 # What is on its way still arrives; a subscriber that is lost now cannot have it
-                # sent again.
+                # sent again. A relay that has handed it on may still retain events for it.
                 yield from self._wiring.tidy(
                     (outlet.node, ForgetSubscriber(outlet.id, subscriber))
-                    for outlet in relay.outlets.values()
+                    for each in relay.lineage
+                    for outlet in each.outlets.values()
                     for subscriber in relay.subscribers
                 )
 
