@@ -33,19 +33,20 @@ _OPPOSITE = {"==": "!=", "!=": "=="}
 
 @dataclass(slots=True)
 class Facts:
-    """What has been evaluated before: each condition's answer, and the true ones by subject."""
+    """What has been evaluated before: each condition's answer, the true ones by subject, and the
+    terms that did not raise."""
 
     answers: dict[Predicate, bool] = field(default_factory=dict)
     about: dict[Term, tuple[Predicate, ...]] = field(default_factory=dict)
+    defined: frozenset[Term] = frozenset()
 
     def copy(self) -> Facts:
-        return Facts(self.answers.copy(), self.about.copy())
+        return Facts(self.answers.copy(), self.about.copy(), self.defined)
 
     def add(self, predicate: Predicate, value: bool) -> None:
         """Learn that `predicate` was evaluated, with this result."""
         self.answers[predicate] = value
-        for evaluated in certain(predicate):
-            self.answers.setdefault(Defined(evaluated), True)
+        self.defined |= certain(predicate)
         match predicate:
             case Not(part):
                 self.answers[part] = not value
@@ -72,15 +73,19 @@ class Facts:
             case Not(inner):
                 return self.are_safe(inner)
             case Compare(op, left, right) if op in _OPPOSITE:
-                return any(
-                    self.answers.get(Defined(c), False)
-                    for c in (part, Compare(_OPPOSITE[op], left, right))
-                )
-        return self.answers.get(Defined(part), False)
+                both = (part, Compare(_OPPOSITE[op], left, right))
+                return any(self._known(Defined(each)) for each in both)
+        return bool(self._known(Defined(part)))
+
+    def _known(self, asked: Predicate) -> bool | None:
+        known = self.answers.get(asked)
+        if known is None and isinstance(asked, Defined) and asked.of in self.defined:
+            return True
+        return known
 
     def answer(self, asked: Predicate) -> bool | None:
         """What `asked` gives, if that is settled."""
-        known = self.answers.get(asked)
+        known = self._known(asked)
         if known is not None or not self.about:
             return known
         of = subject(asked)
@@ -163,23 +168,23 @@ def widened(predicate: Predicate) -> Predicate:
 
 
 @lru_cache(maxsize=4096)  # it is asked of the same ones time and again
-def certain(term: Term) -> tuple[Term, ...]:
+def certain(term: Term) -> frozenset[Term]:
     """The terms and conditions that are evaluated whenever `term` is."""
     if isinstance(term, Always | Const):
-        return ()
-    found = [term]
+        return frozenset()
+    found = {term}
     match term:
         case And(parts):
             for part in parts:
-                found += certain(part)
+                found |= certain(part)
                 if not isinstance(part, Defined):  # it may be false, and the rest not looked at
                     break
         case Or(parts):
-            found += certain(parts[0])
+            found |= certain(parts[0])
         case _:
             for operand in term.operands():
-                found += certain(operand)
-    return tuple(found)
+                found |= certain(operand)
+    return frozenset(found)
 
 
 def _all(parts: Iterable[Predicate], facts: Facts) -> Predicate:
@@ -240,15 +245,19 @@ def _sequence(
 ) -> Iterator[Predicate]:
     """The parts, flattened, each simplified by what was decided before it."""
     facts = facts.copy()
+    decided: list[Predicate] = []  # learnt only if a piece follows
     for part in parts:
         for piece in pieces(part, kind):
+            for known in decided:
+                facts.add(known, neutral == TRUE)
+            decided.clear()
             for known in pieces(_given(piece, facts), kind):
                 if known == neutral:
                     continue
                 yield known
                 if known == final:
                     return
-                facts.add(known, neutral == TRUE)
+                decided.append(known)
 
 
 def pieces(part: Predicate, kind: type[And] | type[Or]) -> tuple[Predicate, ...]:
