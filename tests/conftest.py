@@ -8,7 +8,7 @@ import os
 import secrets
 import signal
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from typing import Any
 
 import hypothesis
@@ -31,14 +31,16 @@ os.environ.setdefault("RAY_AUTH_TOKEN", secrets.token_hex(32))
 os.environ.setdefault("RAY_worker_niceness", "0")
 # Else its threads spin for a tenth of a second in each of the hundreds of processes that we start.
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
-# Jobs of tests are tiny: Java's optimising compiler would take half of its time, and never pay.
-os.environ.setdefault("SPARK_SUBMIT_OPTS", "-XX:TieredStopAtLevel=1 -XX:ReservedCodeCacheSize=256m")
+# Jobs of tests are tiny: Java's optimising compiler and its concurrent collector would never pay.
+JAVA = "-XX:TieredStopAtLevel=1 -XX:ReservedCodeCacheSize=256m -XX:+UseSerialGC -Xms1g"
+os.environ.setdefault("SPARK_SUBMIT_OPTS", JAVA)
 
 BROKERS = ("atlanta", "dallas", "houston")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--slow", action="store_true", help="Also slow tests, and searches in full.")
+    parser.addoption("--ci", action="store_true", help="Also four long searches in full.")
     parser.addoption(
         "--rounds", type=int, default=0, help="As --slow, and whole tables, so many rounds each."
     )
@@ -47,6 +49,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     gc.set_threshold(50_000, 50)
+    sizes_for_tests.ci = config.getoption("ci")
     sizes_for_tests.whole = bool(config.getoption("slow") or config.getoption("rounds"))
     # A busy machine is slow; whatever does not end is ended by the time limit of its test.
     examples = sizes_for_tests.share(100)
@@ -55,13 +58,28 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_report_header() -> list[str]:
-    left_out = "left out: slow tests and four fifths of most searches (--slow plays them)"
+    left_out = "left out: slow tests and most of each search (--slow plays them)"
     return [] if sizes_for_tests.whole else [left_out]
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, Any, Any]:
+    """Each process begins elsewhere in a folder: in a fresh clone, all would else compile the same
+    files at the same time."""
+    report = yield
+    if isinstance(collector, pytest.Dir) and (
+        worker := getattr(collector.config, "workerinput", 0)
+    ):
+        first = len(report.result) * int(worker["workerid"][2:]) // worker["workercount"]
+        report.result = report.result[first:] + report.result[:first]
+    return report
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Whole tables and slow tests are played only on request."""
+    if hasattr(config, "workerinput"):
+        items.sort(key=lambda item: item.path)  # the same order in each again
     if not config.getoption("rounds"):
         items[:] = [item for item in items if item.get_closest_marker("table") is None]
     if not sizes_for_tests.whole:
@@ -116,13 +134,14 @@ class ByFile(LoadGroupScheduling):
     """Hands out whole files, so that what a file imports, parses and starts is paid for once.
 
     The tests of a folder in `WAITING` stay together: if every process had some of them at the same
-    time, the cores would be idle.
+    time, the cores would be idle. A file in `LONG` would keep one process busy after the others.
     """
 
     WAITING = ("tests/e2e/", "tests/unit/fabric/")
+    LONG = ("tests/unit/predicates/test_fields_over_the_wire", "tests/unit/simulation/test_seeds")
 
     def _split_scope(self, nodeid: str) -> str:
-        if (group := super()._split_scope(nodeid)) != nodeid:
+        if (group := super()._split_scope(nodeid)) != nodeid or nodeid.startswith(self.LONG):
             return group
         return next(filter(nodeid.startswith, self.WAITING), nodeid.partition("::")[0])
 

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import math
 
-import pytest
-
 PARTS = 5
-whole = False  # set by `conftest.py`, before any test is imported
+whole = ci = False  # set by `conftest.py`, before any test is imported
 
 
 def share(count: int) -> int:
@@ -15,7 +13,7 @@ def share(count: int) -> int:
     return count if whole else math.ceil(count / PARTS)
 
 
-def blocks(count: int) -> list[object]:
-    """The numbers of a search's blocks, as the cases of a test; the later ones are slow."""
-    slow = pytest.mark.slow
-    return [n if n < count / PARTS else pytest.param(n, marks=slow) for n in range(count)]
+def guarding(count: int) -> int:
+    """The same for a long search that guards against lost events or hostile peers: all of it with
+    `--ci` too, and otherwise its first twentieth."""
+    return count if whole or ci else math.ceil(count / 20)

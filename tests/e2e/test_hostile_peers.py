@@ -1,6 +1,6 @@
 """A broker among peers that send anything, or nothing: it stays, and serves those who are good.
 
-5,000 messages and 500 streams; `--rounds 50000` makes them 50,000 and 5,000.
+With `--ci` 5,000 messages and 500 streams; `--rounds 50000` makes them 50,000 and 5,000.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import pytest
 import zmq
 from hostile_for_tests import MESSAGES, STREAMS, Member, half_open, nameless, play_stream, send_all
 from processes_for_tests import PATIENCE, Program, Programs
+from sizes_for_tests import guarding
 
 import activebroker as ab
 
@@ -84,7 +85,7 @@ def well(hub: Program, before: int) -> None:
 def test_whatever_is_sent_costs_its_sender_the_connection(
     programs: Programs, request: pytest.FixtureRequest
 ) -> None:
-    rounds = request.config.getoption("rounds") or 5000
+    rounds = request.config.getoption("rounds") or guarding(5000)
     chosen = random.Random(rounds)
     hub, address = programs.broker("hub")
     before = hub.process.memory_info().rss

@@ -11,6 +11,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from sizes_for_tests import guarding
 
 HERE = Path(__file__).parent
 
@@ -29,9 +30,9 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 
 def test_batches(seed: int) -> None:
-    taken, _, of, _ = run("batches_for_tests.py", seed, 5_000).split()
+    taken, _, of, _ = run("batches_for_tests.py", seed, guarding(5_000)).split()
     assert 0 < int(taken) < int(of)
 
 
 def test_frames(seed: int) -> None:
-    assert "good events" in run("frames_for_tests.py", seed, 20_000)
+    assert "good events" in run("frames_for_tests.py", seed, guarding(20_000))

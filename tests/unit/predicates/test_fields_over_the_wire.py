@@ -19,7 +19,7 @@ import pyarrow as pa
 import pytest
 from field_programs_for_tests import FieldWriter, module
 from fields_for_tests import Thing, thing
-from sizes_for_tests import blocks
+from sizes_for_tests import guarding
 from test_filter_fuzz import load
 
 import activebroker as ab
@@ -171,7 +171,7 @@ def batched(numbers: Sequence[int]) -> Iterator[Sequence[int]]:
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """2,000 programs; `--rounds 2000`, as at night, makes them a hundred thousand."""
     if "block" in metafunc.fixturenames:
-        metafunc.parametrize("block", blocks(metafunc.config.getoption("rounds") or 40))
+        metafunc.parametrize("block", range(metafunc.config.getoption("rounds") or guarding(40)))
 
 
 @pytest.mark.filterwarnings(

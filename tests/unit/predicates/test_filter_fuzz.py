@@ -21,7 +21,7 @@ from databases_for_tests import Spark, register
 from filters_for_tests import FIFOFilter, run
 from library_programs_for_tests import LibraryWriter
 from programs_for_tests import Writer
-from sizes_for_tests import blocks, share
+from sizes_for_tests import guarding, share
 from test_column_masks import rows_of
 
 from predicate_extract import Extraction, extract
@@ -184,7 +184,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "block" in metafunc.fixturenames:
         metafunc.parametrize("block", range(rounds or share(5)))
     if "many" in metafunc.fixturenames:  # 2,000 programs; 50,000 at night
-        metafunc.parametrize("many", blocks(rounds // 2 or 20))
+        metafunc.parametrize("many", range(rounds // 2 or guarding(20)))
 
 
 def test_generated_filters(block):
