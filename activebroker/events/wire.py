@@ -215,7 +215,7 @@ def dump(batch: Batch) -> list[Any]:
     """Return the batch as buffers to send: one Arrow IPC message, without its schema.
 
     The columns are copied once, into one buffer: cheaper than sending a dozen small ones. A
-    small of events goes as msgpack instead.
+    small batch goes as msgpack instead.
     """
     if isinstance(batch, SmallBatch):
         return [dump_lists(batch)]

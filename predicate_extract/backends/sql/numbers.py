@@ -10,6 +10,7 @@ import math
 import operator
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial, reduce
 
 from sqlglot import exp
 
@@ -22,6 +23,7 @@ from predicate_extract.backends.truth import Unfaithful
 ARITHMETIC = ("+", "-", "*", "/", "//", "%", "neg", "abs", "min", "max")
 
 _WIDEST = 10**38  # what both a HUGEINT and a DECIMAL of 38 digits hold
+_EXPONENTS, _SHIFTS = range(2, 9), range(63)  # that are written as products and quotients
 
 _BITWISE: dict[str, type[exp.Binary]] = {
     "&": exp.BitwiseAnd,
@@ -74,6 +76,12 @@ def number(function: str, numbers: list[Value]) -> Value:
     match function, numbers:
         case (("&" | "|" | "^"), [Value(family="integer"), Value(family="integer")]):
             return _bits(function, *numbers)
+        case "pow", [Value(family="integer") as one, two] if _is_one_of(two, _EXPONENTS):
+            return reduce(partial(_integers, "*"), [one] * two.low)
+        case "lshift", [Value(family="integer") as one, two] if _is_one_of(two, _SHIFTS):
+            return _integers("*", one, constant(2**two.low))
+        case "rshift", [Value(family="integer") as one, two] if _is_one_of(two, _SHIFTS):
+            return _whole_division("//", one, constant(2**two.low))
         case (("int" | "floor" | "ceil" | "trunc" | "round"), [Value(family="integer") as one]):
             return one
         case (("int" | "floor" | "ceil" | "trunc" | "round"), [one]):
@@ -92,6 +100,10 @@ def number(function: str, numbers: list[Value]) -> Value:
         case "is_integer", [Value(family="float") as one]:
             return _answer(binary(exp.EQ, _past_the_point(one), literal(0)))
     raise Unfaithful
+
+
+def _is_one_of(value: Value, integers: range) -> bool:
+    return value.family == "integer" and value.constant is not None and value.low in integers
 
 
 def _answer(sql: exp.Expr) -> Value:

@@ -614,6 +614,7 @@ IN_PYTHON = {
     "nested: deep moment": "an object may have a truth of its own",
     "nested: field in list": "a None may be in a list",
     "nested: sum of a list": "SQL has no such function",
+    "nested: any in a list": "a None in a list raises only if no item before it is true",
     "nested: a list equals": "a None in a list equals another one",
     "members: in with nan": "a NaN is in a tuple that holds this very object",
     "programs: a caught error": "what follows an error is not in the predicate",

@@ -261,6 +261,16 @@ def test_arithmetic_is_that_of_python(engine, function):
         compare_with_its_results(engine, Call(function, (P, Q)), batch, 6)
 
 
+@pytest.mark.slow(sample=3)
+@pytest.mark.parametrize("function", ["pow", "lshift", "rshift"])
+def test_powers_and_shifts_by_constants_are_those_of_python(engine, function):
+    for one, by in itertools.product(NUMBERS, (-1, 0, True, 2, 2.0, 3, 8, 40, 62, 63)):
+        term = Call(function, (P, Const(by)))
+        compare_with_its_results(engine, term, columns(p=NUMBERS[one]), 3)
+    small = columns(p=(pa.int32(), [-(2**31), -7, 0, 2**31 - 1]))
+    assert all(engine.check_all([Compare("<", Call(function, (P, Const(2))), Const(0))], small))
+
+
 @pytest.mark.slow
 def test_floats_are_written_without_loss(engine):
     values = [0.1, 0.3, 1.1, 2.675, 123456.789, 0.1 + 0.2, 1 / 3, 1e-7, 1.7976931348623157e308]
