@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Container
 
 from activebroker.balancing.placed import Placed
+from activebroker.balancing.serving import fans, sending
 from activebroker.protocol.status import StageStatus, Status
 from derivation.balance import BrokerLoad
 from derivation.split import FilterLoad
@@ -16,40 +18,45 @@ def broker_loads(
     seconds: float,
     stays: Container[str] = (),
 ) -> tuple[BrokerLoad, ...]:
-    """The loads of the brokers' filters, in CPU seconds a second, from two reports that are
-    `seconds` apart.
+    """The loads of the brokers' filters and relays, in CPU seconds a second, from two reports that
+    are `seconds` apart.
 
     A filter's load is what it has used, corrected by how its queue has changed: a filter that does
     not keep up asks for more than it gets, and one that catches up asks for less. It includes the
-    load of the filters beside it. Channels in `stays` are not to move. A broker that did not answer
-    both times is left out.
+    load of the filters beside it, and of serving the subscribers of all these. A relay has two
+    loads: that of the consumers which can be split off, and the rest, which stays. What is named in
+    `stays` is not to move. A broker that did not answer both times is left out.
     """
-    placed = Placed(status)
-    return tuple(
-        BrokerLoad(
-            broker,
-            tuple(
-                FilterLoad(
-                    name,
-                    sum(_asked(now.get(stage), before.get(stage), seconds) for stage in stages),
-                    placed.parent(name),
-                    name not in stays,
+    placed, relays = Placed(status), list(fans(status))
+    loads = []
+    for broker in placed.brokers:
+        now, before = status.nodes.get(broker), earlier.nodes.get(broker)
+        if now is None or before is None or now.error or before.error:
+            continue
+        links = {link: used / seconds for link, used in sending(broker, now, before).items()}
+        served: defaultdict[int, float] = defaultdict(float)  # a stage has the id of its outlet
+        for (outlet, _), load in links.items():
+            served[outlet] += load
+        stages, were = ({stage.id: stage for stage in each.stages} for each in (now, before))
+        parts = [
+            FilterLoad(
+                name,
+                sum(_asked(stages.get(id), were.get(id), seconds) + served[id] for id in ids),
+                placed.parent(name),
+                name not in stays,
+            )
+            for name, ids in placed.at(broker).items()
+        ]
+        for fan in (fan for at, fan in relays if at == broker):
+            half = sum(links.get((fan.outlet, node), 0.0) for node in fan.half)
+            parts.append(FilterLoad(fan.name, max(0.0, served[fan.outlet] - half), movable=False))
+            if fan.half:
+                parts.append(
+                    FilterLoad(fan.name_of_half, half, None, fan.name_of_half not in stays)
                 )
-                for name, stages in placed.at(broker).items()
-            ),
-            sum(stage.queue_length for stage in now.values()),
-        )
-        for broker in placed.brokers
-        if (now := _stages(status, broker)) is not None
-        and (before := _stages(earlier, broker)) is not None
-    )
-
-
-def _stages(status: Status, broker: str) -> dict[int, StageStatus] | None:
-    node = status.nodes.get(broker)
-    if node is None or node.error:
-        return None
-    return {stage.id: stage for stage in node.stages}
+        queue = sum(stage.queue_length for stage in now.stages)
+        loads.append(BrokerLoad(broker, tuple(parts), queue))
+    return tuple(loads)
 
 
 def _asked(now: StageStatus | None, before: StageStatus | None, seconds: float) -> float:

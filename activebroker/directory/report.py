@@ -9,7 +9,8 @@ from msgspec import structs
 from activebroker.directory.context import Context, Done
 from activebroker.directory.demand import wants, why_no_less
 from activebroker.directory.graph import Graph
-from activebroker.directory.parts import Channel, Root
+from activebroker.directory.parts import Channel, Relay, Root
+from activebroker.directory.shapes import Branch
 from activebroker.directory.stories import Stories
 from activebroker.protocol.orders import ReportNode
 from activebroker.protocol.specs import REGISTRAR
@@ -66,16 +67,7 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
         suppliers=sorted(suppliers),
         supplier_nodes=suppliers,
         consumers=sum(inlet.makes is None for inlet in channel.inlets.values()),
-        relays=[
-            RelayStatus(
-                relay.supplier,
-                relay.at,
-                list(relay.subscribers),
-                relay.newcomers,
-                relay.feeder.node,
-            )
-            for relay in graph.relays_of(channel)
-        ],
+        relays=[_relay(graph, relay) for relay in graph.relays_of(channel)],
     )
     if isinstance(channel, Root):
         return structs.replace(told, routing=channel.routing, chosen=channel.chosen)
@@ -96,3 +88,12 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
         runs_out_in=None if channel.runs_out is None else channel.runs_out - now,
         stages=[StagePlace(each.id, each.node, each.engine) for each in channel.stages.values()],
     )
+
+
+def _relay(graph: Graph, relay: Relay) -> RelayStatus:
+    subscribers = list(relay.subscribers)
+    told = RelayStatus(relay.supplier, relay.at, subscribers, relay.newcomers, relay.feeder.node)
+    for outlet in relay.outlets.values():
+        consumers = Branch.of(outlet, graph.out_of(outlet.id)).movable
+        return structs.replace(told, outlet=outlet.id, consumers=list(consumers))
+    return told

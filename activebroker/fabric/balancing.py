@@ -9,10 +9,12 @@ from dataclasses import dataclass
 
 from activebroker.balancing.loads import broker_loads
 from activebroker.balancing.placed import Placed
+from activebroker.balancing.serving import fans
 from activebroker.core.errors import ActiveBrokerError, Closed, Unreachable
 from activebroker.fabric.bound import Bound
 from activebroker.fabric.closing import Closing, time_left
 from activebroker.fabric.membership import Membership
+from activebroker.protocol.requests import Offload
 from activebroker.protocol.status import Status
 from derivation.balance import Decision, Policy
 
@@ -26,7 +28,7 @@ class Moved:
     """A move that balancing has asked for."""
 
     at: float  # when, in seconds since the Unix epoch
-    channel: str
+    channel: str  # or which consumers of a relay
     to: str
     reason: str
     error: str | None = None  # why it failed, if it did
@@ -108,20 +110,25 @@ class Balancing(Closing, Bound):
         loads = broker_loads(status, latest[1], now - latest[0], self._stays)
         decision = self._policy.decide(now, loads)
         if decision.moves:
-            self._carry_out(decision, Placed(status))
+            self._carry_out(decision, status)
             self._latest = None  # what filters do during a move says nothing about their load
         elif decision.reason and decision.reason != self._reason:
             log.warning("%s", decision.reason)
         self._reason = decision.reason
 
-    def _carry_out(self, decision: Decision, placed: Placed) -> None:
+    def _carry_out(self, decision: Decision, status: Status) -> None:
         """Make the moves one after the other; stop at the first that fails."""
-        for move in placed.with_those_beside(decision.moves):
+        halves = {fan.name_of_half: fan for _, fan in fans(status)}
+        for move in Placed(status).with_those_beside(decision.moves):
             if self._closing.is_set():
                 return
             at, error = time.time(), None
             try:
-                self._membership.move(move.channel, move.to, self._timeout)
+                if fan := halves.get(move.channel):
+                    offload = Offload(fan.channel, fan.supplier, move.to, self._timeout, fan.half)
+                    self._membership.derive_elsewhere(offload)
+                else:
+                    self._membership.move(move.channel, move.to, self._timeout)
                 log.info("moved %r to %r: %s", move.channel, move.to, decision.reason)
             except Closed:
                 raise

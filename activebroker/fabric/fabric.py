@@ -183,10 +183,10 @@ class Fabric(Closing, Bound):
     ) -> Balancing:
         """Let filters move between brokers by themselves until the `with` block ends.
 
-        Every `period` seconds the policy is given the load of each broker's filters, and what it
-        decides is carried out while events flow. The default, `Balance()`, relieves brokers whose
-        filters take more than 0.8 of a CPU, and empties idle ones. Only one process of a fabric
-        should balance it at a time. `timeout` is for each move, as in `Channel.move`.
+        Every `period` seconds the policy is given the load of each broker's filters and relays, and
+        what it decides is carried out while events flow. The default, `Balance()`, relieves brokers
+        that take more than 0.8 of a CPU, and empties idle ones. Only one process of a fabric should
+        balance it at a time. `timeout` is for each move, as in `Channel.move`.
 
         Raises ValueError, TypeError.
         """

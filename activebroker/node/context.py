@@ -22,3 +22,4 @@ class Context:
     announce: Callable[[str, EventType], None]  # (peer, type): make sure that the peer knows it
     effects: list[Effect] = field(default_factory=list)  # of the present input so far
     now: float = 0.0  # the time of the present input
+    cpu_seconds: float = 0.0  # that the node itself had used at its last timer, without filters

@@ -14,7 +14,9 @@ from activebroker.protocol.status import (
 )
 
 
-def counters(plane: Plane, cpu_seconds: float, moves: Moves, peers: Peers) -> NodeStatus:
+def counters(
+    plane: Plane, moves: Moves, peers: Peers, cpu_seconds: float, own_cpu_seconds: float
+) -> NodeStatus:
     """The counters of a node's flows, stages and links, and the moves it takes part in."""
     return NodeStatus(
         flows=[
@@ -29,6 +31,7 @@ def counters(plane: Plane, cpu_seconds: float, moves: Moves, peers: Peers) -> No
                 sent_events=flow.sent_events,
                 sent_bytes=flow.sent_bytes,
                 waiting=len(flow.waiting),
+                sent_batches=flow.sent_batches,
             )
             for outlet in plane.outlets.values()
             for flow in outlet.flows.values()
@@ -50,6 +53,7 @@ def counters(plane: Plane, cpu_seconds: float, moves: Moves, peers: Peers) -> No
             for stage in plane.stages.values()
         ],
         cpu_seconds=cpu_seconds,
+        own_cpu_seconds=own_cpu_seconds,
         moves=moves.under_way(),
         blocks=BlockStatus(
             sum(plane.blocks.here.values()), plane.blocks.sent, plane.blocks.received

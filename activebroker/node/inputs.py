@@ -210,6 +210,7 @@ class HelpGiven(Struct, frozen=True):
 
 class TimerFired(Struct, frozen=True):
     key: str
+    cpu_seconds: float = 0.0  # that the node's own thread has used so far
 
 
 Input = (

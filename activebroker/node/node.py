@@ -218,7 +218,8 @@ class Node:
                 self.inlets.close(inlet)
             case SupplierDrained(outlet, finished):
                 self.outlets.close(outlet, finished)
-            case TimerFired(key):
+            case TimerFired(key, cpu_seconds):
+                self._context.cpu_seconds = cpu_seconds
                 self._timer_fired(key)
             case _:
                 assert_never(input)

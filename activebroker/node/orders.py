@@ -207,7 +207,8 @@ class Orders:
                 outlet_ = self._plane.outlets.get(stage_id)
                 return outlet_.info(supplier) if isinstance(outlet_, LogOutlet) else None
             case ReportNode():
-                return counters(self._plane, self._stages.cpu_seconds, self._moves, self._peers)
+                used = self._stages.cpu_seconds, self._context.cpu_seconds
+                return counters(self._plane, self._moves, self._peers, *used)
             case ReportStory(move):
                 return {"now": self._context.now, "parts": self._moves.story(move)}
             case _:

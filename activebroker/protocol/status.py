@@ -18,6 +18,7 @@ class FlowStatus(msgspec.Struct, frozen=True):
     sent_events: int
     sent_bytes: int
     waiting: int  # batches without credit
+    sent_batches: int = 0
 
 
 class StageStatus(msgspec.Struct, frozen=True):
@@ -64,7 +65,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
     flows: list[FlowStatus] = []
     stages: list[StageStatus] = []
-    cpu_seconds: float = 0.0
+    cpu_seconds: float = 0.0  # used by filters
+    own_cpu_seconds: float = 0.0  # used besides, mostly to receive and send events
     moves: list[PartStatus] = []
     links: dict[str, LinkStatus] = {}  # by peer
     blocks: BlockStatus = BlockStatus()
@@ -90,6 +92,8 @@ class RelayStatus(msgspec.Struct, frozen=True):
     subscribers: list[str]
     newcomers: bool
     feeder: str = ""  # the node that sends it events: the supplier's, or that of another relay
+    outlet: int = 0  # its id, while it is at work
+    consumers: list[str] = []  # the nodes that it serves with subscriptions only
 
 
 class ChannelStatus(msgspec.Struct, frozen=True):

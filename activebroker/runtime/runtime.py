@@ -400,7 +400,7 @@ class Runtime:
                 self._handle(self._inbox.popleft())
             for key in self._timers.due():
                 if isinstance(key, str):
-                    self._handle(TimerFired(key))
+                    self._handle(TimerFired(key, time.thread_time()))
                 elif (queue := self._subscriptions.cut_off(key)) is not None:
                     self._handle(InletClosed(key))
                     self.tell(Unsubscribe(queue.channel, key))

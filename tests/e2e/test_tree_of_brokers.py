@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import os
 import signal
+from collections.abc import Sequence
 from contextlib import ExitStack
 from itertools import islice
 from typing import Any
 
 import pytest
-from brokers_for_tests import until
+from brokers_for_tests import joining, until
 
 import activebroker as ab
 from activebroker.core.errors import InvalidName, InvalidOption, UnknownPlace
+from derivation.balance import BrokerLoad, Decision
+from derivation.split import MoveTo
 
 
 @pytest.mark.slow
@@ -41,6 +44,42 @@ def test_a_broker_in_the_middle_dies(brokers: Any, joined: ab.Fabric) -> None:
         numbers.close()
         assert not any(list(each) for each in events)
     brokers.pid("dallas")  # it is back, for other tests
+
+
+class Halving:
+    """Splits a relay at dallas once that has a load."""
+
+    def decide(self, now: float, brokers: Sequence[BrokerLoad]) -> Decision:
+        (dallas,) = (each for each in brokers if each.name == "dallas")
+        halves = (each for each in dallas.filters if each.channel.startswith("half") and each.load)
+        return Decision(tuple(MoveTo(each.channel, "houston") for each in halves))
+
+
+@pytest.mark.slow
+def test_balancing_splits_a_relay(plain_brokers: Any) -> None:
+    with ExitStack() as stack:
+        fabric, *others = (stack.enter_context(joining(plain_brokers)) for _ in range(4))
+        numbers = fabric.channel("numbers of a busy relay", object)
+        events = [each.channel(numbers.name, object).subscribe(timeout=60) for each in others]
+        supplier = numbers.supplier("S")
+        supplier.offload(to="dallas")
+
+        def flows() -> bool:
+            some = list(range(supplier.published, supplier.published + 100))
+            supplier.publish_batch(some)
+            for each in events:
+                assert [event.content for event in islice(each, 100)] == some
+            return True
+
+        with fabric.balance(Halving(), period=0.2) as balancing:
+            until(lambda: flows() and balancing.moves, "the relay is split")
+        assert flows()
+        (ours,) = (each for each in fabric.status()["channels"] if each["name"] == numbers.name)
+        numbers.close()
+        assert not any(list(each) for each in events)
+    assert [move.error for move in balancing.moves] == [None]
+    relays = [(each["node"], each["feeder"], len(each["consumers"])) for each in ours["relays"]]
+    assert sorted(relays) == [("dallas", fabric.node, 1), ("houston", "dallas", 2)]
 
 
 @pytest.mark.slow

@@ -439,6 +439,7 @@ class Outlet:
             if isinstance(item, Chunk):
                 flow.sent_events += item.batch.num_rows
                 flow.sent_bytes += item.nbytes
+                flow.sent_batches += 1
             else:
                 item = StreamEnded(flow.spec.id, flow.spec.inlet, supplier, item.upto)
             self._queue(flow, item)

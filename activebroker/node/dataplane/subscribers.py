@@ -101,6 +101,7 @@ class OutFlow:
     waiting: deque[Item] = field(default_factory=deque)
     sent_events: int = 0
     sent_bytes: int = 0
+    sent_batches: int = 0
     tally: Tally = field(default_factory=Tally)  # its outlet's, which counts for all flows at once
     _before: Tally = field(init=False)
 

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from activebroker.balancing.loads import broker_loads
 from activebroker.protocol.status import (
     ChannelStatus,
+    FlowStatus,
     MemberStatus,
     NodeStatus,
+    RelayStatus,
     StagePlace,
     StageStatus,
     Status,
 )
-from derivation.balance import BrokerLoad
-from derivation.split import FilterLoad
+from derivation.balance import Balance, BrokerLoad
+from derivation.split import FilterLoad, MoveTo
 
 
 class Report:
@@ -43,6 +46,22 @@ class Report:
     def counters(self, node: str, id: int, cpu: float, taken: int = 0, queue: int = 0) -> Report:
         stage = StageStatus(id, "", taken, queue_length=queue, cpu_seconds=cpu)
         self.status.nodes[node].stages.append(stage)
+        return self
+
+    def sent(self, cpu: float, *flows: tuple[int, str, int]) -> Report:
+        """What atlanta has used besides filters, and the batches from outlets to nodes."""
+        told = [
+            FlowStatus("", outlet, None, to, inlet, 0, 0, 0, 0, 0, batches)
+            for inlet, (outlet, to, batches) in enumerate(flows)
+        ]
+        nodes = self.status.nodes
+        nodes["atlanta"] = replace(nodes["atlanta"], flows=told, own_cpu_seconds=cpu)
+        return self
+
+    def relay(self, consumers: str, routing: str = "direct") -> Report:
+        """A relay at atlanta, with the outlet 9, for a node with each letter."""
+        relay = RelayStatus("NYSE", "atlanta", [], False, "local", 9, list(consumers))
+        self.status.channels[0] = replace(self.status.channels[0], relays=[relay], routing=routing)
         return self
 
 
@@ -116,4 +135,40 @@ def test_closed_channels_and_other_places_are_left_alone() -> None:
     assert broker_loads(there.status, there.status, 1.0) == (
         BrokerLoad("atlanta"),
         BrokerLoad("dallas"),
+    )
+
+
+def test_serving_subscribers_counts_for_their_filter() -> None:
+    before = report().sent(1.0, (2, "x", 50), (3, "y", 0), (1, "atlanta", 0))
+    now = report().sent(5.0, (2, "x", 80), (3, "y", 10), (1, "atlanta", 1000))
+    (atlanta, _) = broker_loads(now.status, before.status, 10.0)
+    assert {each.channel: each.load for each in atlanta.filters} == {"a": 0.3, "b": 0.1}
+
+
+def test_counters_that_begin_again_make_no_load() -> None:
+    assert a_load(report().sent(1.0, (1, "x", 5)), report().sent(9.0, (1, "x", 50))) == 0.0
+
+
+def serving(consumers: str, routing: str = "direct") -> tuple[BrokerLoad, ...]:
+    """The loads where a relay takes a whole CPU."""
+    now = Report().relay(consumers, routing).sent(8.0, *((9, each, 10) for each in consumers))
+    return broker_loads(now.status, Report().status, 8.0)
+
+
+def test_half_of_the_consumers_of_a_busy_relay_are_split_off() -> None:
+    relay = "the 4 consumers of relay 9 on trades"
+    assert serving("wxyz")[0].filters == (
+        FilterLoad(f"the rest of {relay}", 0.5, movable=False),
+        FilterLoad(f"half of {relay}", 0.5),
+    )
+    moves = Balance(patience=0).decide(0.0, serving("wxyz")).moves
+    assert moves == (MoveTo(f"half of {relay}", "dallas"),)
+
+
+@pytest.mark.parametrize(("consumers", "routing"), [("xy", "direct"), ("wxyz", "rendezvous")])
+def test_a_relay_that_cannot_be_split_counts_and_stays(consumers: str, routing: str) -> None:
+    (whole,) = serving(consumers, routing)[0].filters
+    assert (whole.load, whole.movable) == (1.0, False)
+    assert (
+        "stays over its limit" in Balance(patience=0).decide(0, serving(consumers, routing)).reason
     )
