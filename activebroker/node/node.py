@@ -187,7 +187,7 @@ class Node:
                 self.peers.heard(peer, now)
             case PeerHungUp(peer):
                 if self.directory is not None:  # it alone decides which process has ended
-                    self.peers.greet_soon(peer)
+                    self.peers.hung_up(peer)
             case PeerEnded(peer):
                 if self.directory is not None:
                     self.directory.ended(peer)

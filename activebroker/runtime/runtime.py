@@ -384,14 +384,14 @@ class Runtime:
             self._asleep = False
             for peer in self.transport.heard():
                 self._handle(PeerHeard(peer))
-            for peer in self.transport.hung_up():
-                self._handle(PeerHungUp(peer))
             for peer in self.transport.ended():
                 self._handle(PeerEnded(peer))
             for peer in self.transport.absent():
                 self._handle(PeerAbsent(peer))
             for source, head, buffers in arrivals:
                 self._take(source, FrameArrived(head, buffers, source))
+            for peer in self.transport.hung_up():  # after its last frames
+                self._handle(PeerHungUp(peer))
             # What a thread has published comes before what it asks for next.
             asked = len(self._inbox)
             for _ in range(len(self._supplies.filled)):

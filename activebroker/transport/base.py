@@ -33,8 +33,8 @@ class Transport(Protocol):
         ...
 
     def hung_up(self) -> Iterable[str]:
-        """Peers whose last connection has ended since this was asked before. Whoever sends to one
-        learns whether its process has ended, too."""
+        """Peers whose last connection has ended since this was asked before; by TCP, those that
+        had dialled. Whoever sends to one on this machine learns whether its process has ended."""
         ...
 
     def ended(self) -> Iterable[str]:

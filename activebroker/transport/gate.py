@@ -37,6 +37,8 @@ class Gate:
         newcomers: Newcomers,
     ) -> None:
         self.port = 0  # where the router listens
+        self.hung_up: set[str] = set()  # peers whose connections have ended
+        self._peers: dict[int, str] = {}  # by descriptor
         self._newcomers = newcomers
         newcomers.look = self._follow
         self._public_key = public_key
@@ -65,6 +67,10 @@ class Gate:
         if not stays:
             self._complaints.say("room", f"A connection to port {self.port} was {TOO_MANY}")
         return stays
+
+    def carries(self, descriptor: int, peer: str) -> None:
+        """A connection is that of this peer."""
+        self._peers[descriptor] = peer
 
     def cut(self, descriptor: int) -> None:
         """End a connection; ZeroMQ sees that its peer has closed it."""
@@ -105,5 +111,7 @@ class Gate:
                 self._newcomers.came(descriptor)
             else:
                 self._newcomers.closed(descriptor)
+                if (peer := self._peers.pop(descriptor, None)) is not None:
+                    self.hung_up.add(peer)
         if cut := self._newcomers.make_room():
             self._complaints.say("room", f"{cut} connections to port {self.port} were {TOO_MANY}")

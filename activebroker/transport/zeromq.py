@@ -141,7 +141,10 @@ class ZeroMQTransport:
         return heard
 
     def hung_up(self) -> Iterable[str]:
-        return self._unix.hung_up()
+        if self._gate is None or not self._gate.hung_up:
+            return self._unix.hung_up()
+        by_tcp, self._gate.hung_up = self._gate.hung_up, set()
+        return [*self._unix.hung_up(), *by_tcp]
 
     def ended(self) -> Iterable[str]:
         return self._unix.ended()
@@ -258,6 +261,7 @@ class ZeroMQTransport:
                     continue
                 peer = identity.decode(errors="replace")
                 self._dialled_by[peer] = descriptor
+                self._gate.carries(descriptor, peer)
             try:
                 self._taken(peer, parts, arrivals)
             except (Malformed, MemoryError) as error:

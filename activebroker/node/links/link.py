@@ -53,6 +53,7 @@ class Link:
     _waits_since: float = 0.0  # for the frames that we have asked for
     _sent_at: float = 0.0
     heard_at: float = 0.0
+    hung_up: bool = False  # the connection has ended, and nothing has come since
     accused_at: float = -math.inf  # when the directory was told that nothing is heard
 
     def __post_init__(self) -> None:
@@ -67,9 +68,13 @@ class Link:
         if self.metered:
             self.sent_bytes += sum(map(len, buffers))
 
+    def heard(self, now: float) -> None:
+        """Something has come from the peer."""
+        self.heard_at, self.hung_up = now, False
+
     def receive(self, frame: Frame, buffers: Buffers, now: float) -> list[tuple[Body, Buffers]]:
         """Take a frame of the peer's current incarnation; return the messages next in order."""
-        self.heard_at = now
+        self.heard(now)
         while self._unacked and self._unacked[0][0] <= frame.ack:
             self._unacked.popleft()
         if frame.missing:

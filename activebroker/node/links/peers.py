@@ -145,7 +145,13 @@ class Peers:
     def heard(self, peer: str, now: float) -> None:
         """Part of a frame has come from a peer."""
         if (link := self.links.get(peer)) is not None:
-            link.heard_at = now
+            link.heard(now)
+
+    def hung_up(self, peer: str) -> None:
+        """The connection to a peer has ended: it is quiet until it is heard again."""
+        if (link := self.links.get(peer)) is not None:
+            link.hung_up = True
+            self.greet_soon(peer)
 
     def silent(self, now: float) -> list[str]:
         """The peers that have not been heard for too long."""
@@ -154,7 +160,7 @@ class Peers:
     def is_quiet(self, peer: str, now: float) -> bool:
         """Whether a peer should have been heard by now."""
         link = self.links.get(peer)
-        return link is not None and now - link.heard_at > QUIET_AFTER
+        return link is not None and (link.hung_up or now - link.heard_at > QUIET_AFTER)
 
     def accuse(self, peer: str, now: float) -> bool:
         """Whether it is time to accuse a silent peer, for the first time or again."""

@@ -7,7 +7,7 @@ from scene_for_tests import COUNTED, Scene
 
 from activebroker.core.errors import NameTaken, Unreachable
 from activebroker.node.effects import Knock, Transmit
-from activebroker.node.inputs import PeerAbsent, PeerEnded, PeerHungUp, TimerFired
+from activebroker.node.inputs import PeerAbsent, PeerEnded, PeerHeard, PeerHungUp, TimerFired
 from activebroker.node.links.peers import QUIET_AFTER
 from activebroker.protocol.requests import ClaimName, Join, OpenSupplier, Subscribe
 from activebroker.simulation.reference import Count
@@ -167,6 +167,25 @@ def test_a_broker_that_is_silent_and_not_there_is_lost_long_before_its_silence_t
     assert "atlanta" in scene.directory.members
     hub.give(PeerAbsent("atlanta"))
     assert "atlanta" not in scene.directory.members
+
+
+def test_a_broker_that_hangs_up_is_knocked_at_until_it_is_heard(scene: Scene) -> None:
+    hub = scene.host("hub")
+
+    def knocked() -> set[str]:
+        effects = hub.node.handle(TimerFired("tick"), scene.net.env.now)
+        return {each.peer for each in effects if isinstance(each, Knock)}
+
+    scene.net.run_for(1.0)
+    gone(scene, "atlanta", "killed")
+    for name in ("atlanta", "dallas", "east"):
+        hub.give(PeerHungUp(name))
+    assert knocked() == {"atlanta", "dallas"}
+    hub.give(PeerHeard("dallas"))
+    assert knocked() == {"atlanta"}
+    for name in ("dallas", "atlanta"):
+        hub.give(PeerAbsent(name))
+    assert {"atlanta", "dallas", "east"} - scene.directory.members.keys() == {"atlanta"}
 
 
 def test_the_only_broker_beside_the_directory_has_time_to_come_back(scene: Scene) -> None:

@@ -191,6 +191,19 @@ def test_a_peer_that_hangs_up_and_listens_has_not_ended(make):
         assert list(a.ended()) == []
 
 
+def test_it_is_told_once_that_a_peer_which_had_dialled_is_gone(make):
+    a, b, c = make("a"), make("b", None), make("c", None)
+    for each in (b, c):
+        each.transmit("a", a.address, [(b"hello", [])])
+        assert receive(a, 1)
+    b.forget("a")
+    gone, end = [], time.monotonic() + 10.0
+    while not gone and time.monotonic() < end:
+        a.receive(0.1)
+        gone += a.hung_up()
+    assert (gone, list(a.hung_up())) == (["b"], [])
+
+
 def test_another_key_gets_nothing_through(make):
     a, b = make("a", key=generate_key()), make("b")
     a.transmit("b", b.address, [(b"let me in", [])])
