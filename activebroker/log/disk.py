@@ -26,6 +26,14 @@ def write(descriptor: int, buffers: Sequence[bytes | memoryview]) -> None:
                 rest = rest[os.write(descriptor, rest) :]
 
 
+def start_writeback(descriptor: int, size: int) -> None:
+    """Let the disk begin with the last bytes of a file, so that a later sync has less to wait for.
+    Linux does so for this advice, and keeps the pages, which are not clean yet."""
+    if hasattr(os, "posix_fadvise"):
+        end = os.lseek(descriptor, 0, os.SEEK_CUR)
+        os.posix_fadvise(descriptor, end - size, size, os.POSIX_FADV_DONTNEED)
+
+
 def sync_directory(path: Path) -> None:
     """Make durable which files are in a directory."""
     descriptor = os.open(path, os.O_RDONLY)

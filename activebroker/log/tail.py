@@ -5,17 +5,16 @@ from __future__ import annotations
 from pathlib import Path
 
 import msgspec
-import numpy as np
 from xxhash import xxh3_64_intdigest as checksum
 
 from activebroker.events import describe, dump
 from activebroker.log import frames
-from activebroker.log.disk import sync_file, write
+from activebroker.log.disk import start_writeback, sync_file, write
 from activebroker.log.records import Offset, Record
 from activebroker.log.recovery import End
 from activebroker.log.segments import path_of
 
-_WRITE_BYTES = 1 << 20  # that wait at most before they are written
+_WRITE_BYTES = 1 << 19  # that wait at most before they are written
 
 
 class Tail:
@@ -47,11 +46,13 @@ class Tail:
             type_at = self._types[type.fingerprint]
             (buffer,) = record.buffers or dump(batch)
             payload = memoryview(buffer).cast("B")
-            self.latest = max(self.latest, int(np.max(batch.times)))
+            self.latest = max(self.latest, int(batch.times.max()))
         self._put(kind, payload, record.supplier, record.upto, record.events, type_at)
         self.position += record.events
         if self._pending_bytes >= _WRITE_BYTES:
+            size = self._pending_bytes
             self._write()
+            start_writeback(self._file.fileno(), size)
 
     def commit(self) -> None:
         """Make durable what was appended."""
@@ -86,8 +87,9 @@ class Tail:
             supplier,
         )
         self._pending += frames.pack(frame, payload, self.header.salt)
-        self._pending_bytes += frame.length
-        self.size = frame.end
+        length = frame.length
+        self._pending_bytes += length
+        self.size += length
 
     def _write(self) -> None:
         write(self._file.fileno(), self._pending)
