@@ -1,6 +1,6 @@
 """Consumers join one by one while events flow, 1 to 24, and the supplier's tree grows by itself.
 
-Every process is on a host of its own (a network namespace) with a link of 40 Mbit/s; events are
+Every process is on a host of its own (a network namespace) with a link of 20 Mbit/s; events are
 published as fast as they are accepted. *Two brokers*: the supplier serves six consumers, and has
 two brokers for more; *equal*: then all three serve as many consumers each. *Tree*: no process sends
 to more than three. What the links allow follows from the fullest uplink of the tree that has grown.
@@ -26,10 +26,10 @@ from rich.table import Table
 from scene import EVENT_BYTES, SUPPLIER, Distribute, Flow, Look, Scene, scene, settling
 
 CONSUMERS = (1, 3, 6, 12, 24)
-MBIT = 40.0
+MBIT = 20.0  # with 40, two cores are full before the links are
 BROKERS = 12  # eleven for the tree, and one to spare
 KINDS = {"equal": Distribute(6, 2, "equal"), "two brokers": Distribute(6, 2), "tree": Distribute(3)}
-SPAN = 4.0  # seconds
+SPAN = 8.0  # seconds
 
 Feeders = dict[str, str]  # by process: the one that sends it events
 
