@@ -137,6 +137,7 @@ class Flow(msgspec.Struct, frozen=True):
     sent_events: int
     sent_bytes: int
     waiting: int
+    sent_batches: int = 0
     per_second: Rates | None = None
 
 
