@@ -38,10 +38,10 @@ class Facts:
 
     answers: dict[Predicate, bool] = field(default_factory=dict)
     about: dict[Term, tuple[Predicate, ...]] = field(default_factory=dict)
-    defined: frozenset[Term] = frozenset()
+    defined: set[Term] = field(default_factory=set)
 
     def copy(self) -> Facts:
-        return Facts(self.answers.copy(), self.about.copy(), self.defined)
+        return Facts(self.answers.copy(), self.about.copy(), self.defined.copy())
 
     def add(self, predicate: Predicate, value: bool) -> None:
         """Learn that `predicate` was evaluated, with this result."""
