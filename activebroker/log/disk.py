@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from activebroker.core.errors import LogUnavailable
@@ -30,8 +30,9 @@ def start_writeback(descriptor: int, size: int) -> None:
     """Let the disk begin with the last bytes of a file, so that a later sync has less to wait for.
     Linux does so for this advice, and keeps the pages, which are not clean yet."""
     if hasattr(os, "posix_fadvise"):
-        end = os.lseek(descriptor, 0, os.SEEK_CUR)
-        os.posix_fadvise(descriptor, end - size, size, os.POSIX_FADV_DONTNEED)
+        with suppress(OSError):  # it is only advice: the sync tells what is wrong with a disk
+            end = os.lseek(descriptor, 0, os.SEEK_CUR)
+            os.posix_fadvise(descriptor, end - size, size, os.POSIX_FADV_DONTNEED)
 
 
 def sync_directory(path: Path) -> None:
