@@ -93,7 +93,7 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
 def _relay(graph: Graph, relay: Relay) -> RelayStatus:
     subscribers = list(relay.subscribers)
     told = RelayStatus(relay.supplier, relay.at, subscribers, relay.newcomers, relay.feeder.node)
-    for outlet in relay.outlets.values():
-        consumers = Branch.of(outlet, graph.out_of(outlet.id)).movable
-        return structs.replace(told, outlet=outlet.id, consumers=list(consumers))
-    return told
+    if (outlet := next(iter(relay.outlets.values()), None)) is None:
+        return told
+    consumers = Branch.of(outlet, graph.out_of(outlet.id)).movable
+    return structs.replace(told, outlet=outlet.id, consumers=list(consumers))
