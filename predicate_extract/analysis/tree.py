@@ -107,27 +107,25 @@ def same(one: Tree[S], two: Tree[S]) -> bool:
 
 def bind(tree: Tree[S], go: Callable[[S], Tree[T]]) -> Tree[T]:
     """Go on from every leaf."""
-    grown: dict[int, Tree[T]] = {}
-    leaves: dict[Leaf[S], Tree[T]] = {}
+    return go(tree.state) if isinstance(tree, Leaf) else _grow(tree, go, {})
 
-    def grow(tree: Tree[S]) -> Tree[T]:
-        match tree:
-            case Leaf():
-                grown_there = leaves.get(tree)
-                if grown_there is None:
-                    grown_there = leaves[tree] = go(tree.state)
-                return grown_there
-            case Stop():
-                return tree
-        if id(tree) not in grown:
-            then = grow(tree.then)
-            if tree.otherwise is None:
-                grown[id(tree)] = check(tree.test, then)
-            else:
-                grown[id(tree)] = branch(tree.test, then, grow(tree.otherwise))
-        return grown[id(tree)]
 
-    return grow(tree)
+def _grow(tree: Tree[S], go: Callable[[S], Tree[T]], grown: dict[Tree[S], Tree[T]]) -> Tree[T]:
+    # Not nested in `bind`: a closure that calls itself is a reference cycle, which would keep
+    # every tree until the garbage collector comes.
+    if isinstance(tree, Stop):
+        return tree
+    found = grown.get(tree)
+    if found is None:
+        if isinstance(tree, Leaf):
+            found = go(tree.state)
+        elif tree.otherwise is None:
+            found = check(tree.test, _grow(tree.then, go, grown))
+        else:
+            then = _grow(tree.then, go, grown)
+            found = branch(tree.test, then, _grow(tree.otherwise, go, grown))
+        grown[tree] = found
+    return found
 
 
 def remember(go: Callable[[S], Tree[T]]) -> Callable[[S], Tree[T]]:
