@@ -19,7 +19,7 @@ import pyarrow as pa
 import pytest
 from field_programs_for_tests import FieldWriter, module
 from fields_for_tests import Thing, thing
-from sizes_for_tests import guarding
+from sizes_for_tests import guarding, share
 from test_filter_fuzz import load
 
 import activebroker as ab
@@ -169,9 +169,10 @@ def batched(numbers: Sequence[int]) -> Iterator[Sequence[int]]:
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """2,000 programs; `--rounds 2000`, as at night, makes them a hundred thousand."""
+    """400 programs with `--ci`, 2,000 with `--slow`; `--rounds 2000`, as at night, 100,000."""
     if "block" in metafunc.fixturenames:
-        metafunc.parametrize("block", range(metafunc.config.getoption("rounds") or guarding(40)))
+        blocks = min(guarding(40), share(40))
+        metafunc.parametrize("block", range(metafunc.config.getoption("rounds") or blocks))
 
 
 @pytest.mark.filterwarnings(
