@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import cache
 from typing import Annotated, Self
 
 import msgspec
@@ -16,6 +18,13 @@ from activebroker.fabric import Channel, Fabric, connect
 Position = Annotated[int, msgspec.Meta(ge=0)]
 Events = Annotated[int, msgspec.Meta(ge=1)]
 OF_SPARK = ("checkpointlocation", "queryname")  # it passes its own options on
+
+
+@cache
+def freeze_once() -> None:
+    """In a worker of Spark, which collects all garbage after each task: let it skip the modules.
+    Else it looks through pandas and pyarrow each time, which takes a third of a task."""
+    gc.freeze()
 
 
 @dataclass(frozen=True)
@@ -34,6 +43,7 @@ class Endpoint:
 
         Raises as `connect` and `Fabric.channel` do; EventTypeError for an untyped channel.
         """
+        freeze_once()
         with self.connect() as fabric:
             channel = fabric.channel(name)
             if channel.type is ANY:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import chain
 
 import pyarrow as pa
 from pyspark import TaskContext
@@ -19,7 +20,7 @@ from pyspark.sql.datasource import (
     WriterCommitMessage,
 )
 
-from activebroker.connector.options import Endpoint, WriteOptions
+from activebroker.connector.options import Endpoint, WriteOptions, freeze_once
 from activebroker.connector.source import HEADER
 
 
@@ -27,8 +28,21 @@ from activebroker.connector.source import HEADER
 class Rows(WriterCommitMessage):
     """What a task has made."""
 
-    batches: list[pa.RecordBatch]
+    stream: bytes  # Arrow IPC, compressed, for it passes through the driver's heap; or no bytes
     query: str | None  # the id of a streaming query, which lives as long as its checkpoint
+
+    @classmethod
+    def of(cls, batches: Iterator[pa.RecordBatch], query: str | None) -> Rows:
+        if (first := next(batches, None)) is None:
+            return cls(b"", query)
+        sink, options = pa.BufferOutputStream(), pa.ipc.IpcWriteOptions(compression="lz4")
+        with pa.ipc.new_stream(sink, first.schema, options=options) as writer:
+            for batch in chain([first], batches):
+                writer.write_batch(batch)
+        return cls(sink.getvalue().to_pybytes(), query)
+
+    def batches(self) -> list[pa.RecordBatch]:
+        return list(pa.ipc.open_stream(self.stream)) if self.stream else []
 
 
 class _Writer:
@@ -38,11 +52,12 @@ class _Writer:
 
     def write(self, iterator: Iterator[pa.RecordBatch]) -> Rows:
         """In a task: the rows of a partition."""
-        return Rows(list(iterator), TaskContext.get().getLocalProperty("sql.streaming.queryId"))
+        freeze_once()
+        return Rows.of(iterator, TaskContext.get().getLocalProperty("sql.streaming.queryId"))
 
     def _publish(self, messages: list[Rows], query: str, number: int) -> None:
         options = self._options
-        batches = [batch for each in messages for batch in each.batches]
+        batches = [batch for each in messages for batch in each.batches()]
         if not batches:
             return
         rows = pa.Table.from_batches(batches)

@@ -85,7 +85,7 @@ def test_a_field_of_every_kind_goes_to_spark_and_back(scene: Scene) -> None:
     rows = scene.read(path="there", eventsPerPartition=33, includeHeader=True)
     writer = scene.source(path="back").streamWriter(None, overwrite=False)
     for _ in range(2):
-        writer.commit([Rows([each], "query") for each in rows.to_batches()], 0)
+        writer.commit([Rows.of(iter([each]), "query") for each in rows.to_batches()], 0)
     sent, came = (
         [repr(event.content) for event in each.subscribe(since=0, follow=False)]
         for each in (there, back)
