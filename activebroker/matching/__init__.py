@@ -1,6 +1,6 @@
 """Matching: which events of a batch a predicate wants, and which of many predicates want any."""
 
-from activebroker.matching.chunk import Chunk, doubted, renumbered, split
+from activebroker.matching.chunk import Chunk, doubted, received, renumbered, split
 from activebroker.matching.index import Index, Selected
 from activebroker.matching.interest import EVERYTHING, Interest, union
 from activebroker.matching.selection import Audience, Selection, select
@@ -14,6 +14,7 @@ __all__ = [
     "Selected",
     "Selection",
     "doubted",
+    "received",
     "renumbered",
     "select",
     "split",

@@ -7,8 +7,10 @@ from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
+import pyarrow as pa
 
 from activebroker.events import Batch, dump
+from activebroker.events.small_batch import SmallBatch
 
 
 @dataclass(slots=True)
@@ -40,6 +42,14 @@ class Chunk:
         if self._buffers is None:
             self._buffers = dump(self.batch)
         return self._buffers
+
+
+def received(batch: Batch, certain: bool, upto: tuple[int, int], buffers: Sequence[Any]) -> Chunk:
+    """A batch that was loaded from `buffers`. Where its columns are views of them, they serve to
+    pass it on, unless their sender has padded them."""
+    if isinstance(batch, SmallBatch) or (whole := pa.py_buffer(buffers[0])).size > 2 * batch.nbytes:
+        return Chunk(batch, certain, upto)
+    return Chunk(batch, certain, upto, [whole])
 
 
 def renumbered(chunk: Chunk, upto: tuple[int, int]) -> Chunk:

@@ -50,8 +50,8 @@ class Store(Protocol):
         """How far each supplier had come before the first event that is left."""
         ...
 
-    def append(self, supplier: str, upto: Offset, batch: Batch | None) -> None:
-        """Append a batch; None: the end of the supplier's stream."""
+    def append(self, supplier: str, upto: Offset, chunk: Chunk | None) -> None:
+        """Append events; None: the end of the supplier's stream."""
         ...
 
     def commit(self) -> None:
@@ -87,7 +87,7 @@ class LogWriter:
         """Append items, and bring them to disk. Returns the first position that is kept."""
         for item in items:
             if isinstance(item, Chunk):
-                self._store.append(item.batch.supplier, item.upto, item.batch)
+                self._store.append(item.batch.supplier, item.upto, item)
             else:
                 self._store.append(item.supplier, item.upto, None)
         self._store.commit()

@@ -7,8 +7,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from activebroker.core.errors import LogInUse
-from activebroker.events import Batch, EventType
+from activebroker.events import EventType
 from activebroker.log import Entry, Log, Reader, Record
+from activebroker.matching import Chunk
 from activebroker.node.logwriter import LogWriter
 from activebroker.protocol.specs import LogSpec, Offset, Offsets
 
@@ -57,8 +58,11 @@ class _Disk:
     def dropped(self) -> Offsets:
         return self._search.dropped()
 
-    def append(self, supplier: str, upto: Offset, batch: Batch | None) -> None:
-        self._pending.append(Record(supplier, upto, batch, ended=batch is None))
+    def append(self, supplier: str, upto: Offset, chunk: Chunk | None) -> None:
+        if chunk is None:
+            self._pending.append(Record(supplier, upto, ended=True))
+        else:
+            self._pending.append(Record(supplier, upto, chunk.batch, buffers=chunk.buffers))
 
     def commit(self) -> None:
         pending, self._pending = self._pending, []

@@ -48,11 +48,11 @@ class MemoryLog:
     def offsets(self) -> Offsets:
         return {record.supplier: record.upto for record in self.records}
 
-    def append(self, supplier: str, upto: Offset, batch: Batch | None) -> None:
+    def append(self, supplier: str, upto: Offset, chunk: Chunk | None) -> None:
         last = {record.supplier: record.upto for record in (*self.records, *self._pending)}
         if upto <= last.get(supplier, NOWHERE):
             raise ProtocolError(f"of {supplier} there is all before {last[supplier]}, not {upto}")
-        self._pending.append(Record(self.next, supplier, upto, batch))
+        self._pending.append(Record(self.next, supplier, upto, chunk.batch if chunk else None))
 
     def commit(self) -> None:
         self.records += self._pending

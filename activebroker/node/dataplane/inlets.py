@@ -15,7 +15,7 @@ from activebroker.core.errors import (
     revive,
 )
 from activebroker.events import load
-from activebroker.matching import Chunk
+from activebroker.matching import Chunk, received
 from activebroker.node.dataplane.inlet import InFlow, Inlet, offsets_after
 from activebroker.node.dataplane.plane import Arrival, InputBegan, InputEnded, Plane, SwitchAdvanced
 from activebroker.node.dataplane.sharing import part_of, shares_of
@@ -186,7 +186,7 @@ class Inlets:
     def _read(self, head: Events, buffers: Sequence[Any]) -> Chunk:
         if (type_ := self._context.registry.get(head.type)) is None:
             raise ProtocolError("events of a type that was not announced.")
-        return Chunk(load(type_, head.supplier, buffers), head.certain, head.upto)
+        return received(load(type_, head.supplier, buffers), head.certain, head.upto, buffers)
 
     def _break(
         self, inlet: Inlet, flow: int, source: str, head: Events, error: ProtocolError
