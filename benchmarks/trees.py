@@ -60,6 +60,10 @@ def level(feeders: Feeders, name: str) -> int:
     return 0 if name == SUPPLIER else 1 + level(feeders, feeders[name])
 
 
+def levels_of(feeders: Feeders) -> int:
+    return max(level(feeders, each) for each in feeders)
+
+
 def grow(stage: Scene, tree: Distribute) -> list[Point]:
     stage.open(1)
     stage.tell_supplier(tree)
@@ -67,7 +71,10 @@ def grow(stage: Scene, tree: Distribute) -> list[Point]:
     spans: list[tuple[Feeders, float]] = []
     for consumers in CONSUMERS:
         stage.join(consumers)
-        time.sleep(1.5 + settling(2 * streams_of(stage.tell_supplier(Look())), goodput(MBIT)))
+        feeders = stage.tell_supplier(Look())
+        # After hand-overs a stream catches up with a window for each link and each broker.
+        windows = streams_of(feeders) * max(2, 2 * levels_of(feeders) - 1)
+        time.sleep(1.5 + settling(windows, goodput(MBIT)))
         spans.append((stage.tell_supplier(Look()), time.monotonic()))
         time.sleep(SPAN)
     traces = stage.close()
@@ -75,7 +82,7 @@ def grow(stage: Scene, tree: Distribute) -> list[Point]:
         Point(
             consumers,
             len(feeders) - consumers,
-            max(level(feeders, each) for each in feeders),
+            levels_of(feeders),
             streams_of(feeders),
             [(each.at(start + SPAN) - each.at(start)) / SPAN for each in traces[:consumers]],
         )
