@@ -36,12 +36,20 @@ AIMED = 1_000_000_000
 # Those from 5 to 8 times this on have routed channels.
 ROUTED = {5: "hierarchical", 6: "rendezvous", 7: "ring_tree", 8: "zones"}
 REPLICATED = 9  # and from so many times it on, brokers replicate the directory
+SWITCHING = 10  # from so many times it on, the first five kinds come again, each seed with switches
 Drawn = tuple[tuple[Step, ...], tuple[Fault, ...]]
 
 
 def vary(scenario: Scenario) -> Scenario:
     """The scenario, or one of a rare kind that is made of it."""
-    if 1 <= (kind := scenario.seed // AIMED) <= 4:
+    if 0 <= (kind := scenario.seed // AIMED) - SWITCHING <= 4:
+        rng = random.Random(f"all switching {scenario.seed}")
+        return switching(rng, _of_kind(kind - SWITCHING, scenario))
+    return _of_kind(kind, scenario)
+
+
+def _of_kind(kind: int, scenario: Scenario) -> Scenario:
+    if 1 <= kind <= 4:
         rng = random.Random(f"committing {scenario.seed}")
         return committing(
             rng,
