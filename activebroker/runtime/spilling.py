@@ -3,30 +3,36 @@
 from __future__ import annotations
 
 import logging
+import os
+import tempfile
 import threading
 from collections.abc import Iterator, MutableMapping
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    import sqlite3
+from contextlib import suppress
+from io import FileIO
 
 log = logging.getLogger(__name__)
 IN_MEMORY = 32 << 20  # bytes
+PAGE = 64 << 10  # bytes of the file; an entry has pages of its own, anywhere in it
+ON_DISK = "/var/tmp"  # /tmp is often in memory
+
+Page = tuple[int, int]  # its offset in the file, and how many of its bytes are used
 
 
 class Spilling(MutableMapping[str, bytes]):
     """Any thread may use it. If the file cannot be written, entries stay in memory; one that cannot
     be read is missing. Both are logged.
 
-    The file is a temporary database of SQLite, in `SQLITE_TMPDIR`, `TMPDIR` or `/var/tmp`. It has
-    no name there, and so it is gone with its process, however that ends.
+    The file is in `TMPDIR` or `/var/tmp`. It has no name there, and so it is gone with its process,
+    however that ends.
     """
 
     def __init__(self, in_memory: int = IN_MEMORY) -> None:
         self._room = in_memory
         self._near: dict[str, bytes] = {}
-        self._far: dict[str, int] = {}  # the rows of the others
-        self._file: sqlite3.Connection | None = None
+        self._far: dict[str, list[Page]] = {}
+        self._file: FileIO | None = None
+        self._free: list[int] = []  # offsets of pages
+        self._end = 0  # of the last page
         self._complained = False
         self._lock = threading.Lock()
 
@@ -42,11 +48,11 @@ class Spilling(MutableMapping[str, bytes]):
         with self._lock:
             if name in self._near:
                 return self._near[name]
-            found = self._run("SELECT data FROM blocks WHERE rowid = ?", self._far[name])
-        if not found:
-            raise KeyError(name)
-        data: bytes = found[0][0]
-        return data
+            try:
+                return b"".join(map(self._read, self._far[name]))
+            except OSError as error:
+                self._complain(error)
+                raise KeyError(name) from error
 
     def __delitem__(self, name: str) -> None:
         with self._lock:
@@ -62,57 +68,62 @@ class Spilling(MutableMapping[str, bytes]):
     def close(self) -> None:
         """Drop all entries, and the file."""
         with self._lock:
-            self._room += sum(map(len, self._near.values()))
-            self._near.clear()
-            self._far.clear()
-            self._close_file()
+            for name in [*self._far, *self._near]:
+                self._remove(name)
 
     def _spill(self, name: str) -> bool:
-        row = next(reversed(self._far.values()), 0) + 1
-        insert = "INSERT OR REPLACE INTO blocks (rowid, data) VALUES (?, ?)"
-        if self._run(insert, row, self._near[name]) is None:
+        data = memoryview(self._near[name])
+        pages: list[Page] = []
+        try:
+            for first in range(0, len(data), PAGE):
+                pages.append(self._write(data[first : first + PAGE]))
+        except OSError as error:
+            self._complain(error)
+            self._release(pages)
             return False
-        self._far[name] = row
+        self._far[name] = pages
         self._room += len(self._near.pop(name))
         return True
 
     def _remove(self, name: str) -> None:
         self._room += len(self._near.pop(name, b""))
-        if (row := self._far.pop(name, None)) is None:
-            return
-        if self._far:
-            self._run("DELETE FROM blocks WHERE rowid = ?", row)
-        else:
-            self._close_file()  # a database does not shrink
+        self._release(self._far.pop(name, []))
 
-    def _close_file(self) -> None:
-        if self._file is not None:
+    def _release(self, pages: list[Page]) -> None:
+        self._free += (offset for offset, _ in pages)
+        if self._file is not None and not self._far:  # the file does not shrink
             self._file.close()
-            self._file = None
+            self._file, self._free, self._end = None, [], 0
 
-    def _run(self, statement: str, *values: object) -> list[tuple[bytes]] | None:
-        """The rows of the result; None if the statement has failed."""
-        try:
-            if self._file is None:
-                self._file = _open()
-            return self._file.execute(statement, values).fetchall()
-        except Exception as error:  # noqa: BLE001 - whatever a disk does, or a Python without SQLite
-            if not self._complained:
-                self._complained = True
-                log.warning(
-                    "the temporary file for large states fails (%s), and they stay in memory: let "
-                    "TMPDIR name a directory with room",
-                    error,
-                )
-            return None
+    def _write(self, data: memoryview) -> Page:
+        self._file = self._file or _open()
+        if not self._free:
+            self._free.append(self._end)
+            self._end += PAGE
+        self._file.seek(self._free[-1])
+        if self._file.write(data) != len(data):
+            raise OSError("no room for a whole page")
+        return self._free.pop(), len(data)
+
+    def _read(self, page: Page) -> bytes:
+        assert self._file is not None
+        offset, length = page
+        self._file.seek(offset)
+        if len(data := self._file.read(length)) != length:
+            raise OSError("it is shorter than what was written")
+        return data
+
+    def _complain(self, error: OSError) -> None:
+        if not self._complained:
+            self._complained = True
+            log.warning(
+                "the temporary file for large states fails (%s), and they stay in memory: let "
+                "TMPDIR name a directory with room",
+                error,
+            )
 
 
-def _open() -> sqlite3.Connection:
-    import sqlite3
-
-    file = sqlite3.connect("", isolation_level=None, check_same_thread=False)
-    file.executescript(
-        "PRAGMA page_size = 16384; PRAGMA journal_mode = MEMORY; PRAGMA secure_delete = OFF;"
-        "CREATE TABLE blocks (data BLOB);"
-    )
-    return file
+def _open() -> FileIO:
+    with suppress(OSError):
+        return tempfile.TemporaryFile(buffering=0, dir=os.environ.get("TMPDIR") or ON_DISK)
+    return tempfile.TemporaryFile(buffering=0)
