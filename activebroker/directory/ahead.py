@@ -15,7 +15,7 @@ from activebroker.directory.parts import Derived
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.orders import CopyAhead
 
-ROUNDS = 6
+ROUNDS = 10
 
 
 def copy_ahead(

@@ -6,6 +6,7 @@ compared with the one before, and cut so that what is equal keeps its blocks.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -16,8 +17,10 @@ from typing import NamedTuple, TypeVar
 from activebroker.filters.journal import Journal
 from derivation.protocol import InBlocks, State
 
+log = logging.getLogger(__name__)
 BLOCK_BYTES = 256 << 10
 LARGE = 4  # blocks that a snapshot has to fill to be cut
+EARLY = 512  # blocks that may be written before their snapshot
 PROBE = 64  # bytes by which a block is looked for, if it is not where it was
 
 T = TypeVar("T")
@@ -120,13 +123,29 @@ class States:
         self._size = size
         self._cut: dict[str, dict[str, bytes]] = {}  # the last snapshots that were, by stream
         self._journals: list[Journal] = []  # of the last snapshot
+        self._early: dict[str, bytes] = {}  # blocks for the next one
+
+    def write_early(self) -> None:
+        """Between two pieces of work: write the journals whose changes fill a few blocks, so that
+        the next snapshot has little to do, however late it comes. Not those whose same keys change
+        again and again."""
+        for journal in self._journals:
+            if journal.intact and not journal.hot and journal.fills(LARGE):
+                if len(self._early) >= EARLY:
+                    return
+                writing = Writing((), self._names, self._size, cleans=True, made=self._early)
+                try:
+                    journal.write(writing.put, self._size, early=True)
+                except BaseException as error:  # noqa: BLE001 - user code; a snapshot will tell
+                    log.info("a StateDict was not written early: %r", error)
 
     def take(
         self, snapshot: Callable[[], dict[str, bytes]], known: Collection[str], last: bool = False
     ) -> Taken:
         """Take a snapshot that may refer to the blocks that are `known`. The `last` one
         before a move is in a hurry. Raises what `snapshot` raises."""
-        writing = Writing(known, self._names, self._size, cleans=not last)
+        early, self._early = self._early, {}
+        writing = Writing(known, self._names, self._size, cleans=not last, made=dict(early))
         with set_to(WRITING, writing):
             snapshots = snapshot()
         before, self._cut = self._cut, {}
@@ -140,7 +159,7 @@ class States:
                 states[stream] = InBlocks(data, (), journals) if journals else data
         self._journals = [each for some in writing.journals.values() for each in some]
         whole = self._cut or any(each.hot for each in self._journals)
-        large = 4 * sum(each.written for each in self._journals) >= self._size
+        large = bool(early) or 4 * sum(each.written for each in self._journals) >= self._size
         return Taken(states, writing.made, large and not whole)
 
     def close(self) -> None:

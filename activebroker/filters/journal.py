@@ -10,7 +10,7 @@ with the oldest segment first.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from itertools import count, takewhile
+from itertools import count, islice, takewhile
 from typing import Any, NamedTuple
 
 from activebroker.filters.shipping import dumps, loads
@@ -40,22 +40,30 @@ class Journal:
         self._next_rank = 0
         self._entries = 16  # that fill a block, going by the last one
         self._credit = 0  # bytes to retire
-        self._latest: list[str] = []  # the blocks with the changes of the last write
+        self._latest: set[str] = set()  # the blocks with the changes of the last write
+        self.intact = True  # no write has failed
         self.written = 0  # bytes of changes, in the last write
         self.hot = False  # many entries that the last write had were in the one before, too
 
     def forget(self, key: Any) -> None:
         self.changed.pop(key, None)
         if self._ranks.pop(key, None) is not None:
-            del self._homes[key]
+            self._homes.pop(key, None)  # it has none, if its write has failed
             self._gone.append(key)
 
-    def write(self, put: Callable[[bytes], str], size: int, cleans: bool = True) -> None:
-        """Make blocks of about `size` bytes of what has changed; `put` takes one and names it.
+    def fills(self, blocks: int) -> bool:
+        """Whether the changes would fill so many blocks."""
+        return len(self.changed) >= blocks * self._entries
 
-        Raises whatever pickling raises; then the journal is of no further use.
+    def write(
+        self, put: Callable[[bytes], str], size: int, cleans: bool = True, early: bool = False
+    ) -> None:
+        """Make blocks of about `size` bytes of what has changed; `put` takes one and names it.
+        For `hot`, an `early` write counts as a part of the write before it.
+
+        Raises whatever pickling raises; then the journal is no longer `intact`.
         """
-        ranks, old = self._ranks, list(self.blocks)
+        ranks, old, self.intact = self._ranks, list(self.blocks), False
         kept = [key for key in self.changed if key in ranks]
         new = list(takewhile(lambda key: key not in ranks, reversed(self.data)))[::-1]
         gone, self._gone = self._gone, []
@@ -66,13 +74,15 @@ class Journal:
         sample = kept[:: len(kept) // 32 + 1]
         self.hot = 4 * sum(self._homes[key] in self._latest for key in sample) > len(sample)
         written = self.written = self._append(gone, kept + new, put, size)
-        self._latest = list(self.blocks)[len(old) :] if old else []
+        latest = set(islice(reversed(self.blocks), len(self.blocks) - len(old))) if old else set()
+        self._latest = self._latest | latest if early else latest
         # A small block counts for more than its bytes, or there would be ever more of them.
         least = size // 4
         if written and old:
             self._credit += CLEANING * max(written + freed if kept or gone else 0, least)
         if cleans and self._credit >= size:
             self._append([], self._retire(old, least), put, size)
+        self.intact = True
 
     def _retire(self, names: list[str], least: int) -> list[Any]:
         """Drop the oldest of these blocks, as credit allows. Returns the keys that they had."""

@@ -84,7 +84,8 @@ class StateDict(MutableMapping[K, V]):
 
     def clear(self) -> None:
         self._data.clear()
-        self._journal = None
+        if self._journal is not None:
+            self._journal.intact, self._journal = False, None
 
     def __repr__(self) -> str:
         return f"StateDict({self._data!r})"
@@ -107,12 +108,10 @@ class StateDict(MutableMapping[K, V]):
         return _read, (self._write(writing), len(self))
 
     def _write(self, writing: Writing) -> str:
-        journal, self._journal = self._journal, None  # there is none, if pickling raises
-        if journal is None or not writing.has(journal):
-            journal = Journal(self._data)
-        last = writing.write(journal)
-        self._keep(journal)
-        return last
+        journal = self._journal
+        if journal is None or not journal.intact or not writing.has(journal):
+            self._keep(journal := Journal(self._data))
+        return writing.write(journal)
 
     def _keep(self, journal: Journal) -> None:
         self._data, self._journal, journal.owner = journal.data, journal, weakref.ref(self)

@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from activebroker import FIFOFilter, StateDict
 from activebroker.core.errors import FilterNotPicklable, InvalidFilter
+from activebroker.filters import blocks
 from activebroker.filters.blocks import COMPARING, Ahead, States, Taken, of_stream, set_to
 from activebroker.protocol.blocks import blocks_of
 
@@ -66,7 +67,7 @@ CHANGES: dict[str, Callable[[Any, int], object]] = {
     "fill": lambda d, key: d.update({n: [n] for n in range(key, 2 * key)}),
     "clear": lambda d, key: key == 0 and d.clear(),
 }
-KINDS = st.sampled_from([*CHANGES, "save", "save", "save", "read ahead", "move", "forget"])
+KINDS = st.sampled_from([*CHANGES, *["save", "write early"] * 3, "read ahead", "move", "forget"])
 
 
 @given(st.lists(st.tuples(KINDS, st.integers(0, 12)), max_size=60), st.sampled_from([8, 64, 400]))
@@ -79,6 +80,8 @@ def test_it_is_a_dict_wherever_it_moves(steps: list[tuple[str, int]], size: int)
                 CHANGES[kind](each, key)
         elif kind == "save":
             place.take()
+        elif kind == "write early":
+            place.states.write_early()
         elif kind == "read ahead":
             ahead = ahead.advanced(place.take().state, place.get)
         elif kind == "forget":
@@ -148,6 +151,65 @@ def test_whether_old_blocks_are_retired_does_not_set_the_pace(
     for first in range(0, 20 * changing, changing):
         place.filter.state.update((first + n, bytes([n]) * 100) for n in range(changing))
         assert place.take().divisible is divisible
+
+
+class Counted:
+    """A value that counts how often one of its kind is pickled."""
+
+    pickled = 0
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        Counted.pickled += 1
+        return bytes, (bytes(100),)
+
+
+def change_in_pieces(place: Place, keys: list[int]) -> int:
+    """Returns how many values were pickled meanwhile."""
+    before = Counted.pickled
+    for first in range(0, len(keys), 10):
+        place.filter.state.update((key, Counted()) for key in keys[first : first + 10])
+        place.states.write_early()
+    return Counted.pickled - before
+
+
+@pytest.mark.parametrize("changing", [100, 1000])
+def test_a_snapshot_has_little_to_do_however_late_it_comes(changing: int) -> None:
+    place = thousands()
+    place.take()
+    assert changing - change_in_pieces(place, list(range(5000 - changing, 5000))) < 100
+    assert place.take().divisible
+    moved = place.moved().filter.state
+    assert [key for key in moved if moved[key] == bytes(100)] == list(range(5000 - changing, 5000))
+
+
+def test_keys_that_change_again_and_again_wait_for_the_snapshot() -> None:
+    place, rng = thousands(), random.Random(3)
+    place.take()
+    assert change_in_pieces(place, rng.choices(range(4000, 5000), k=10_000)) < 1000
+    place.take()
+    assert change_in_pieces(place, rng.choices(range(4000, 5000), k=10_000)) == 0
+
+
+def test_without_snapshots_early_blocks_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(blocks, "EARLY", 10)
+    place = thousands()
+    place.take()
+    assert change_in_pieces(place, list(range(5000, 10_000))) < 2500
+    assert len(place.moved().filter.state) == 10_000
+
+
+@pytest.mark.parametrize("stays", [True, False])
+def test_what_cannot_be_written_early_is_left_to_the_snapshot(stays: bool) -> None:
+    place = thousands()
+    place.take()
+    state = place.filter.state
+    state[0] = threading.Lock()
+    change_in_pieces(place, list(range(1, 200)))
+    if stays:
+        with pytest.raises(FilterNotPicklable):
+            place.take()
+    state.update(dict.fromkeys(range(200), b"new"))
+    assert place.moved().filter.state == state
 
 
 @pytest.mark.parametrize("shift", [0, 1, 700, -300])
