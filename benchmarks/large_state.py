@@ -93,13 +93,16 @@ class Run:
 
     def settle(self) -> None:
         """Until the whole state has been saved once, and the stream has caught up."""
-        before, end = self.blocks("hub")["received"], time.monotonic() + SETTLED
+        before, begun = self.blocks("hub")["received"], time.monotonic()
         self.supplier.tell("go")
-        while self.blocks("hub")["received"] - before < self.megabytes * 10**6:
-            if time.monotonic() > end:
-                raise SystemExit(f"{self.name}: no checkpoint within {SETTLED:g} s")
-            time.sleep(0.5)
-        time.sleep(3.0 + self.megabytes / 100)
+        while (now := time.monotonic()) < begun + SETTLED:
+            saved = self.blocks("hub")["received"] - before >= self.megabytes * 10**6
+            self.consumer.tell((begun, now))
+            behind = now - begun - self.consumer.hear().events / RATE
+            time.sleep(3.0)
+            if saved and behind < 0.5:
+                return
+        raise SystemExit(f"{self.name}: not saved, or not caught up, within {SETTLED:g} s")
 
     def watch(self) -> dict[str, Any]:
         begun, before = time.monotonic(), self.blocks("hub")["received"]

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import psutil
 from namespaces import goodput
 from report import Line, draw, run, verdict
 from rich.console import Console
@@ -41,6 +42,7 @@ class Point:
     levels: int  # links from the supplier to the farthest consumer
     streams: int  # on the fullest uplink
     rates: list[float]  # of the consumers, in events a second
+    busy: float  # per cent of the machine's cores; near 100 they set the rate, and not the links
 
     @property
     def slowest(self) -> float:
@@ -68,15 +70,14 @@ def grow(stage: Scene, tree: Distribute) -> list[Point]:
     stage.open(1)
     stage.tell_supplier(tree)
     stage.tell_supplier(Flow())
-    spans: list[tuple[Feeders, float]] = []
+    spans: list[tuple[Feeders, float, float]] = []
     for consumers in CONSUMERS:
         stage.join(consumers)
         feeders = stage.tell_supplier(Look())
         # After hand-overs a stream catches up with a window for each link and each broker.
         windows = streams_of(feeders) * max(2, 2 * levels_of(feeders) - 1)
         time.sleep(1.5 + settling(windows, goodput(MBIT)))
-        spans.append((stage.tell_supplier(Look()), time.monotonic()))
-        time.sleep(SPAN)
+        spans.append((stage.tell_supplier(Look()), time.monotonic(), psutil.cpu_percent(SPAN)))
     traces = stage.close()
     return [
         Point(
@@ -85,8 +86,9 @@ def grow(stage: Scene, tree: Distribute) -> list[Point]:
             levels_of(feeders),
             streams_of(feeders),
             [(each.at(start + SPAN) - each.at(start)) / SPAN for each in traces[:consumers]],
+            busy,
         )
-        for consumers, (feeders, start) in zip(CONSUMERS, spans, strict=True)
+        for consumers, (feeders, start, busy) in zip(CONSUMERS, spans, strict=True)
     ]
 
 
@@ -122,14 +124,15 @@ def measure() -> tuple[dict[str, list[Point]], dict[str, float]]:
 
 def show(found: tuple[dict[str, list[Point]], dict[str, float]]) -> dict[str, Any]:
     kinds, death = found
-    table = Table(
-        "", "consumers", "brokers", "levels", "streams", "slowest, events/s", "reached", "mean"
-    )
+    shape = "consumers", "brokers", "levels", "streams"
+    table = Table("", *shape, "slowest, events/s", "reached", "mean", "cores busy")
     for kind, points in kinds.items():
         for each in points:
             counts = each.consumers, each.brokers, each.levels, each.streams
             shares = (f"{rate / each.allowed:.0%}" for rate in (each.slowest, np.mean(each.rates)))
-            table.add_row(kind, *map(str, counts), f"{each.slowest:,.0f}", *shares)
+            table.add_row(
+                kind, *map(str, counts), f"{each.slowest:,.0f}", *shares, f"{each.busy:.0f}%"
+            )
     Console(width=110).print(table)
     last = kinds["tree"][-1]
     met = {"rate": verdict("the tree, of what the links allow", last.slowest / last.allowed, 0.95)}
