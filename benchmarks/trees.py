@@ -30,7 +30,7 @@ CONSUMERS = (1, 3, 6, 12, 24)
 MBIT = 20.0  # with 40, two cores are full before the links are
 BROKERS = 12  # eleven for the tree, and one to spare
 KINDS = {"equal": Distribute(6, 2, "equal"), "two brokers": Distribute(6, 2), "tree": Distribute(3)}
-SPAN = 8.0  # seconds
+SPAN = 16.0  # seconds; TCP shares a full link evenly only over many round trips
 
 Feeders = dict[str, str]  # by process: the one that sends it events
 

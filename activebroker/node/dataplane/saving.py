@@ -5,11 +5,14 @@ acknowledged all that the filter made before it. When the directory has it, the 
 its inputs in turn, and the outlets that retain them need not any longer. So every event between a
 supplier and a consumer is retained at one place at least, until it cannot be lost any more.
 
-One checkpoint is under way at a time.
+A filter has one checkpoint under way at a time. A relay's are only offsets, and it takes them
+while earlier ones wait. Otherwise each level of a tree would double the time until the supplier has
+its acknowledgements, and the supplier would pause with its links idle.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from enum import Enum, auto
 
 from activebroker.node.dataplane.inlet import Inlet
@@ -23,6 +26,7 @@ CHECKPOINT_BYTES = WINDOW // 4  # of input since the last checkpoint
 CHECKPOINT_TICKS = 10  # ticks of the node without a checkpoint, if there was any input
 CHEAP = 0.05  # seconds; a snapshot that takes n times as long is taken n times as rarely
 RAREST, OFTENEST = 4.0, 0.2  # times the bounds above
+IN_LINE = 16  # checkpoints of a relay that may wait after the one under way
 
 
 class SavingState(Enum):
@@ -48,6 +52,7 @@ class Saving:
         self._ticks = 0
         self._recovered = spec.checkpoint is not None  # and has not got over any input since
         self._checkpoint: Checkpoint | None = None
+        self._line: deque[Checkpoint] = deque(maxlen=IN_LINE if spec.envelope is None else 0)
         self.change = 0  # the change after which the checkpoint under way is the first
         self.blocks: tuple[str, ...] = ()  # of the last state, if that is large
         self.unheld = 0  # the `HoldBlocks` that the checkpoint under way waits for
@@ -68,6 +73,7 @@ class Saving:
         self.change = self._owed = self.unheld = 0
         self.blocks = ()
         self._first.clear()
+        self._line.clear()
         # A snapshot under way may refer to blocks that nobody keeps from now on: `taken` drops it.
         self._outdated = self.state is SavingState.TAKING
         if not self._outdated:
@@ -146,13 +152,15 @@ class Saving:
     @property
     def possible(self) -> bool:
         """Whether a checkpoint can be taken now."""
-        if self.state is not SavingState.IDLE or not self.covers:
+        room = self.state is SavingState.IDLE or len(self._line) != self._line.maxlen
+        if not room or not self.covers:
             return False
         self._first.clear()
         return True
 
     def begin(self) -> None:
-        self.state = SavingState.TAKING
+        if self.state is SavingState.IDLE:
+            self.state = SavingState.TAKING
 
     def taken(
         self,
@@ -166,9 +174,12 @@ class Saving:
             self.state, self._outdated = SavingState.IDLE, False
             return
         self.change = change
-        self.state = SavingState.ACKNOWLEDGING
         outputs, saved = output or (dict(self._outlet.offsets), ())
-        self._checkpoint = Checkpoint(state, dict(self.inputs), outputs, saved)
+        checkpoint = Checkpoint(state, dict(self.inputs), outputs, saved)
+        if self.state is SavingState.TAKING:
+            self.state, self._checkpoint = SavingState.ACKNOWLEDGING, checkpoint
+        else:
+            self._line.append(checkpoint)
         self.blocks = blocks_of(state)
         self._uncovered = self._ticks = 0
         self._urged = False
@@ -187,8 +198,10 @@ class Saving:
             return None
         if self.unheld or not self._outlet.all_acknowledged(checkpoint.outputs):
             return None
+        while self._line and self._outlet.all_acknowledged(self._line[0].outputs):
+            self._checkpoint = self._line.popleft()
         self.state = SavingState.SENT
-        return checkpoint
+        return self._checkpoint
 
     def kept(self) -> list[tuple[str, int, str, Offsets, bool]]:
         """The directory has the checkpoint. Returns the acknowledgements that are due: node,
@@ -196,7 +209,8 @@ class Saving:
         checkpoint = self._checkpoint
         if self.state is not SavingState.SENT or checkpoint is None:
             return []
-        self.state, self._checkpoint = SavingState.IDLE, None
+        self._checkpoint = self._line.popleft() if self._line else None
+        self.state = SavingState.IDLE if self._checkpoint is None else SavingState.ACKNOWLEDGING
         self.wanted, self.change, self._owed = False, 0, max(0, self._owed - 1)
         told = [
             (node, outlet, subscriber, checkpoint.inputs, outlet in self._inlet.leaving)

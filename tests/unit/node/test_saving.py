@@ -11,7 +11,12 @@ from activebroker.filters import RunResult
 from activebroker.matching import Chunk
 from activebroker.node.dataplane.inlet import Inlet
 from activebroker.node.dataplane.outlet import Outlet
-from activebroker.node.dataplane.saving import CHECKPOINT_BYTES, CHECKPOINT_TICKS, SavingState
+from activebroker.node.dataplane.saving import (
+    CHECKPOINT_BYTES,
+    CHECKPOINT_TICKS,
+    IN_LINE,
+    SavingState,
+)
 from activebroker.node.dataplane.stage import Stage
 from activebroker.node.dataplane.subscribers import OutFlow
 from activebroker.node.effects import RunStage, SnapshotStage
@@ -27,11 +32,16 @@ class Bench:
     """A stage that recovers, fed by one outlet, and with one subscriber."""
 
     def __init__(
-        self, exact: bool = False, recovers: bool = True, checkpoint: Checkpoint | None = None
+        self,
+        exact: bool = False,
+        recovers: bool = True,
+        checkpoint: Checkpoint | None = None,
+        relay: bool = False,
     ) -> None:
-        spec = StageSpec(1, "late", "python", envelope(exact), "owner", recovers, checkpoint)
+        filter = None if relay else envelope(exact)
+        spec = StageSpec(1, "late", "python", filter, "owner", recovers, checkpoint)
         self.inlet = Inlet(1)
-        self.outlet = Outlet(1, "late", None, self._carry, numbers=True)
+        self.outlet = Outlet(1, "late", None, self._carry, numbers=not relay)
         self.stage = Stage(spec, self.inlet, self.outlet)
         self.saving = self.stage.saving
         self.stage.start()
@@ -342,3 +352,53 @@ def test_a_snapshot_from_before_the_directory_forgot_the_filter_is_taken_again()
     saving.begin_to_recover({})
     saving.taken({"A": InBlocks(b"", ("of an earlier snapshot",), ())})
     assert saving.to_send() is None and saving.blocks == () and saving.due
+
+
+# --- a relay's checkpoints wait in line ---------------------------------------------------------
+
+
+def relay_that_has_passed_on(events: int) -> Bench:
+    """A checkpoint was due after each event."""
+    relay = Bench(relay=True)
+    for number in range(events):
+        relay.put(chunk(number, first=number))
+        relay.stage.pump()
+        relay.wait()
+        relay.stage.pump()
+    return relay
+
+
+def acknowledged_upstream(relay: Bench) -> list[int]:
+    """How far, each time, until the relay has nothing more to acknowledge."""
+    counts = []
+    while relay.saving.to_send() is not None:
+        counts += [upto["A"][1] for _, _, _, upto, _ in relay.saving.kept()]
+    return counts
+
+
+@pytest.mark.parametrize("steps", [[1, 2, 3, 4, 5], [3, 5], [5]])
+def test_a_relay_acknowledges_as_far_as_its_subscribers_have(steps: list[int]) -> None:
+    relay = relay_that_has_passed_on(5)
+    assert acknowledged_upstream(relay) == []
+    for count in steps:
+        relay.acknowledge(count)
+        assert acknowledged_upstream(relay) == [count]
+    assert relay.saving.rests
+
+
+def test_one_checkpoint_of_a_relay_is_with_the_directory_at_a_time() -> None:
+    relay = relay_that_has_passed_on(3)
+    relay.acknowledge(1)
+    assert relay.saving.to_send() == Checkpoint({}, {"A": (1, 1)}, {"A": (1, 1)})
+    relay.acknowledge(3)
+    assert relay.saving.to_send() is None
+    assert relay.saving.kept() == [(*SOURCE, {"A": (1, 1)}, False)]
+    assert acknowledged_upstream(relay) == [3]
+
+
+def test_the_line_is_bounded_and_the_rest_is_saved_after_it() -> None:
+    relay = relay_that_has_passed_on(100)
+    relay.acknowledge(100)
+    assert acknowledged_upstream(relay) == [1 + IN_LINE]
+    relay.stage.pump()
+    assert acknowledged_upstream(relay) == [100]
