@@ -85,7 +85,7 @@ FOUND = {
     "a mark overtakes the events that wait for a filter": 49,
     "the filter of a switch begins before the marks": 136,
     "a lost relay leaves those below it as they are": 1593,
-    "a relay below does not know what its subscribers have": 174,
+    "a relay below does not know what its subscribers have": 721,
     "the relays below a lost one are not taken down": 174,
     "a filter goes on before what its hook did is saved": 38,
     "a block is retired with entries that count": 33,
