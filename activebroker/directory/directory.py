@@ -251,7 +251,9 @@ class Directory:
             for each in self.graph.below(*family) if held else ():
                 if each.next is not None:
                     return f"The filter of channel {each.name!r} is still changing"
-                if whole and self._recoveries.waits(each.name):
+                # One that was lost on its way to its suppliers has no inlet for a further one.
+                joins = isinstance(body, OpenSupplier) and each.returning
+                if (whole or joins) and self._recoveries.waits(each.name):
                     return f"The filter of channel {each.name!r} waits for a place to go on"
             if isinstance(channel, Derived):
                 beside = isinstance(body, Derive) and body.at == SUPPLIER
