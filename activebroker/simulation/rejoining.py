@@ -92,16 +92,17 @@ class Rejoining:
             self.departed(host, left.then(host.node.departed(reason)))
 
     def _laid(self, host: Host, left: Legacy) -> Iterator[Asked]:
-        """What is asked of the fabric, in order."""
+        """What is asked of the fabric, in order; not what users ask for meanwhile."""
         users = self._users
+        channels, consumers, suppliers = [*users.channels], [*users.consumers], [*users.suppliers]
         yield host.joining(), lambda _: setattr(host, "joined", True), lambda _: None
-        for channel in users.channels:
+        for channel in channels:
             if channel.owner is host and channel.request is not None and not channel.closed:
                 yield channel.request, lambda _: None, lambda _: None
-        for consumer in users.consumers:
+        for consumer in consumers:
             if consumer.host is host and consumer.waits and not consumer.intake.ended:
                 yield self._subscription(host, consumer, left)
-        for supplier in users.suppliers:
+        for supplier in suppliers:
             if supplier.host is host and supplier.supply is not None and not supplier.over:
                 yield self._supplier(host, supplier)
                 if supplier.tree is not None:
