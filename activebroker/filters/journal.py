@@ -41,7 +41,7 @@ class Journal:
         self._entries = 16  # that fill a block, going by the last one
         self._credit = 0  # bytes to retire
         self._latest: set[str] = set()  # the blocks with the changes of the last write
-        self.intact = True  # no write has failed
+        self.intact = True  # no write has failed, and its owner has not dropped it
         self.written = 0  # bytes of changes, in the last write
         self.hot = False  # many entries that the last write had were in the one before, too
 

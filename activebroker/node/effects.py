@@ -154,6 +154,7 @@ class RunStage(Struct, frozen=True):
     end: bool = False  # all streams have ended
     interception: Interception | None = None  # call the intercept hooks instead
     news: FromHome | None = None  # merge these into its shared objects instead
+    large: bool = False  # its state is saved in blocks, some of which may be written early
 
 
 class AppendLog(Struct, frozen=True):

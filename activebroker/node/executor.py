@@ -127,7 +127,8 @@ class Executor:
                 result = result or RunResult(failures=failed)
                 if self._replicas is not None:
                     self._share(self._replicas, news, result)
-                self._states.write_early()
+                if work.large:
+                    self._states.write_early()
                 return [WorkDone(stage, result)]
             case RestoreStage(_, state):
                 return self._restore(runner, state)

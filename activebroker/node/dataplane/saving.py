@@ -52,7 +52,8 @@ class Saving:
         self._ticks = 0
         self._recovered = spec.checkpoint is not None  # and has not got over any input since
         self._checkpoint: Checkpoint | None = None
-        self._line: deque[Checkpoint] = deque(maxlen=IN_LINE if spec.envelope is None else 0)
+        self._line: deque[Checkpoint] = deque()  # later ones
+        self._in_line = IN_LINE if spec.envelope is None else 0
         self.change = 0  # the change after which the checkpoint under way is the first
         self.blocks: tuple[str, ...] = ()  # of the last state, if that is large
         self.unheld = 0  # the `HoldBlocks` that the checkpoint under way waits for
@@ -152,7 +153,7 @@ class Saving:
     @property
     def possible(self) -> bool:
         """Whether a checkpoint can be taken now."""
-        room = self.state is SavingState.IDLE or len(self._line) != self._line.maxlen
+        room = self.state is SavingState.IDLE or len(self._line) < self._in_line
         if not room or not self.covers:
             return False
         self._first.clear()

@@ -460,7 +460,7 @@ class Stage:
             if self._stream_ended is not None:
                 break
         self._bytes_in_hand = taken
-        return RunStage(self.spec.id, tuple(items))
+        return RunStage(self.spec.id, tuple(items), large=bool(self.saving.blocks))
 
     def _most_events(self) -> float:
         """How many events a piece of work may hold. A long one holds up hand-overs and checkpoints,

@@ -354,6 +354,17 @@ def test_a_snapshot_from_before_the_directory_forgot_the_filter_is_taken_again()
     assert saving.to_send() is None and saving.blocks == () and saving.due
 
 
+@pytest.mark.parametrize("saved", [True, False])
+def test_blocks_are_written_early_only_while_checkpoints_follow(bench: Bench, saved: bool) -> None:
+    bench.saving.begin()
+    bench.saving.taken({"A": InBlocks(b"", ("a block",), ())})
+    if not saved:
+        bench.saving.recover_no_more()
+    bench.put(chunk(1))
+    work = bench.stage.pump()
+    assert isinstance(work, RunStage) and work.large is saved
+
+
 # --- a relay's checkpoints wait in line ---------------------------------------------------------
 
 
