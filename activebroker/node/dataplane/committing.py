@@ -57,16 +57,16 @@ class Committing:
     def release(self) -> list[Item]:
         """The output that may leave now; the caller emits it."""
         saving = self._saving
-        if saving.in_use and self._new:
-            if not saving.covers:
-                return []  # the filter has to go on before there can be a checkpoint
+        # A filter that leaves its suppliers is lost with them until it can have a checkpoint.
+        saves = saving.in_use and saving.covers
+        if saves and self._new:
             saving.commit()
         self._new = False
-        if not saving.in_use and self.replica is not None:
+        if not saves and self.replica is not None:
             self.replica.send_updates()
         if self.holds or not self.unsent:
             return []
-        if saving.in_use and self._saved:
+        if saves and self._saved:
             after = dict(self._outlet.offsets)
             after |= {each.supplier: each.upto for each in self._numbered(buffers=False)}
             self._rounds.append((dict(self._outlet.offsets), after))

@@ -153,7 +153,8 @@ class Stage:
         """Take the buffer of the old place, which comes before all that the new flows brought."""
         upto = offsets_after(items)
         self.inbox.had.update(upto)
-        self.saving.first(upto)
+        if self.committing is None:  # else all of its output would wait for the last of these items
+            self.saving.first(upto)
         self.inlet.took(upto)
         self.inbox.items.extendleft((None, item) for item in reversed(items))
 

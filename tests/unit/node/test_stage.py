@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 from chunks_for_tests import Note, chunk, envelope, groups
+from msgspec import structs
 
 from activebroker.filters import Failure, RunResult
 from activebroker.matching import Chunk
@@ -398,3 +399,45 @@ def test_a_log_that_cannot_write_ends_its_channel_with_the_reason(log: Bench) ->
     log.stage.appended(0, full)
     assert log.sent == ["FlowEnded"]
     assert log.outlet.error == full and log.stage.saving.to_send() is None
+
+
+def committing(recovers: bool) -> Bench:
+    saved_first = structs.replace(envelope(exact=False), commits=True)
+    return Bench(StageSpec(1, "late", "python", saved_first, "owner", recovers=recovers))
+
+
+def backlog() -> list[Any]:
+    """Three pieces of work."""
+    return [chunk(n, first=n, size=WORK_BYTES) for n in range(3)]
+
+
+def save(bench: Bench) -> None:
+    """Take the checkpoint that has to be due, and store it."""
+    assert isinstance(bench.stage.pump(), SnapshotStage)
+    bench.stage.snapshot_taken({})
+    bench.outlet.acknowledge("inlet 9", dict(bench.outlet.offsets))
+    assert bench.stage.saving.to_send() is not None
+    bench.stage.saving.kept()
+
+
+def test_output_of_a_backlog_that_was_handed_over_is_saved_and_sent_piece_by_piece() -> None:
+    bench = committing(recovers=True)
+    bench.stage.put_first(backlog())
+    for n in range(3):
+        assert len(taken(bench)) == 1
+        bench.stage.done(result(n))
+        save(bench)
+        assert bench.sent == [[each] for each in range(n)]
+    assert bench.stage.pump() is None and bench.sent == [[0], [1], [2]]
+
+
+def test_output_of_a_backlog_is_not_held_for_the_first_checkpoint_at_a_supplier() -> None:
+    bench = committing(recovers=False)
+    bench.put(*backlog())
+    bench.stage.begin_to_recover({})
+    for n in range(3):
+        assert len(taken(bench)) == 1 and bench.sent == [[each] for each in range(n)]
+        bench.stage.done(result(n))
+    save(bench)
+    assert bench.sent == [[0], [1]], "from the first checkpoint on, output is saved first"
+    assert bench.stage.pump() is None and bench.sent == [[0], [1], [2]]

@@ -102,7 +102,7 @@ FOUND = {
     "saved output is not sent again": 136,
     "a base replaces entries that it does not have": 77,
     "the lease is released before its updates have arrived": 832,
-    "a filter runs before it has heard of its home": 591,
+    "a filter runs before it has heard of its home": 690,
     "a sequential update is seen before its turn": 115,
 }
 
