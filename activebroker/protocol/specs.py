@@ -126,9 +126,12 @@ def merged(before: Checkpoint | None, new: Checkpoint, partial: bool = False) ->
         return new
     kept = before if partial else Checkpoint({}, {}, {})
     outputs = kept.outputs | new.outputs
+    # A stream that has ended has left no state, and its earlier one must not come back.
+    further = {name for name, at in new.inputs.items() if at > kept.inputs.get(name, NOWHERE)}
+    state = {name: each for name, each in kept.state.items() if name not in further}
     saved = {(each.supplier, each.upto): each for each in (*before.saved, *new.saved)}
     return Checkpoint(
-        kept.state | new.state,
+        state | new.state,
         kept.inputs | new.inputs,
         outputs,
         tuple(each for each in saved.values() if each.upto > outputs.get(each.supplier, NOWHERE)),

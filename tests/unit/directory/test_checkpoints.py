@@ -121,6 +121,16 @@ def test_of_a_filter_at_several_places_each_has_a_part(bench: Bench) -> None:
     )
 
 
+def test_a_part_whose_stream_has_ended_takes_the_state_with_it(bench: Bench) -> None:
+    other = bench.trade.put(bench.late, "b2")
+    bench.taken(FIRST)
+    bench.taken(Checkpoint({"B": b"b"}, {"B": (2, 1)}, {}), other.id)
+    bench.taken(Checkpoint({}, {"A": (1, 8)}, {"A": (1, 8)}))
+    assert bench.late.checkpoint == Checkpoint(
+        {"B": b"b"}, {"A": (1, 8), "B": (2, 1)}, {"A": (1, 8)}
+    )
+
+
 def test_a_filter_that_is_back_at_its_suppliers_is_not_kept_for_when_all_is_safe(
     bench: Bench,
 ) -> None:
