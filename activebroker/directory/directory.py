@@ -261,6 +261,10 @@ class Directory:
                     return f"Channel {name!r} is still on its way to its suppliers"
                 if beside and self._recoveries.waits(name):
                     return f"The filter of channel {name!r} waits for a place to go on"
+                # A parent that is recovered at one place cannot feed a filter at several.
+                above, follows = channel.parent, isinstance(body, Move) and body.to == SUPPLIER
+                if follows and isinstance(above, Derived) and above.returning:
+                    return f"Channel {above.name!r} is still on its way to its suppliers"
             if isinstance(body, OpenSupplier):
                 relayed = [each.own for each in self.graph.relays_of(channel)]
                 for outlet in (*channel.left.values(), *relayed):

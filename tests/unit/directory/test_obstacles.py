@@ -47,6 +47,11 @@ OBSTACLES: list[tuple[Callable[[Whole], None], list[ChangeRequest], str]] = [
         "Channel 'x.Late' is still on its way to its suppliers",
     ),
     (
+        Whole.is_returning_above_another,
+        [Move("x.Below", SUPPLIER, "c", 1.0)],
+        "Channel 'x.Late' is still on its way to its suppliers",
+    ),
+    (
         Whole.waits_for_a_place,
         [MOVE, CLOSE, RECONFIGURE, BESIDE, Offload("x", "A", "hub", 1.0)],
         "The filter of channel 'x.Late' waits for a place to go on",

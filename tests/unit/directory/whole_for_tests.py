@@ -63,6 +63,10 @@ class Whole(Fabric):
     def is_returning(self) -> None:
         self.late.returning = True
 
+    def is_returning_above_another(self) -> None:
+        self.is_returning()
+        self.trade.put(self.trade.derive("x.Below", "b2", self.late), "b2")
+
     def waits_for_a_place(self) -> None:
         self.replies["a", ReportSent] = {"A": (1, 7)}
         self.lose("b2")
