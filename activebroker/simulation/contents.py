@@ -178,7 +178,9 @@ class Ways:
                 ways = self._merged(self._choices(ways, before, element.raw))
                 before = element.raw
             if element.closing and not closing:
-                # It may have begun or changed after the last event, before its parent was closed.
+                # It may have ended, begun or changed after the last event, before its parent ended.
+                if self._end.between(before, before + 1):
+                    self._close(ways, before, before + 1)
                 if self._start.between(before, before + 1):
                     ways += [way.begin() for way in ways if not way.begun]
                 changed = (each for way in ways for each in self._changes(way, before, before + 1))

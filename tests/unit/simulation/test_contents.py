@@ -235,6 +235,13 @@ def test_it_may_change_before_what_its_parent_makes_at_the_close() -> None:
     assert forwarded(changed) == {(), (1,)}
 
 
+def test_only_one_that_was_closed_itself_may_end_before_that() -> None:
+    over = {"s": 2}
+    closed = Content(HoldBack, root_of([0, 0]), closed_since=over, closed_until=over)
+    assert forwarded(Content(Count, closed)) == {(0, 1)}
+    assert forwarded(Content(Count, closed, closed_since=over, closed_until=over)) == {(0,), (0, 1)}
+
+
 @pytest.mark.parametrize("cut", [False, True])
 def test_only_a_stream_that_was_cut_may_end_before_a_deadly_event(cut: bool) -> None:
     held = Content(HoldBack, Content(Deadly, root_of([0, 0, 3])))
