@@ -168,6 +168,8 @@ def test_a_fabric_closed_behind_a_stuck_consumer_says_so_in_time(
 # --- after a move that is overdue -------------------------------------------------------------
 
 MOST = 10.0  # seconds; a deadline for slow machines, no pace: closing is given 1
+TIMEOUTS = (0.2, 2.0, 20.0)  # on a busy machine a move is rolled back before it can be overdue
+OVERDUE = r"still moving.*held up by 'atlanta'"
 
 
 @pytest.fixture
@@ -188,8 +190,12 @@ def test_what_is_closed_amid_an_overdue_move_ends_in_time(
     nyse, events = channel.supplier("NYSE"), stuck.subscribe()
     nyse.publish(Trade("IBM", 1.0))
     eventually(lambda: busy(fabric), "the filter has not begun")
-    with pytest.raises(MoveFailed, match=r"still moving.*held up by 'atlanta'"):
-        stuck.move("dallas", timeout=0.2)
+    for timeout in TIMEOUTS:
+        with pytest.raises(MoveFailed) as failed:
+            stuck.move("dallas", timeout=timeout)
+        if "stays where it was" not in str(failed.value):
+            break
+    failed.match(OVERDUE)
     nyse.publish(Trade("IBM", 2.0))  # which comes to nobody
     began = time.monotonic()
     match ends:
@@ -227,8 +233,12 @@ def test_so_does_it_in_asyncio(
                 await asyncio.to_thread(
                     eventually, lambda: busy(fabric.sync), "the filter has not begun"
                 )
-                with pytest.raises(MoveFailed, match=r"still moving.*held up by 'atlanta'"):
-                    await stuck.move("dallas", timeout=0.2)
+                for timeout in TIMEOUTS:
+                    with pytest.raises(MoveFailed) as failed:
+                        await stuck.move("dallas", timeout=timeout)
+                    if "stays where it was" not in str(failed.value):
+                        break
+                failed.match(OVERDUE)
                 began.append(time.monotonic())
                 if error is not None:
                     raise error
