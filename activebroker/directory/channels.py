@@ -45,6 +45,7 @@ from activebroker.directory.parts import (
 from activebroker.directory.placing import Placing
 from activebroker.directory.requests import Change
 from activebroker.directory.routing import Routing
+from activebroker.directory.switching import admit
 from activebroker.directory.versions import add_version, share_versions
 from activebroker.directory.wiring import Wiring
 from activebroker.protocol.orders import CloseOutlet, OpenOutlet, ReportLog
@@ -129,6 +130,7 @@ class Channels:
                 f"Channel {channel.name!r} has a supplier {body.supplier!r} already, in the living "
                 f"process {own.node!r}: close it there first, or choose another name."
             )
+        yield from admit(self._context, self._wiring, channel, body.supplier)
         outlet = Outlet(self._graph.new_id(), body.node, body.supplier)
         try:
             stream = self._graph.stream(outlet.id) if body.stream is None else body.stream

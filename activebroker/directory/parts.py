@@ -61,6 +61,7 @@ class Inlet:
     beside: bool = False
     recovers: bool = False  # if its node is lost, what it feeds goes on elsewhere
     log: Since | None = None  # where in the channel's log it begins
+    absent: frozenset[str] = frozenset()  # suppliers lost before its subscription switched here
 
     @property
     def subscribers(self) -> int | str:

@@ -77,7 +77,7 @@ class Pushdown:
         who have subscribed meanwhile begin after that. Raises as `widen` does."""
         if (served := root.absent.get(supplier)) is None:
             return
-        for upto in (yield from self._insist(root, _reports([own]))):
+        for upto in (yield from self.insist(root, _reports([own]))):
             root.repeated = later(root.repeated, upto)
             calls: Calls = []
             for channel in self._graph.below(root):
@@ -86,7 +86,7 @@ class Pushdown:
                         channel.subscribers[name] = later(began, upto)
                         outlets = channel.outlets.values()
                         calls += [(each.node, SkipEvents(each.id, name, upto)) for each in outlets]
-            yield from self._insist(root, calls)
+            yield from self.insist(root, calls)
 
     def feed_relays(self, channel: Channel) -> Change:
         """Let the relays of a channel be sent what their subscribers want together."""
@@ -150,6 +150,17 @@ class Pushdown:
 
     # --- inside -------------------------------------------------------------------------------
 
+    def insist(self, channel: Channel, calls: Calls) -> Change:
+        """The answers of all nodes that are not lost. Raises DeadlineExceeded if one is silent."""
+        answers = yield Attempt(calls, ANSWER)
+        for (node, _), answer in zip(calls, answers, strict=True):
+            if answer is None and node in self._members:
+                raise DeadlineExceeded(
+                    f"{node!r} has a part in channel {channel.name!r}, and did not answer "
+                    f"within {ANSWER:g} s. Try again."
+                )
+        return filter(None, answers)
+
     def _rewant(self, channel: Channel) -> list[Derived]:
         """Bring the picture up to date, from a channel upwards. Returns the hops that changed."""
         hops = []
@@ -179,20 +190,9 @@ class Pushdown:
                 self._predicates(channel) + _reports(o for r in relays for o in r.outlets.values()),
                 _reports(channel.outlets.values()),
             ):
-                found += yield from self._insist(channel, calls)
+                found += yield from self.insist(channel, calls)
             channel.whole_after = reduce(later, found)
         return channel.whole_after
-
-    def _insist(self, channel: Channel, calls: Calls) -> Change:
-        """The answers of all nodes that are not lost."""
-        answers = yield Attempt(calls, ANSWER)
-        for (node, _), answer in zip(calls, answers, strict=True):
-            if answer is None and node in self._members:
-                raise DeadlineExceeded(
-                    f"{node!r} has to send more for channel {channel.name!r}, and did not answer "
-                    f"within {ANSWER:g} s. Try again."
-                )
-        return filter(None, answers)
 
     def _predicates(self, channel: Derived) -> Calls:
         return [

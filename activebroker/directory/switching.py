@@ -2,6 +2,9 @@
 
 The subscription gets a second inlet. Suppliers send marks along both ways. When all marks have
 arrived, the old inlet is closed; if anything fails before that, the new one is.
+
+A supplier that is lost sends no mark. All its events are before the switch, so the new inlet drops
+what an end hook makes of them later, until a supplier of that name opens.
 """
 
 from __future__ import annotations
@@ -15,10 +18,17 @@ from activebroker.core.errors import (
 )
 from activebroker.directory.context import Context
 from activebroker.directory.names import channel_named
-from activebroker.directory.parts import Channel, Derived, Inlet, Junction, Made
+from activebroker.directory.parts import Channel, Derived, Inlet, Junction, Made, Root
 from activebroker.directory.requests import Attempt, Calls, Change
 from activebroker.directory.wiring import Wiring
-from activebroker.protocol.orders import AwaitMarks, BeginSwitch, EndSwitch, OpenGate, SendMarks
+from activebroker.protocol.orders import (
+    AdmitSupplier,
+    AwaitMarks,
+    BeginSwitch,
+    EndSwitch,
+    OpenGate,
+    SendMarks,
+)
 from activebroker.protocol.requests import SwitchChannel
 from activebroker.protocol.specs import later
 
@@ -29,6 +39,22 @@ def switch(context: Context, wiring: Wiring, body: SwitchChannel) -> Change:
     Raises SwitchFailed, or an error about the request.
     """
     return (yield from _Switching(context, wiring, body).carry_out())
+
+
+def admit(context: Context, wiring: Wiring, root: Root, supplier: str) -> Change:
+    """Before a supplier opens: let its events reach the subscriptions that switched without it.
+    Raises DeadlineExceeded if the process of one is silent."""
+    inlets = [
+        inlet
+        for channel in context.graph.subtree(root)
+        for inlet in channel.inlets.values()
+        if supplier in inlet.absent and inlet.node in context.members
+    ]
+    if inlets:
+        calls: Calls = [(each.node, AdmitSupplier(each.id, supplier)) for each in inlets]
+        yield from wiring.pushdown.insist(root, calls)
+    for inlet in inlets:
+        inlet.absent -= {supplier}
 
 
 class _Switching:
@@ -82,9 +108,11 @@ class _Switching:
 
     def _prepare(self) -> Change:
         body, new = self._body, self._new
-        (begun,) = yield [(body.node, BeginSwitch(self._id, body.inlet, body.new_inlet))]
+        present = {each.supplier for each in new.root.outlets.values()}
+        absent = tuple(name for name in new.root.absent if name not in present)
+        (begun,) = yield [(body.node, BeginSwitch(self._id, body.inlet, body.new_inlet, absent))]
         self._go_on_unless("" if begun else "it has ended")
-        new.inlets[body.new_inlet] = Inlet(body.new_inlet, body.node)
+        new.inlets[body.new_inlet] = Inlet(body.new_inlet, body.node, absent=frozenset(absent))
         yield from self._wiring.connect(new)
         self._go_on_unless("")
         at = yield from self._mark()

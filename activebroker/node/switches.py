@@ -15,6 +15,7 @@ from activebroker.node.effects import SwitchSubscription
 from activebroker.node.inputs import InletOpened
 from activebroker.protocol.flows import Mark
 from activebroker.protocol.orders import (
+    AdmitSupplier,
     AwaitMarks,
     BeginSwitch,
     EndSwitch,
@@ -49,8 +50,8 @@ class Switches:
 
     def carry_out(self, order: SwitchOrder, done: Done) -> None:
         match order:
-            case BeginSwitch(id, old, new):
-                done(self._begin(Switch(id, old, new)), None)
+            case BeginSwitch(id, old, new, absent):
+                done(self._begin(Switch(id, old, new), absent), None)
             case SendMarks(outlet, switch, route):
                 done(self._send(outlet, Mark(0, 0, switch, None, route)), None)
             case AwaitMarks(suppliers):
@@ -61,6 +62,10 @@ class Switches:
                 done(stage and stage.marking.open(stage.saving.inputs), None)
             case EndSwitch(commit):
                 done(self._end(commit), None)
+            case AdmitSupplier(id, supplier):
+                if (inlet := self._plane.inlets.get(id)) is not None:
+                    inlet.absent.discard(supplier)
+                done(True, None)
 
     def go_on(self) -> None:
         """Something has happened at an inlet of the switch."""
@@ -83,7 +88,7 @@ class Switches:
             self._context.effects += self._switch.fail(f"{peer!r} was lost meanwhile")
             self.go_on()
 
-    def _begin(self, switch: Switch) -> bool:
+    def _begin(self, switch: Switch, absent: tuple[str, ...]) -> bool:
         self._end(commit=False)
         plane = self._plane
         if (
@@ -93,6 +98,7 @@ class Switches:
         ):
             return False
         self._inlets.open(InletOpened(switch.new))
+        plane.inlets[switch.new].absent.update(absent)
         self._switch, self._ready = switch, False
         for inlet in self._both(switch):
             inlet.switch = switch

@@ -27,6 +27,7 @@ from activebroker.protocol.flows import (
     TypeAnnounced,
 )
 from activebroker.protocol.orders import (
+    AdmitSupplier,
     AwaitMarks,
     ChangeStage,
     KeepStage,
@@ -110,6 +111,7 @@ ANSWERS: dict[type[Message], Any] = {
     KeepStage: bool,
     SendMarks: int | None,
     AwaitMarks: str,
+    AdmitSupplier: bool,
     OpenGate: Offsets | None,
     ReportStatus: Status,
     ReportNode: NodeStatus,

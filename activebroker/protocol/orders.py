@@ -206,6 +206,7 @@ class BeginSwitch(Message, frozen=True):
     switch: int
     old: int
     new: int
+    absent: tuple[str, ...] = ()  # lost suppliers: the new inlet drops their events
 
 
 class SendMarks(Message, frozen=True):
@@ -236,7 +237,14 @@ class EndSwitch(Message, frozen=True):
     commit: bool
 
 
-SwitchOrder = BeginSwitch | SendMarks | AwaitMarks | OpenGate | EndSwitch
+class AdmitSupplier(Message, frozen=True):
+    """A supplier that was absent when a subscription switched is back: deliver its events."""
+
+    inlet: int
+    supplier: str
+
+
+SwitchOrder = BeginSwitch | SendMarks | AwaitMarks | OpenGate | EndSwitch | AdmitSupplier
 
 # Calls of the directory to a member.
 Order = (

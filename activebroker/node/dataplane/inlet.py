@@ -77,6 +77,7 @@ class Inlet:
         self.anew = False  # its filter begins anew; an earlier filter may have had the name
         self.announced: dict[str, int] = {}  # supplier -> the first outlet that was to feed it
         self.switch: Switch | None = None  # of its subscription, under way
+        self.absent: set[str] = set()  # suppliers that were lost before its subscription switched
         self._ended: set[int] = set()  # flows, for those that follow them and open later
         self._finished: set[int] = set()
         self._lost: set[int] = set()

@@ -288,7 +288,9 @@ class Inlets:
             events = self._context.registry.renew(item.batch)
             batch = Deliver(inlet.id, flow.id, events, item.nbytes, item.certain)
             flow.unpaid += batch.nbytes
-            if switch is None:
+            if events.supplier in inlet.absent:  # an end hook made it of events before the switch
+                self.consumed(inlet.id, flow.id, batch.nbytes)
+            elif switch is None:
                 self._context.effects.append(batch)
             elif (now := switch.take(batch)) is not None:
                 self._context.effects += now

@@ -64,7 +64,6 @@ class Outlet:
         self.flows: dict[int, OutFlow] = {}
         self.subscribers = Subscribers()
         self.offsets: Offsets = {}
-        self._had: Offsets = {}  # the furthest that any subscriber had when its flow opened
         self.emitted = Tally()
         self.begun = True  # False at a move's destination while the origin serves the subscribers
         self.ended = False
@@ -110,12 +109,6 @@ class Outlet:
             if suppliers is None or supplier in suppliers
         )
 
-    def is_behind(self, supplier: str) -> bool:
-        """Whether it `repeats`, or would if no subscriber had left: one that has switched may be
-        here under another name."""
-        had = self._had.get(supplier, NOWHERE)
-        return self.offsets.get(supplier, NOWHERE) < had or self.repeats([supplier])
-
     @property
     def drained(self) -> bool:
         """Whether nothing more will leave."""
@@ -148,7 +141,6 @@ class Outlet:
         since = dict(spec.since)
         if subscriber is not None and not spec.resumes:
             since = {**subscriber.since, **since}
-        self._had = later(self._had, since)
         known = subscriber is not None and not subscriber.closed
         over = self.ended or (spec.resumes and self.begun and not known)
         retained = subscriber.retained if subscriber is not None else deque()

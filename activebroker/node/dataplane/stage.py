@@ -286,7 +286,7 @@ class Stage:
         self.keys = result.keys
         made: list[Item] = []
         for batch in result.batches:
-            if self.state is StageState.ENDING and self.outlet.is_behind(batch.supplier):
+            if self.state is StageState.ENDING and self.outlet.repeats([batch.supplier]):
                 # The supplier died with the events after the checkpoint. What the end hook makes
                 # of that older state would contradict what subscribers have got already.
                 self.lost_events += batch.num_rows

@@ -26,6 +26,7 @@ from activebroker.protocol.requests import (
     OpenChannel,
     OpenSupplier,
     Subscribe,
+    SwitchChannel,
     Unsubscribe,
 )
 from activebroker.simulation.checkers import nothing_left
@@ -141,6 +142,14 @@ class Scene:
     def unsubscribe(self, sink: Sink) -> None:
         sink.host.give(InletClosed(sink.inlet))
         self.ask(sink.host.name, Unsubscribe(sink.channel, sink.inlet))
+
+    def switch(self, sink: Sink, to: str) -> Sink:
+        """Returns the subscription from the switch on."""
+        host, inlet, intake = sink.host, next(self._inlets), Intake(None)
+        host.switches[inlet] = lambda: host.intakes.update({inlet: intake})
+        request = SwitchChannel(sink.channel, sink.inlet, to, inlet, host.name, self.patience)
+        self.ask(host.name, request)
+        return Sink(host, to, inlet, intake)
 
     def derive(
         self,
