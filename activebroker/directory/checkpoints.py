@@ -11,7 +11,6 @@ from activebroker.directory.wiring import Wiring
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.messages import CheckpointStored, CheckpointTaken
 from activebroker.protocol.orders import ForgetSaved, ForgetSubscriber
-from activebroker.protocol.sharing import ToHome
 from activebroker.protocol.specs import merged
 
 
@@ -80,7 +79,7 @@ class Checkpoints:
                 if isinstance(made, Derived):
                     self._goes_on(made, taken.change)
                     if made.shared is not None:
-                        made.shared.take(ToHome(stage, updates=taken.updates))
+                        made.shared.commit(stage, taken.updates)
                 self._context.tell(node, CheckpointStored(stage))
         if moving is None:
             self.forget(name)  # the rest is from earlier places

@@ -64,6 +64,10 @@ class Home:
         else:
             self._spread([body.stage] if self._state() == before else self.replicas)
 
+    def commit(self, stage: int, updates: tuple[Update, ...]) -> None:
+        """Take the updates that came with a stage's checkpoint."""
+        self.take(ToHome(stage, updates=updates))
+
     def remove(self, stages: Iterable[int]) -> None:
         """These stages are lost, or replaced: nothing of them counts from now on."""
         for stage in list(stages):

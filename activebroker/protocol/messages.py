@@ -27,46 +27,22 @@ from activebroker.protocol.flows import (
     TypeAnnounced,
 )
 from activebroker.protocol.orders import (
-    AdmitSupplier,
-    AwaitMarks,
-    ChangeStage,
-    KeepStage,
-    OpenFlow,
-    OpenGate,
     Order,
-    ReleaseInlet,
-    ReportLog,
-    ReportNode,
-    ReportOffsets,
-    ReportSent,
-    ReportStory,
-    SendMarks,
-    SetPredicate,
 )
-from activebroker.protocol.portions import Help, PortionRun, RunPortion
+from activebroker.protocol.portions import Help
 from activebroker.protocol.requests import (
     ChangeRequest,
-    Derive,
-    FindLog,
-    Join,
-    OpenChannel,
     Question,
-    ReadShared,
-    ReportStatus,
 )
 from activebroker.protocol.routing import ClientsChanged, RoutesChanged, ToRouter
 from activebroker.protocol.sharing import FromHome, JoinHome, ToHome
 from activebroker.protocol.specs import (
-    ChannelInfo,
     Checkpoint,
     FlowSpec,
-    LogInfo,
     Member,
     Offset,
-    Offsets,
     StageSpec,
 )
-from activebroker.protocol.status import NodeStatus, Status
 from derivation.protocol import (
     Cancel,
     End,
@@ -94,31 +70,6 @@ class Answer(Message, frozen=True):
 
 
 CallBody = Question | ChangeRequest | Order | Help
-
-# The types of the answers that nodes work with; the others are for users.
-ANSWERS: dict[type[Message], Any] = {
-    Join: tuple[Member, ...],
-    OpenChannel: ChannelInfo,
-    Derive: ChannelInfo,
-    FindLog: LogInfo,
-    ReportLog: LogInfo | None,
-    OpenFlow: Offsets,
-    ReportSent: Offsets,
-    ReportOffsets: Offsets,
-    SetPredicate: Offsets,
-    ReleaseInlet: Offsets,
-    ChangeStage: bool | str,
-    KeepStage: bool,
-    SendMarks: int | None,
-    AwaitMarks: str,
-    AdmitSupplier: bool,
-    OpenGate: Offsets | None,
-    ReportStatus: Status,
-    ReportNode: NodeStatus,
-    ReadShared: tuple[bytes | None, list[bytes]],
-    ReportStory: dict[str, Any],
-    RunPortion: PortionRun,
-}
 
 
 # --- one way ----------------------------------------------------------------------------------

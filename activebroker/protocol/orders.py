@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from activebroker.filters import Envelope
 from activebroker.matching import Interest
 from activebroker.protocol.specs import (
     FlowSpec,
     Horizon,
+    LogInfo,
     Offsets,
+    Request,
     StageSpec,
 )
+from activebroker.protocol.status import NodeStatus
 from derivation.protocol import (
-    Message,
     State,
 )
 
 
-class StepDown(Message, frozen=True):
+class StepDown(Request, frozen=True):
     """Leave the fabric: the process is not needed any more."""
 
 
-class OpenOutlet(Message, frozen=True):
+class OpenOutlet(Request, frozen=True):
     outlet: int
     channel: str
     supplier: str
@@ -28,18 +32,20 @@ class OpenOutlet(Message, frozen=True):
     again: bool = False  # go on with the supplier's stream of the node before, if it had one
 
 
-class CloseOutlet(Message, frozen=True):
+class CloseOutlet(Request, frozen=True):
     """End the outlet after what it has sent."""
 
     outlet: int
     finished: bool  # because its channel was closed
 
 
-class OpenFlow(Message, frozen=True):
+class OpenFlow(Request, frozen=True):
     spec: FlowSpec
 
+    answer = Offsets
 
-class CloseFlow(Message, frozen=True):
+
+class CloseFlow(Request, frozen=True):
     """The inlet is gone for good: stop sending to it, retain nothing for its subscriber."""
 
     outlet: int
@@ -47,7 +53,7 @@ class CloseFlow(Message, frozen=True):
     subscriber: str
 
 
-class ForgetSubscriber(Message, frozen=True):
+class ForgetSubscriber(Request, frozen=True):
     """A subscriber is gone for good: retain nothing for it at an outlet that no longer serves
     it."""
 
@@ -55,13 +61,13 @@ class ForgetSubscriber(Message, frozen=True):
     subscriber: str
 
 
-class ForgetSaved(Message, frozen=True):
+class ForgetSaved(Request, frozen=True):
     """A filter runs at its suppliers from now on: it is lost with this node."""
 
     stage: int
 
 
-class FinishFlow(Message, frozen=True):
+class FinishFlow(Request, frozen=True):
     """The derived channel that the flow feeds was closed: end the flow after what it was given."""
 
     outlet: int
@@ -69,27 +75,33 @@ class FinishFlow(Message, frozen=True):
     after: Offsets  # at a relay: and after these offsets, which are still on their way there
 
 
-class ReportLog(Message, frozen=True):
+class ReportLog(Request, frozen=True):
     """Answer with what a log's stage has, in all and of one supplier; None if it is not open."""
 
     stage: int
     supplier: str
 
+    answer = LogInfo | None
 
-class ReportSent(Message, frozen=True):
+
+class ReportSent(Request, frozen=True):
     """Answer with how far an outlet has given a subscriber events, by supplier."""
 
     outlet: int
     subscriber: str
 
+    answer = Offsets
 
-class ReportOffsets(Message, frozen=True):
+
+class ReportOffsets(Request, frozen=True):
     """Answer with how far events have come to an outlet, or to its stage, by supplier."""
 
     outlet: int
 
+    answer = Offsets
 
-class SetPredicate(Message, frozen=True):
+
+class SetPredicate(Request, frozen=True):
     """A subscriber wants other events, for its own subscribers or its parameters. The answer is
     the offset from which on the outlet applies the new predicate."""
 
@@ -97,8 +109,10 @@ class SetPredicate(Message, frozen=True):
     subscriber: str
     interest: Interest
 
+    answer = Offsets
 
-class SkipEvents(Message, frozen=True):
+
+class SkipEvents(Request, frozen=True):
     """Events up to these offsets are not for a subscriber."""
 
     outlet: int
@@ -106,14 +120,14 @@ class SkipEvents(Message, frozen=True):
     upto: Offsets
 
 
-class SetHorizon(Message, frozen=True):
+class SetHorizon(Request, frozen=True):
     """From here on, a stage's intercept hooks may be called."""
 
     stage: int
     horizon: Horizon
 
 
-class ChangeStage(Message, frozen=True):
+class ChangeStage(Request, frozen=True):
     """Go on with another envelope, after the events of before.
 
     The answer is True once the filter has changed for good, even if this node is lost; False if the
@@ -130,62 +144,72 @@ class ChangeStage(Message, frozen=True):
     # new ones do not get it.
     passed: Offsets
 
+    answer = bool | str
 
-class KeepStage(Message, frozen=True):
+
+class KeepStage(Request, frozen=True):
     """Do not carry out this change, after all. The answer is whether the filter goes on as it
     was."""
 
     stage: int
     change: int
 
+    answer = bool
 
-class CloseInlet(Message, frozen=True):
+
+class CloseInlet(Request, frozen=True):
     """End the inlet when all of `flows` have finished."""
 
     inlet: int
     flows: tuple[int, ...]
 
 
-class AbandonInlet(Message, frozen=True):
+class AbandonInlet(Request, frozen=True):
     """What fed the inlet was lost and will not come back."""
 
     inlet: int
     reason: str
 
 
-class ReleaseInlet(Message, frozen=True):
+class ReleaseInlet(Request, frozen=True):
     """These outlets, which fed the inlet, are lost or taken down, and will be replaced. The answer
     is what the inlet has, by supplier."""
 
     inlet: int
     outlets: tuple[int, ...]
 
+    answer = Offsets
 
-class ReportNode(Message, frozen=True):
+
+class ReportNode(Request, frozen=True):
     """Answer with the node's own counters."""
 
+    answer = NodeStatus
 
-class ReportStory(Message, frozen=True):
+
+class ReportStory(Request, frozen=True):
     """Answer with the node's own part in a move."""
 
     move: int
 
+    answer = dict[str, Any]
 
-class Deploy(Message, frozen=True):
+
+class Deploy(Request, frozen=True):
     """Start a stage. The answer is whether it waits for subscribers that its process served before
     it lost its fabric."""
 
     stage: StageSpec
 
 
-class StartStage(Message, frozen=True):
+class StartStage(Request, frozen=True):
     """The subscribers of a recovered filter are connected: it may send the output that its
     checkpoint has. A stage whose checkpoint has none does not wait for this."""
 
     stage: int
 
 
-class CopyAhead(Message, frozen=True):
+class CopyAhead(Request, frozen=True):
     """A filter is about to move here: fetch this state of it, and read it. Answer after that."""
 
     channel: str
@@ -193,14 +217,14 @@ class CopyAhead(Message, frozen=True):
     state: dict[str, State]
 
 
-class Undeploy(Message, frozen=True):
+class Undeploy(Request, frozen=True):
     """Take a stage down."""
 
     stage: int
     discard: bool = False  # with all it retains, since another place makes that again
 
 
-class BeginSwitch(Message, frozen=True):
+class BeginSwitch(Request, frozen=True):
     """Give a subscription a second inlet. The answer is False if the subscription has ended."""
 
     switch: int
@@ -209,7 +233,7 @@ class BeginSwitch(Message, frozen=True):
     absent: tuple[str, ...] = ()  # lost suppliers: the new inlet drops their events
 
 
-class SendMarks(Message, frozen=True):
+class SendMarks(Request, frozen=True):
     """To a supplier: send a mark now, and answer with the next sequence number. To a stage: send
     the last mark after those of its inputs."""
 
@@ -217,31 +241,39 @@ class SendMarks(Message, frozen=True):
     switch: int
     route: tuple[str, ...]
 
+    answer = int | None
 
-class AwaitMarks(Message, frozen=True):
+
+class AwaitMarks(Request, frozen=True):
     """Answer when all marks have come to both inlets, with an empty text; or why they will not."""
 
     suppliers: tuple[str, ...]
 
+    answer = str
 
-class OpenGate(Message, frozen=True):
+
+class OpenGate(Request, frozen=True):
     """A filter that has begun at the marks gets all streams from now on. The answer is where it
     began, None if it has ended."""
 
     stage: int
 
+    answer = Offsets | None
 
-class EndSwitch(Message, frozen=True):
+
+class EndSwitch(Request, frozen=True):
     """Go on with the new inlet, or with the old one. The answer is whether it is the new one."""
 
     commit: bool
 
 
-class AdmitSupplier(Message, frozen=True):
+class AdmitSupplier(Request, frozen=True):
     """A supplier that was absent when a subscription switched is back: deliver its events."""
 
     inlet: int
     supplier: str
+
+    answer = bool
 
 
 SwitchOrder = BeginSwitch | SendMarks | AwaitMarks | OpenGate | EndSwitch | AdmitSupplier

@@ -8,8 +8,7 @@ import msgspec
 
 from activebroker.events import Batch, TypeDescription, TypeRegistry, describe, dump, load
 from activebroker.filters import Envelope, Failure
-from activebroker.protocol.specs import Count
-from derivation.protocol import Message
+from activebroker.protocol.specs import Count, Request
 
 MOST_BYTES = 256 << 20  # of a portion, and of what comes of it: other messages wait meanwhile
 
@@ -35,20 +34,12 @@ class Batches(msgspec.Struct, frozen=True):
         return [load(types[index], supplier, [rows]) for supplier, index, rows in self.rows]
 
 
-class BeginHelp(Message, frozen=True):
+class BeginHelp(Request, frozen=True):
     """Load the filter of the caller's stage, in place of the one before."""
 
     stage: int
     channel: str
     envelope: Envelope
-
-
-class RunPortion(Message, frozen=True):
-    """Run that filter on some events; a keyed one with these states. `PortionRun` answers."""
-
-    stage: int
-    batches: Batches
-    states: dict[str, bytes]
 
 
 class PortionRun(msgspec.Struct, frozen=True):
@@ -60,7 +51,17 @@ class PortionRun(msgspec.Struct, frozen=True):
     keyed: bytes
 
 
-class EndHelp(Message, frozen=True):
+class RunPortion(Request, frozen=True):
+    """Run that filter on some events; a keyed one with these states."""
+
+    stage: int
+    batches: Batches
+    states: dict[str, bytes]
+
+    answer = PortionRun
+
+
+class EndHelp(Request, frozen=True):
     """Drop that filter."""
 
     stage: int

@@ -6,16 +6,17 @@ from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.specs import (
+    ChannelInfo,
+    LogInfo,
     LogSpec,
     Member,
+    Request,
     Since,
 )
-from derivation.protocol import (
-    Message,
-)
+from activebroker.protocol.status import Status
 
 
-class ClaimName(Message, frozen=True):
+class ClaimName(Request, frozen=True):
     """A process that is about to join asks for its name. A member that has the name keeps it if it
     answers at once; otherwise it is taken for lost."""
 
@@ -24,33 +25,37 @@ class ClaimName(Message, frozen=True):
     again: bool = False  # the process has had the name before: give that member more time
 
 
-class Join(Message, frozen=True):
+class Join(Request, frozen=True):
     member: Member
 
+    answer = tuple[Member, ...]
 
-class Leave(Message, frozen=True):
+
+class Leave(Request, frozen=True):
     name: str
 
 
-class Dismiss(Message, frozen=True):
+class Dismiss(Request, frozen=True):
     """Ask a broker to leave the fabric. It is answered when the broker knows."""
 
     name: str
 
 
-class OpenChannel(Message, frozen=True):
+class OpenChannel(Request, frozen=True):
     """Open a channel, or make it."""
 
     name: str
     type: TypeDescription | None  # None: only open it, with the type that it has
     routing: str | None = None  # None: the policy that it has, or the fabric's
 
+    answer = ChannelInfo
 
-class CloseChannel(Message, frozen=True):
+
+class CloseChannel(Request, frozen=True):
     name: str
 
 
-class OpenSupplier(Message, frozen=True):
+class OpenSupplier(Request, frozen=True):
     channel: str
     supplier: str
     node: str
@@ -58,12 +63,12 @@ class OpenSupplier(Message, frozen=True):
     again: bool = False  # it was open when its process lost the fabric, and its stream goes on
 
 
-class CloseSupplier(Message, frozen=True):
+class CloseSupplier(Request, frozen=True):
     channel: str
     supplier: str
 
 
-class Subscribe(Message, frozen=True):
+class Subscribe(Request, frozen=True):
     """Subscribe to a channel; with `since`, to the log of a channel. The answer is the name of the
     channel whose events come."""
 
@@ -74,19 +79,21 @@ class Subscribe(Message, frozen=True):
     interest: Interest = EVERYTHING
 
 
-class FindLog(Message, frozen=True):
+class FindLog(Request, frozen=True):
     """Answer with what the log of a channel has, in all and of one supplier."""
 
     channel: str
     of: str = ""  # the supplier
 
+    answer = LogInfo
 
-class Unsubscribe(Message, frozen=True):
+
+class Unsubscribe(Request, frozen=True):
     channel: str
     inlet: int
 
 
-class SwitchChannel(Message, frozen=True):
+class SwitchChannel(Request, frozen=True):
     """Let a subscription go on with the channel `to`, at another inlet. The answer is, by supplier,
     the sequence number of the first event that goes the new way."""
 
@@ -98,7 +105,7 @@ class SwitchChannel(Message, frozen=True):
     patience: float
 
 
-class Derive(Message, frozen=True):
+class Derive(Request, frozen=True):
     """Make a channel of another one and a filter."""
 
     channel: str
@@ -113,15 +120,17 @@ class Derive(Message, frozen=True):
     # Of a filter with several parents, of which `channel` is the first: each with its branch.
     branches: tuple[tuple[str, Envelope], ...] = ()
 
+    answer = ChannelInfo
 
-class Move(Message, frozen=True):
+
+class Move(Request, frozen=True):
     channel: str
     to: str
     node: str
     patience: float
 
 
-class Reconfigure(Message, frozen=True):
+class Reconfigure(Request, frozen=True):
     """Give a channel's filter the parameters of this envelope."""
 
     channel: str
@@ -130,7 +139,7 @@ class Reconfigure(Message, frozen=True):
     patience: float
 
 
-class Offload(Message, frozen=True):
+class Offload(Request, frozen=True):
     """Let a broker serve a supplier's consumers."""
 
     channel: str
@@ -141,7 +150,7 @@ class Offload(Message, frozen=True):
     consumers: tuple[str, ...] | None = None
 
 
-class Distribute(Message, frozen=True):
+class Distribute(Request, frozen=True):
     """Let a tree of relays serve a supplier's subscriptions, now and later."""
 
     channel: str
@@ -154,20 +163,24 @@ class Distribute(Message, frozen=True):
     equal: bool = False  # one level, and as many consumers at each relay as at the supplier
 
 
-class ReportStatus(Message, frozen=True):
+class ReportStatus(Request, frozen=True):
     """Answer with the whole fabric: members, channels, and every node's counters."""
 
+    answer = Status
 
-class TellStory(Message, frozen=True):
+
+class TellStory(Request, frozen=True):
     """Answer with how the last move of a channel went, or goes."""
 
     channel: str
 
 
-class ReadShared(Message, frozen=True):
+class ReadShared(Request, frozen=True):
     """Answer with the base and the entries of a filter's shared objects."""
 
     channel: str
+
+    answer = tuple[bytes | None, list[bytes]]
 
 
 # Requests that the directory answers at once: they change nothing in the picture.

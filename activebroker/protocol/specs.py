@@ -2,21 +2,29 @@
 
 from __future__ import annotations
 
+from typing import Any, ClassVar
+
 import msgspec
 
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
 from activebroker.matching import EVERYTHING, Interest
 from derivation.protocol import Count as Count
+from derivation.protocol import Message, State
 from derivation.protocol import Offset as Offset
 from derivation.protocol import Offsets as Offsets
-from derivation.protocol import State
 
 NOWHERE: Offset = (-1, 0)  # before the first event of any stream
 UNPLACED = ""  # instead of a node's name: the place of a filter that waits for one
 DIRECT = "direct"  # the routing policy in which every outlet feeds its subscribers itself
 REGISTRAR = "registrar"  # the node with the directory, where brokers replicate that
 LOG = "log"  # the engine of the stage that keeps a channel's events on disk
+
+
+class Request(Message, frozen=True):
+    """The body of a call. Its answer is decoded as the type `answer`."""
+
+    answer: ClassVar[Any] = Any
 
 
 class Member(msgspec.Struct, frozen=True):

@@ -76,6 +76,10 @@ class Replica:
         self.unconfirmed.clear()
         self._released = sys.maxsize
 
+    def farewell(self, saves: bool) -> ToHome:
+        """The last message. If the stage `saves`, updates count only with their checkpoints."""
+        return ToHome(self._stage, updates=() if saves else tuple(self.unconfirmed), leaves=True)
+
     @property
     def _lease(self) -> int:
         return self._heard.lease if self._heard and self._heard.lease > self._released else 0

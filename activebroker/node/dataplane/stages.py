@@ -81,8 +81,7 @@ class Stages:
             return
         self._plane.awake.pop(id, None)
         if stage.replica is not None:
-            last = () if stage.saving.in_use else tuple(stage.replica.unconfirmed)
-            self._tell_home(ToHome(id, updates=last, leaves=True))
+            self._tell_home(stage.replica.farewell(saves=stage.saving.in_use))
         self.keeping.forget(id)
         self.keeping.restored(id)
         if stage.changing is not None:

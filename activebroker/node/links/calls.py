@@ -14,7 +14,7 @@ from activebroker.core.errors import ActiveBrokerError
 from activebroker.node.context import Context
 from activebroker.node.effects import CancelTimer, SetTimer
 from activebroker.node.links.peers import Peers
-from activebroker.protocol.messages import ANSWERS, Answer, Call, CallBody
+from activebroker.protocol.messages import Answer, Call, CallBody
 
 OnAnswer = Callable[[Any, ActiveBrokerError | None], None]
 
@@ -42,8 +42,9 @@ class Calls:
         `patience` seconds or the loss of the peer."""
         call_id = self._next
         self._next += 1
-        what, answer = type(body).__name__, ANSWERS.get(type(body), Any)
-        self.pending[call_id] = PendingCall(to, what, answer, patience, on_answer)
+        self.pending[call_id] = PendingCall(
+            to, type(body).__name__, body.answer, patience, on_answer
+        )
         self._context.effects.append(SetTimer(f"call {call_id}", patience))
         self._context.send(to, Call(call_id, body), ())
 
