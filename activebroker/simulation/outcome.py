@@ -61,7 +61,8 @@ class Outcome:
 
     @property
     def trace_hash(self) -> str:
-        """The same for the same seed, in any process."""
+        """The same for the same seed, in any process. With a replicated directory it may depend on
+        PYTHONHASHSEED, since snapshots hold pickled sets; the history does not."""
         if self.digest:
             return self.digest
         digest = hashlib.blake2b(digest_size=16)

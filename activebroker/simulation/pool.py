@@ -27,6 +27,7 @@ from activebroker.simulation.run import hush, run
 Simulate = Callable[[int], Outcome]
 CHUNK = 20  # seeds: some tenths of a second, so that progress is seen and little is lost
 STALLED = 120.0  # seconds without a word from any worker, after which they are given up
+LOOKS = 4  # into which that time is divided
 GARBAGE = 20_000  # objects made between two looks for those that only know each other
 NONE_YET = -1
 
@@ -134,7 +135,9 @@ def run_pool(
         for first in islice(chunks, jobs):
             start(first)
         while workers:
-            ready = wait(list(workers), stalled)
+            # Several waits: one of them may pass while all processes are suspended.
+            waits = (wait(list(workers), stalled / LOOKS) for _ in range(LOOKS))
+            ready = next(filter(None, waits), None)
             if not ready:
                 yield Tally(deaths=[each.death("did not answer") for each in workers.values()])
                 return

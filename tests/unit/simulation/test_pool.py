@@ -3,10 +3,12 @@ from __future__ import annotations
 import multiprocessing
 import subprocess
 import sys
+from typing import Any
 
 import pytest
 from runs_for_tests import CELL, MOVE, Unloadable, dying, hanging, leaving, plain, raising
 
+from activebroker.simulation import pool
 from activebroker.simulation.pool import Death, Simulate, Tally, run_pool, run_seeds
 
 
@@ -78,6 +80,19 @@ def test_a_run_that_never_ends_is_named() -> None:
         if total.deaths[0].at is not None:
             break
     assert total.deaths == [Death(range(1, 6), 1, "did not answer")]
+
+
+@pytest.mark.slow
+def test_workers_are_not_given_up_for_one_wait_that_passed_during_a_suspension(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def overslept(*_: Any) -> list[Any]:
+        monkeypatch.undo()
+        return []
+
+    monkeypatch.setattr(pool, "wait", overslept)
+    total = whole(range(1, 6), plain, jobs=1)
+    assert total.seeds == 5 and total.clean
 
 
 @pytest.mark.slow
