@@ -42,7 +42,9 @@ from derivation.protocol import Error, State
 
 WORK_BYTES = 1 << 20  # that one piece of work may hold
 WORK_SECONDS = 0.25  # of CPU time that one may take, estimated by what the filter has used so far
-FIRST_EVENTS = 256  # that the first one may hold, when nothing is known of the filter
+# Events that the first one may hold. Nothing is known of the filter yet, and after a move
+# subscribers wait for its first output.
+FIRST_EVENTS = 32
 
 
 class Stage:
@@ -60,6 +62,7 @@ class Stage:
         self.python_events = 0
         self.cpu_seconds = 0.0
         self._captures = False  # a move waits for its state
+        self._resumes = False  # it was handed over, and has not gone on yet
         self._then = Then.GO_ON
         self._quiet = False  # nothing has arrived since the idle timer was set
         self._stream_ended: StreamEnded | None = None  # at the end of the work in hand
@@ -151,6 +154,7 @@ class Stage:
 
     def put_first(self, items: list[Item]) -> None:
         """Take the buffer of the old place, which comes before all that the new flows brought."""
+        self._resumes = True
         upto = offsets_after(items)
         self.inbox.had.update(upto)
         if self.committing is None:  # else all of its output would wait for the last of these items
@@ -196,7 +200,9 @@ class Stage:
             return None
         if self.intercepting is not None and (call := self._intercept(self.intercepting)):
             return call
-        if self.saving.due:
+        # Subscribers have waited during a hand-over: one piece of work goes before a snapshot.
+        resumes, self._resumes = self._resumes, False
+        if self.saving.due and not (resumes and self.inbox):
             self.saving.begin()
             if not self.exact and not self.saving.fails:
                 self._enter(StageState.SNAPSHOTTING)
