@@ -179,6 +179,19 @@ def test_a_handed_over_buffer_comes_first(python: Bench) -> None:
     assert taken(python) == [Note(1, ""), Note(2, ""), Note(3, "")]
 
 
+@pytest.mark.parametrize("waiting", [True, False])
+def test_after_a_hand_over_one_piece_of_work_goes_before_the_checkpoint(waiting: bool) -> None:
+    bench = Bench(StageSpec(1, "late", "python", envelope(exact=False), "owner", recovers=True))
+    if waiting:
+        bench.put(chunk(*range(FIRST_EVENTS)), chunk(0, first=FIRST_EVENTS))
+    bench.stage.put_first([])
+    bench.stage.saving.urge()
+    if waiting:
+        assert len(taken(bench)) == FIRST_EVENTS
+        bench.stage.done(result())
+    assert isinstance(bench.stage.pump(), SnapshotStage)
+
+
 def test_what_a_hand_over_has_brought_is_not_taken_again(python: Bench) -> None:
     """The source was replaced amid the move, and its successor did not know how far it had come."""
     python.flow.supplier = "A"
