@@ -148,8 +148,6 @@ class Pushdown:
                 self._context.ask(stage.node, KeepStage(stage.id, change))
         return all(isinstance(answer, bool) for answer in answers)
 
-    # --- inside -------------------------------------------------------------------------------
-
     def insist(self, channel: Channel, calls: Calls) -> Change:
         """The answers of all nodes that are not lost. Raises DeadlineExceeded if one is silent."""
         answers = yield Attempt(calls, ANSWER)
@@ -160,6 +158,8 @@ class Pushdown:
                     f"within {ANSWER:g} s. Try again."
                 )
         return filter(None, answers)
+
+    # --- inside -------------------------------------------------------------------------------
 
     def _rewant(self, channel: Channel) -> list[Derived]:
         """Bring the picture up to date, from a channel upwards. Returns the hops that changed."""
