@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from itertools import islice
 
-from activebroker.filters.shared import Update
+from activebroker.filters.shared import News, Update
 from activebroker.protocol.sharing import FromHome, ToHome
 
 KEPT = 64 << 10  # bytes of entries before a base is asked for; more, if the last base is larger
@@ -105,20 +105,17 @@ class Home:
             replica = self.replicas[stage]
             now = (version, lease, contested) if stage == holder else (version, 0, False)
             if replica.ready and replica.told != now:
-                self._tell(replica.node, self._news(stage, replica, *now[1:]))
+                self._tell(replica.node, FromHome(stage, self._news(stage, replica), *now[1:]))
                 replica.ready, replica.version, replica.told = False, self._version, now
 
-    def _news(self, stage: int, replica: _Replica, lease: int, contested: bool) -> FromHome:
+    def _news(self, stage: int, replica: _Replica) -> News:
         lacking = self._version - replica.version
         latest = list(islice(reversed(self.entries), lacking))[::-1]
         if asks := self._bytes > self._ask_at:
             self._ask_at = 2 * self._bytes  # then another is asked: this one may never answer
-        return FromHome(
-            stage,
+        return News(
             self.base if lacking > len(self.entries) else None,
             tuple((maker == stage, entry) for maker, entry in latest),
             replica.confirmed,
             asks,
-            lease,
-            contested,
         )

@@ -25,7 +25,7 @@ class Sharing:
                 channel.shared.join(body.stage, source)
         elif (home := self.homes.get(key)) is not None:
             home.take(body)
-            if body.leaves:
+            if body.stage not in home.replicas:
                 del self.homes[key]
 
     def review(self) -> None:

@@ -30,7 +30,7 @@ from activebroker.fabric.supplier import Supplier
 from activebroker.filters import FIFOFilter, FilterSpec, analyse, pack
 from activebroker.filters.each import Each, pack_each
 from activebroker.filters.filter import Everything
-from activebroker.filters.shared import Replicas, shared_objects
+from activebroker.filters.shared import News, Replicas, shared_objects
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.requests import (
     CloseChannel,
@@ -396,7 +396,7 @@ class Channel(Bound):
             )
         base, entries = self._membership.request(ReadShared(self.name))
         replicas = Replicas(cls)
-        replicas.hear(base, [(False, each) for each in entries])
+        replicas.hear(News(base, tuple((False, each) for each in entries)))
         return replicas.values[name]
 
     def move(self, to: str | SparkPlace, *, timeout: float = 30.0) -> None:

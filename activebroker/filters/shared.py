@@ -9,14 +9,17 @@ from __future__ import annotations
 import copy
 import operator
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from functools import reduce
 from typing import Any, Generic, Literal, NoReturn, TypeVar, get_args, overload
 
+from msgspec import Struct
+
 from activebroker.core.errors import InvalidFilter
 from activebroker.filters.blocks import set_to
 from activebroker.filters.shipping import dumps, loads
+from derivation.protocol import Count
 
 V = TypeVar("V")
 Consistency = Literal["eventual", "sequential", "lease"]
@@ -146,6 +149,15 @@ class Replica(Generic[V]):
         return value
 
 
+class News(Struct, frozen=True, array_like=True):
+    """What a replica lacks of its home's entries."""
+
+    base: bytes | None = None  # to begin anew from, if some of those entries are not kept any more
+    entries: tuple[tuple[bool, bytes], ...] = ()  # each with whether this replica made it
+    confirmed: Count = 0  # the number of the replica's last update that the home has
+    asks: bool = False  # the home wants a base in return
+
+
 class Replicas:
     """The shared objects of a filter class at one place. Its methods raise what pickling does."""
 
@@ -172,15 +184,10 @@ class Replicas:
         self._unconfirmed.append(update := (self._made, dumps(changes)))
         return update
 
-    def hear(
-        self, base: bytes | None, entries: Sequence[tuple[bool, bytes]], confirmed: int = 0
-    ) -> list[BaseException]:
-        """Merge entries of the home, each with whether it was made here; with a `base`, begin anew
-        from that. The updates made here are in them up to the number `confirmed`.
-
-        Returns what `merge` has raised for changes that were made here.
-        """
-        self._unconfirmed = [each for each in self._unconfirmed if each[0] > confirmed]
+    def hear(self, news: News) -> list[BaseException]:
+        """Merge news of the home. Returns what `merge` has raised for changes made here."""
+        base, entries = news.base, news.entries
+        self._unconfirmed = [each for each in self._unconfirmed if each[0] > news.confirmed]
         if base is not None:
             for name, agreed in loads(base).items():
                 self._all[name]._begin(agreed)

@@ -15,12 +15,12 @@ from activebroker.core.errors import ActiveBrokerError
 from activebroker.events import Batch, in_order
 from activebroker.filters import Envelope
 from activebroker.filters.intercepts import Interception
+from activebroker.filters.shared import News
 from activebroker.matching import Chunk
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.frame import Buffers
 from activebroker.protocol.messages import FailuresReported
 from activebroker.protocol.portions import Help
-from activebroker.protocol.sharing import FromHome
 from activebroker.protocol.specs import Offset, Offsets, Since, StageSpec
 from derivation.protocol import State
 
@@ -153,7 +153,7 @@ class RunStage(Struct, frozen=True):
     idle: bool = False  # call the idle hook instead
     end: bool = False  # all streams have ended
     interception: Interception | None = None  # call the intercept hooks instead
-    news: FromHome | None = None  # merge these into its shared objects instead
+    news: News | None = None  # merge these into its shared objects instead
     large: bool = False  # its state is saved in blocks, some of which may be written early
 
 

@@ -14,7 +14,7 @@ from typing import TypeVar
 from activebroker.core.errors import ActiveBrokerError, LogUnavailable, flatten
 from activebroker.filters import Envelope, Failure, Payload, Runner, RunResult, make_runner
 from activebroker.filters.blocks import Ahead, States, Taken
-from activebroker.filters.shared import Replicas
+from activebroker.filters.shared import News, Replicas
 from activebroker.matching.running import EachRunner
 from activebroker.node.effects import (
     AppendLog,
@@ -37,7 +37,6 @@ from activebroker.node.inputs import (
 from activebroker.node.logwriter import LogWriter
 from activebroker.node.store import Store
 from activebroker.protocol.blocks import blocks_of
-from activebroker.protocol.sharing import FromHome
 from activebroker.protocol.specs import StageSpec
 from derivation.protocol import State
 
@@ -144,7 +143,7 @@ class Executor:
                 return [*told, StageChanged(stage, taken.state, None, taken.blocks)]
         return []  # for a log, and this is none
 
-    def _share(self, replicas: Replicas, news: FromHome | None, result: RunResult) -> None:
+    def _share(self, replicas: Replicas, news: News | None, result: RunResult) -> None:
         """Merge news into shared objects, or take what the work has updated. If that fails the
         filter is stopped: this replica no longer agrees with the others."""
 
@@ -152,7 +151,7 @@ class Executor:
             if news is None:
                 result.update = replicas.take()
                 return
-            errors = replicas.hear(news.base, news.entries, news.confirmed)
+            errors = replicas.hear(news)
             result.failures += map(self._failure, errors)
             result.base = replicas.base() if news.asks else None
 

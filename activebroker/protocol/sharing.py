@@ -6,7 +6,7 @@ The home has a row of *entries*, each the update of one piece of work. A *versio
 
 from __future__ import annotations
 
-from activebroker.filters.shared import Update
+from activebroker.filters.shared import News, Update
 from derivation.protocol import Count, Message
 
 
@@ -28,12 +28,9 @@ class ToHome(Message, frozen=True):
 
 
 class FromHome(Message, frozen=True):
-    """News for a stage that is ready: all that it lacks."""
+    """For a stage that is ready: the news for its filter, and how its lease stands."""
 
     stage: int
-    base: bytes | None = None  # if some entries that it lacks are not kept any more
-    entries: tuple[tuple[bool, bytes], ...] = ()  # each with whether it is the stage's own
-    confirmed: Count = 0  # the number of its last update that the home has
-    asks: bool = False  # for a base
+    news: News = News()
     lease: Count = 0  # the number of the lease, if the stage has it
     contested: bool = False  # another stage waits for the lease

@@ -14,7 +14,7 @@ from activebroker.events import build_batch
 from activebroker.filters import Envelope, FIFOFilter, FilterSpec
 from activebroker.filters.branches import Branches, pack_join
 from activebroker.filters.joins import branch_prefix
-from activebroker.filters.shared import Replicas
+from activebroker.filters.shared import News, Replicas
 from activebroker.node.inputs import InletClosed
 from activebroker.protocol.requests import CloseChannel, Derive, Move, Subscribe, Unsubscribe
 from activebroker.simulation import histories
@@ -216,7 +216,7 @@ class Committed:
 
     def _final(self, one: Committing) -> tuple[histories.Update, ...]:
         home, replicas = home_of(self._users.world.directory, one.name), Replicas(one.filter)
-        replicas.hear(home.base, [(False, entry) for _, entry in home.entries])
+        replicas.hear(News(home.base, tuple((False, entry) for _, entry in home.entries)))
         final: tuple[histories.Update, ...] = replicas.values["updates"][0]
         return final
 

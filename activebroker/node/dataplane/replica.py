@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from activebroker.filters.shared import Update
+from activebroker.filters.shared import News, Update
 from activebroker.protocol.sharing import FromHome, ToHome
 
 MOST_UPDATES, MOST_BYTES = 256, 1 << 20  # that are unconfirmed before the filter waits
@@ -19,9 +19,9 @@ class Replica:
         self.unconfirmed: list[Update] = []
         self._stage = stage
         self._sent = 0  # the number of the last update that was sent by itself
-        self._news: FromHome | None = None  # not given to the driver yet
-        self._heard: FromHome | None = None  # the last that was
-        self._released = 0  # the number of the last lease that was
+        self._arrived: FromHome | None = None  # its news are not given to the driver yet
+        self._heard: FromHome | None = None  # the last message whose news were
+        self._released = 0  # the number of the last lease that was released
         self._wants = self._used = False
 
     def start(self) -> None:
@@ -29,15 +29,16 @@ class Replica:
         its place before."""
         self.outgoing.append(ToHome(self._stage, ready=True))
 
-    def arrived(self, news: FromHome) -> None:
-        self._news = news
+    def arrived(self, body: FromHome) -> None:
+        self._arrived = body
 
-    def take_news(self) -> FromHome | None:
+    def take_news(self) -> News | None:
         """News for the driver to merge; call `merged` after that."""
-        news, self._news = self._news, None
-        if news is not None:
-            self._heard = news
-            self.unconfirmed = [each for each in self.unconfirmed if each[0] > news.confirmed]
+        if self._arrived is None:
+            return None
+        self._heard, self._arrived = self._arrived, None
+        news = self._heard.news
+        self.unconfirmed = [each for each in self.unconfirmed if each[0] > news.confirmed]
         return news
 
     def merged(self, base: bytes | None) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from activebroker.directory.homes import Home
+from activebroker.filters.shared import News
 from activebroker.protocol.sharing import FromHome, ToHome
 
 
@@ -35,25 +36,25 @@ def bench() -> Bench:
 
 def test_all_are_told_an_update_and_each_has_one_message_under_way(bench: Bench) -> None:
     assert bench.take(ToHome(1, updates=((1, b"a"),))) == [
-        FromHome(1, entries=((True, b"a"),), confirmed=1),
-        FromHome(2, entries=((False, b"a"),)),
-        FromHome(3, entries=((False, b"a"),)),
+        FromHome(1, News(entries=((True, b"a"),), confirmed=1)),
+        FromHome(2, News(entries=((False, b"a"),))),
+        FromHome(3, News(entries=((False, b"a"),))),
     ]
     assert bench.take(ToHome(2, updates=((1, b"b"),))) == []
     assert bench.take(ToHome(1, updates=((1, b"a"), (2, b"c")))) == []
     assert bench.take(ToHome(2, ready=True)) == [
-        FromHome(2, entries=((True, b"b"), (False, b"c")), confirmed=1)
+        FromHome(2, News(entries=((True, b"b"), (False, b"c")), confirmed=1))
     ]
 
 
 def test_a_base_replaces_entries_and_is_sent_to_one_that_lacks_them(bench: Bench) -> None:
     bench.take(ToHome(1, updates=((1, b"a"),)))
-    (news,) = bench.take(ToHome(1, ready=True, updates=((2, b"a long one"),)))
-    assert news.asks
+    (told,) = bench.take(ToHome(1, ready=True, updates=((2, b"a long one"),)))
+    assert told.news.asks
     bench.take(ToHome(3, updates=((1, b"later"),)))
     bench.take(ToHome(1, base=b"base"))
     assert list(bench.home.entries) == [(3, b"later")]
-    assert bench.take(ToHome(2, ready=True)) == [FromHome(2, b"base", ((False, b"later"),))]
+    assert bench.take(ToHome(2, ready=True)) == [FromHome(2, News(b"base", ((False, b"later"),)))]
 
 
 def test_the_lease_goes_round_in_the_order_of_asking(bench: Bench) -> None:

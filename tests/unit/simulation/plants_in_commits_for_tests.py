@@ -99,7 +99,8 @@ def _(original: Original) -> Original:
 
 @PLANTS.add("a replica merges its own updates a second time", shared.Replicas, "hear")
 def _(original: Original) -> Original:
-    def hear(self: Any, base: Any, entries: Any, confirmed: int = 0) -> Any:
-        return original(self, base, [(False, entry) for _, entry in entries], confirmed)
+    def hear(self: Any, news: shared.News) -> Any:
+        entries = tuple((False, entry) for _, entry in news.entries)
+        return original(self, structs.replace(news, entries=entries))
 
     return hear
