@@ -42,9 +42,9 @@ from activebroker.protocol.flows import FlowDropped
 from activebroker.protocol.messages import (
     CheckpointTaken,
     FlowRefused,
-    News,
     OutletDrained,
     PeerSuspected,
+    ToDirectory,
 )
 from activebroker.protocol.requests import (
     ChangeRequest,
@@ -288,7 +288,7 @@ class Directory:
     def told(
         self,
         source: str,
-        body: News,
+        body: ToDirectory,
     ) -> None:
         """Take news from a node. One that has left goes on for a while, and its filters are
         elsewhere by then."""

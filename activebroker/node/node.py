@@ -107,7 +107,7 @@ from activebroker.protocol.messages import (
     Greet,
     Heard,
     MembersChanged,
-    News,
+    ToDirectory,
 )
 from activebroker.protocol.orders import Order
 from activebroker.protocol.portions import Help
@@ -338,7 +338,7 @@ class Node:
                 self.peers.greet(peer, self._context.now)
             case FailuresReported():
                 self._context.effects.append(ShowFailures(body))
-            case _ if isinstance(body, News):
+            case _ if isinstance(body, ToDirectory):
                 if self.directory is not None:
                     self.directory.told(source, body)
             case Heard():

@@ -186,7 +186,7 @@ class Expelled(Message, frozen=True):
 
 
 # What the directory is told, and does not answer.
-News = (
+ToDirectory = (
     CheckpointTaken
     | OutletDrained
     | FlowRefused
