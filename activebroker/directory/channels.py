@@ -258,7 +258,7 @@ class Channels:
             child.shared = Home(self._context.tell)
         share_versions(child, parent)
         child.onward = demand(child)
-        parent.subscribers.pop(name, None)  # of an earlier channel
+        parent.forget_filter(name)
         self._graph.channels[name] = child
         try:
             if body.at != SUPPLIER:

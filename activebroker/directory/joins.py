@@ -54,7 +54,7 @@ def connect_branches(
                 owner=body.node,
             )
             junction.add(branch)
-            parent.subscribers.pop(branch.name, None)  # of an earlier channel
+            parent.forget_filter(branch.name)
             graph.channels[branch.name] = branch
             graph.channels[join.name] = join  # again: it is a child of the branch, too
             yield from wiring.deploy(branch, nodes, "python")

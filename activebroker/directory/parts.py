@@ -23,6 +23,7 @@ from activebroker.protocol.specs import (
     FlowSpec,
     Horizon,
     LogSpec,
+    Offset,
     Offsets,
     Since,
     StageSpec,
@@ -128,7 +129,7 @@ class Flow:
             follows,
             began or {},
             self.inlet.log or log,
-            self.inlet.makes is None and self.inlet.subscriber in before,
+            self.inlet.subscriber in before,
         )
 
 
@@ -164,6 +165,10 @@ class _Channel:
         outlets = self.outlets.values()
         return next((each for each in outlets if each.supplier == supplier), None)
 
+    def forget_filter(self, name: str) -> None:
+        """A new filter takes a name: what was noted of an earlier one is not true of it."""
+        self.subscribers.pop(name, None)
+
 
 @dataclass(slots=True, eq=False)
 class Root(_Channel):
@@ -172,9 +177,9 @@ class Root(_Channel):
     recovers: ClassVar[bool] = False
     sequenced: ClassVar[bool] = True
 
-    # By supplier whose process was lost: the subscribers below for which it had selected events,
-    # and the subscriptions of its relays.
-    absent: dict[str, frozenset[str]] = field(default_factory=dict)
+    # By supplier whose process was lost: the subscribers, here and below, for which it had selected
+    # events. Each comes with the offset after which the selection was for it.
+    absent: dict[str, dict[str, Offset]] = field(default_factory=dict)
     # Of those that have come back: up to here they may publish such events again.
     repeated: Offsets = field(default_factory=dict)
     # By supplier that has ended, its node: filters there may still have its last events.
@@ -190,6 +195,10 @@ class Root(_Channel):
     @property
     def info(self) -> ChannelInfo:
         return ChannelInfo(self.name, self.type, None, self.routing)
+
+    def forget_filter(self, name: str) -> None:
+        for subscribers in (self.subscribers, *self.absent.values()):
+            subscribers.pop(name, None)
 
     def remember(self, supplier: str, node: str) -> None:
         """A supplier has ended at a node."""

@@ -24,7 +24,7 @@ from activebroker.protocol.orders import (
     SetPredicate,
     SkipEvents,
 )
-from activebroker.protocol.specs import Offsets, later
+from activebroker.protocol.specs import NOWHERE, Offset, Offsets, later
 
 ANSWER = 2 * PATIENCE  # seconds; by then a node that is silent has been taken for lost
 MOST_ABSENT = 10_000  # suppliers of a channel that are remembered
@@ -60,21 +60,16 @@ class Pushdown:
         """The suppliers of a process hear of no further subscriber. They may have handed some over
         to the `coming` relays, which are not in the picture yet."""
         for root in self._graph.roots:
-            suppliers = [each.supplier for each in root.outlets.values() if each.node == node]
-            below = self._graph.below(root) if suppliers else ()
-            served = frozenset(name for each in below for name in each.subscribers)
-            for supplier in filter(None, suppliers):
-                its = (each for each in coming if each.root is root and each.supplier == supplier)
-                relays = (*self._graph.relays_of(root, supplier), *its)
-                inlets = (inlet for each in relays for inlet in each.wanting)
-                relayed = (each.subscriber for each in inlets if each.makes is None)
-                root.absent.setdefault(supplier, served.union(relayed))
+            for own in root.outlets.values():
+                if own.node == node and own.supplier and own.supplier not in root.absent:
+                    root.absent[own.supplier] = self._served(root, own.supplier, coming)
             while len(root.absent) > MOST_ABSENT:
                 del root.absent[next(iter(root.absent))]
 
     def returned(self, root: Root, own: Outlet, supplier: str) -> Change:
         """A supplier goes on with its stream, and will publish again what it had retained. Those
-        who have subscribed meanwhile begin after that. Raises as `widen` does."""
+        who have subscribed meanwhile begin after that; those who have subscribed again, where they
+        began before. Raises as `widen` does."""
         if (served := root.absent.get(supplier)) is None:
             return
         for upto in (yield from self.insist(root, _reports([own]))):
@@ -82,10 +77,13 @@ class Pushdown:
             calls: Calls = []
             for channel in self._graph.below(root):
                 for name, began in channel.subscribers.items():
-                    if channel.sequenced and name not in served:
-                        channel.subscribers[name] = later(began, upto)
-                        outlets = channel.outlets.values()
-                        calls += [(each.node, SkipEvents(each.id, name, upto)) for each in outlets]
+                    after = served.get(name, upto.get(supplier, NOWHERE))
+                    if channel.sequenced and after > began.get(supplier, NOWHERE):
+                        channel.subscribers[name] = began | {supplier: after}
+                        calls += [
+                            (each.node, SkipEvents(each.id, name, {supplier: after}))
+                            for each in channel.outlets.values()
+                        ]
             yield from self.insist(root, calls)
 
     def feed_relays(self, channel: Channel) -> Change:
@@ -93,7 +91,7 @@ class Pushdown:
         for relay in reversed(self._graph.relays_of(channel)):  # from the bottom up
             if self._graph.rewant(relay) and relay.own.id in channel.outlets:
                 order = SetPredicate(relay.feeder.id, relay.name, relay.interest)
-                (since,) = yield Attempt([(relay.feeder.node, order)])
+                (since,) = yield Attempt([(relay.feeder.node, order)], ANSWER)
                 if since is not None:
                     relay.since = since
 
@@ -160,6 +158,18 @@ class Pushdown:
         return filter(None, answers)
 
     # --- inside -------------------------------------------------------------------------------
+
+    def _served(self, root: Root, supplier: str, coming: Sequence[Relay]) -> dict[str, Offset]:
+        """For whom a supplier selects events now; see `Root.absent`."""
+        its = (each for each in coming if each.root is root and each.supplier == supplier)
+        relays = (*self._graph.relays_of(root, supplier), *its)
+        served = dict(root.subscribers)
+        for relay in relays:
+            for name, began in relay.subscribers.items():
+                served[name] = later(root.subscribers.get(name, {}), began)
+        for channel in self._graph.below(root):
+            served |= channel.subscribers
+        return {name: began.get(supplier, NOWHERE) for name, began in served.items()}
 
     def _rewant(self, channel: Channel) -> list[Derived]:
         """Bring the picture up to date, from a channel upwards. Returns the hops that changed."""

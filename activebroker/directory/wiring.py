@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from functools import reduce
@@ -9,7 +10,7 @@ from functools import reduce
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, Unreachable
 from activebroker.directory.context import PATIENCE, Context
 from activebroker.directory.parts import Channel, Derived, Flow, Inlet, Stage
-from activebroker.directory.pushdown import Pushdown
+from activebroker.directory.pushdown import ANSWER, Pushdown
 from activebroker.directory.requests import Attempt, Calls, Change
 from activebroker.protocol.messages import CallBody, ExpectFlow, Greet
 from activebroker.protocol.orders import (
@@ -19,7 +20,9 @@ from activebroker.protocol.orders import (
     OpenFlow,
     Undeploy,
 )
-from activebroker.protocol.specs import Offsets, later
+from activebroker.protocol.specs import NOWHERE, Offsets, later
+
+NEVER = (sys.maxsize, 0)  # an offset after all others
 
 
 class Wiring:
@@ -92,12 +95,21 @@ class Wiring:
                 # What the relay was sent before has holes for a new subscriber.
                 since = reduce(later, (each.since for each in relay.lineage), channel.root.repeated)
                 relay.subscribers[subscriber] = dict(since)
+                served = channel.root.absent.get(relay.supplier)
+                if served is not None and relay.own.node not in self.members:
+                    served[subscriber] = NEVER  # the supplier may not have heard what it wants
+            else:
+                since = later(since, _served_after(flow))
             calls.append((flow.outlet.node, OpenFlow(flow.spec(since=since, began=began))))
         self.expect(flows)
-        # A source may be lost meanwhile: the consumer's request does not fail for that.
-        begun = yield Attempt(calls)
-        for (relay, subscriber), at in zip(joined, begun, strict=True):
-            subscribers = channel.subscribers if relay is None else relay.subscribers
+        # A source may be lost meanwhile: the consumer's request does not fail for that. It waits
+        # until that is known, or the subscriber would count as one that the source has served.
+        begun = yield Attempt(calls, ANSWER)
+        for flow, (relay, subscriber), at in zip(flows, joined, begun, strict=True):
+            if relay is None:
+                subscribers, at = channel.subscribers, _served_after(flow) or at
+            else:
+                subscribers = relay.subscribers
             subscribers[subscriber] = later(subscribers.get(subscriber, whole), at or {})
 
     def remove_inlet(self, channel: Channel, inlet: int) -> Change:
@@ -158,3 +170,13 @@ class Wiring:
     def stop_feeding(self, channel: Derived, stage: Stage) -> Calls:
         """The calls that stop what flows into a stage of a derived channel."""
         return self.close_flows(channel.parent, self.graph.into(stage.id), channel.name)
+
+
+def _served_after(flow: Flow) -> Offsets:
+    """Where a subscriber began, if the flow is from a supplier that is back and served it before.
+
+    The events that such a supplier publishes again are before the offset at which the flow opens.
+    """
+    root, supplier = flow.channel.root, flow.outlet.supplier or ""
+    began = root.absent.get(supplier, {}).get(flow.inlet.subscriber)
+    return {} if began is None else {supplier: min(began, root.repeated.get(supplier, NOWHERE))}

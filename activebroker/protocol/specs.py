@@ -99,9 +99,9 @@ class FlowSpec(msgspec.Struct, frozen=True):
     follows: bool = False  # the flow also follows what the inlet has of the supplier by then
     began: Offsets = {}  # what was before is not for the subscriber, and not retained
     log: Since | None = None  # begin with what a log has; None: with what comes next
-    # The subscriber was a relay's when the supplier was lost. The relay may not have told it where
-    # it began, and the supplier does not know: all that is published again is for it.
-    relayed: bool = False
+    # The subscriber had the supplier's events when the supplier was lost: all that is published
+    # again after `since` is for it. If that was through a relay, the supplier does not know of it.
+    served: bool = False
 
 
 class SavedOutput(msgspec.Struct, frozen=True, array_like=True):

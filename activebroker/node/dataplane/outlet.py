@@ -154,7 +154,7 @@ class Outlet:
             flow,
             spec.id,
             acknowledged=dict(spec.began),
-            began=self.began(spec.subscriber) or self._now(),
+            began=self.began(spec.subscriber, spec.served) or self._now(),
         )
         self.before.pop(spec.subscriber, None)
         if spec.resumes:
@@ -346,12 +346,15 @@ class Outlet:
         }
         self.offsets[self.supplier] = at
 
-    def began(self, subscriber: str) -> Offset | None:
+    def began(self, subscriber: str, served: bool = False) -> Offset | None:
         """Where a supplier's stream was when a subscriber came. None if the subscriber was not
-        served before the supplier joined its fabric again."""
+        served before the supplier joined its fabric again, unless the directory says that it was
+        `served`."""
         if (known := self.subscribers.get(subscriber)) is not None:
             return known.began
-        return self.before.get(subscriber, self._now() if self.begins is None else None)
+        if self.begins is None:
+            return self._now()
+        return self.before.get(subscriber, (self.stream, 0) if served else None)
 
     def lift_credit(self) -> None:
         """Send all that waits: the supplier publishes nothing more."""

@@ -187,7 +187,7 @@ class Outlets:
         if outlet is None or spec.supplier is None:
             return None
         if outlet.supplier is not None:
-            return outlet.began(spec.subscriber) or ((outlet.stream, 0) if spec.relayed else None)
+            return outlet.began(spec.subscriber, spec.served)
         relay = self._plane.stages.get(spec.outlet)  # if nothing has come yet: where it began
         since = relay.inlet.since if relay is not None else {}
         return before.get(spec.supplier, since.get(spec.supplier))
