@@ -163,6 +163,10 @@ class Channels:
         if body.since is not None:
             channel = self._log_of(channel, body.since)
         inlet = Inlet(body.inlet, body.node, body.interest, log=body.since)
+        if (member := self._members.get(body.node)) is not None:
+            inlet.incarnation = member.incarnation
+        if isinstance(channel, Derived) and body.since is None:
+            inlet.had = channel.had(inlet.id, body.had)
         channel.inlets[inlet.id] = inlet
         try:
             yield from self._wiring.connect(channel, [inlet])

@@ -217,6 +217,8 @@ class Endings:
                         yield from self.remove_supplier(channel, outlet.supplier)
             for inlet in list(channel.inlets.values()):
                 if inlet.node == name and inlet.makes is None:
+                    if isinstance(channel, Derived):
+                        channel.remember(inlet)
                     yield from self._wiring.remove_inlet(channel, inlet.id)
         # Of two lost filters, the one that takes the other's events goes on first.
         for channel in reversed(self._graph.derived_downwards()):

@@ -21,17 +21,19 @@ from activebroker.protocol.specs import (
     ChannelInfo,
     Checkpoint,
     FlowSpec,
+    Had,
     Horizon,
     LogSpec,
     Offset,
     Offsets,
     Since,
     StageSpec,
+    later,
 )
 
 SUPPLIER, CONSUMER, SPARK = "supplier", "consumer", "spark"
 FIXED_PLACES = (SUPPLIER, CONSUMER, SPARK)
-MOST_FORMER = 4096  # suppliers of a channel that are remembered after their end
+MOST_FORMER = 4096  # suppliers, or subscriptions, of a channel that are remembered after their end
 
 
 @dataclass(slots=True)
@@ -63,6 +65,8 @@ class Inlet:
     recovers: bool = False  # if its node is lost, what it feeds goes on elsewhere
     log: Since | None = None  # where in the channel's log it begins
     absent: frozenset[str] = frozenset()  # suppliers lost before its subscription switched here
+    incarnation: int = 0  # of a subscription's process
+    had: Offsets = field(default_factory=dict)  # what a subscription that is made again has
 
     @property
     def subscribers(self) -> int | str:
@@ -197,8 +201,9 @@ class Root(_Channel):
         return ChannelInfo(self.name, self.type, None, self.routing)
 
     def forget_filter(self, name: str) -> None:
-        for subscribers in (self.subscribers, *self.absent.values()):
-            subscribers.pop(name, None)
+        self.subscribers.pop(name, None)
+        for served in self.absent.values():
+            served.pop(name, None)
 
     def remember(self, supplier: str, node: str) -> None:
         """A supplier has ended at a node."""
@@ -270,6 +275,25 @@ class Derived(_Channel):
     junction: Junction | None = None  # of which it is a branch
     shared: Home | None = None  # of its filter's shared objects
     fenced: int = 0  # stages up to this id have been replaced: nothing of them counts any more
+    # By inlet, the subscriptions that were lost with their processes: where each had begun.
+    away: dict[int, Had] = field(default_factory=dict)
+
+    def remember(self, inlet: Inlet) -> None:
+        """A subscription is lost with its process, which may make it again."""
+        if self.recovers:  # else the filter may begin anew, and count from the start
+            self.away.pop(inlet.id, None)
+            self.away[inlet.id] = Had(inlet.incarnation, self.subscribers.get(inlet.subscriber, {}))
+            if len(self.away) > MOST_FORMER:
+                del self.away[next(iter(self.away))]
+
+    def had(self, inlet: int, told: Had | None) -> Offsets:
+        """What a subscription that is made again has of the events that the filter makes once more
+        when it is recovered. What its process has `told` may be of an earlier filter's offsets."""
+        if (known := self.away.get(inlet)) is None:
+            return {}
+        if told is None or told.incarnation != known.incarnation:
+            return known.offsets
+        return later(known.offsets, told.offsets)
 
     @property
     def sources(self) -> Sequence[Channel]:

@@ -108,11 +108,14 @@ class _Switching:
 
     def _prepare(self) -> Change:
         body, new = self._body, self._new
+        incarnation = self._old.inlets[body.inlet].incarnation
         present = {each.supplier for each in new.root.outlets.values()}
         absent = tuple(name for name in new.root.absent if name not in present)
         (begun,) = yield [(body.node, BeginSwitch(self._id, body.inlet, body.new_inlet, absent))]
         self._go_on_unless("" if begun else "it has ended")
-        new.inlets[body.new_inlet] = Inlet(body.new_inlet, body.node, absent=frozenset(absent))
+        new.inlets[body.new_inlet] = Inlet(
+            body.new_inlet, body.node, absent=frozenset(absent), incarnation=incarnation
+        )
         yield from self._wiring.connect(new)
         self._go_on_unless("")
         at = yield from self._mark()

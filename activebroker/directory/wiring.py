@@ -75,7 +75,7 @@ class Wiring:
         self.check((outlet.node, inlet.node) for outlet, inlet in missing)
         if isinstance(channel, Derived) and not channel.outlets:  # all that will come is for these
             for inlet in inlets:
-                channel.subscribers.setdefault(inlet.subscriber, {})
+                channel.subscribers.setdefault(inlet.subscriber, dict(inlet.had))
         new = {each.subscriber for _, each in missing if each.subscriber not in channel.subscribers}
         whole: Offsets = {}
         if isinstance(channel, Derived) and new:
@@ -88,7 +88,7 @@ class Wiring:
         yield from self.pushdown.update(channel)
         calls: Calls = []
         for flow, (relay, subscriber) in zip(flows, joined, strict=True):
-            since = began = whole if subscriber in new else {}
+            since = began = later(whole, flow.inlet.had) if subscriber in new else {}
             if not channel.recovers:  # each outlet has the streams of its own node
                 since = began = channel.root.offsets_at(flow.outlet.node, since)
             if relay is not None:
@@ -110,7 +110,9 @@ class Wiring:
                 subscribers, at = channel.subscribers, _served_after(flow) or at
             else:
                 subscribers = relay.subscribers
-            subscribers[subscriber] = later(subscribers.get(subscriber, whole), at or {})
+            subscribers[subscriber] = later(
+                subscribers.get(subscriber, later(whole, flow.inlet.had)), at or {}
+            )
 
     def remove_inlet(self, channel: Channel, inlet: int) -> Change:
         """Take an inlet that is gone for good out of the picture, and stop what flows into it."""

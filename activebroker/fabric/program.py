@@ -82,7 +82,9 @@ class Program:
         for queue in list(self.subscriptions.values()):
             inlet = queue.inlet
             runtime.open_inlet(inlet, queue)
-            subscribing = Subscribe(queue.channel, runtime.name, inlet, interest=queue.interest)
+            subscribing = Subscribe(
+                queue.channel, runtime.name, inlet, None, queue.interest, runtime.had(inlet)
+            )
             if (since := queue.since) is None:
                 _ask(runtime, subscribing, queue.end)
                 continue

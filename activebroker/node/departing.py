@@ -23,7 +23,7 @@ from activebroker.node.links.peers import Peers
 from activebroker.protocol.flows import Events
 from activebroker.protocol.frame import Buffers
 from activebroker.protocol.messages import Body
-from activebroker.protocol.specs import Offset, Offsets, later
+from activebroker.protocol.specs import Had, Offset, Offsets, later
 
 # Seconds that outlets wait for the subscribers of the node before. That is less than a `close` that
 # waits for them allows, and more than the time between two attempts to join again.
@@ -161,6 +161,11 @@ class Departing:
                 stage.spec.channel: later(stage.inlet.since, stage.saving.inputs)
                 for stage in stages
                 if stage.inlet.direct
+            },
+            had={
+                inlet.id: Had(self._peers.me.incarnation, dict(inlet.received))
+                for inlet in inlets
+                if inlet.received and not inlet.direct and inlet.id not in self._plane.stages
             },
         )
 

@@ -21,7 +21,7 @@ from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.frame import Buffers
 from activebroker.protocol.messages import FailuresReported
 from activebroker.protocol.portions import Help
-from activebroker.protocol.specs import Offset, Offsets, Since, StageSpec
+from activebroker.protocol.specs import Had, Offset, Offsets, Since, StageSpec
 from derivation.protocol import State
 
 
@@ -104,6 +104,8 @@ class Legacy(Struct, frozen=True):
     received: Mapping[int, Offsets] = field(default_factory=dict)
     # By derived channel: how far a filter that was still at work has come.
     filtered: Mapping[str, Offsets] = field(default_factory=dict)
+    # By inlet: how far a subscription to a derived channel has come.
+    had: Mapping[int, Had] = field(default_factory=dict)
 
     def then(self, later: Legacy) -> Legacy:
         """What this node has left together with a later one, which was lost before it had taken
@@ -118,6 +120,7 @@ class Legacy(Struct, frozen=True):
             {**self.streams, **later.streams},
             {**self.received, **later.received},
             {**self.filtered, **later.filtered},
+            {**self.had, **later.had},
         )
 
     def unacknowledged_of(self, channel: str, supplier: str) -> list[Batch]:

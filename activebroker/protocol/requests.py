@@ -7,6 +7,7 @@ from activebroker.filters import Envelope
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.specs import (
     ChannelInfo,
+    Had,
     LogInfo,
     LogSpec,
     Member,
@@ -77,6 +78,7 @@ class Subscribe(Request, frozen=True):
     inlet: int
     since: Since | None = None
     interest: Interest = EVERYTHING
+    had: Had | None = None  # if it is made again
 
 
 class FindLog(Request, frozen=True):

@@ -76,6 +76,13 @@ class Since(msgspec.Struct, frozen=True):
     had: Offsets = {}  # what it has already, from an earlier subscription
 
 
+class Had(msgspec.Struct, frozen=True):
+    """How far a subscription to a derived channel had come when its process lost the fabric."""
+
+    incarnation: int  # of the process then
+    offsets: Offsets
+
+
 class FlowSpec(msgspec.Struct, frozen=True):
     """A FIFO stream of events from an outlet of one node to an inlet of another.
 

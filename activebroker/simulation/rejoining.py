@@ -121,7 +121,8 @@ class Rejoining:
         def refused(error: ActiveBrokerError) -> None:
             intake.ended, intake.error = True, error
 
-        return Subscribe(consumer.channel.name, host.name, inlet), subscribed, refused
+        subscribing = Subscribe(consumer.channel.name, host.name, inlet, had=left.had.get(inlet))
+        return subscribing, subscribed, refused
 
     def _supplier(self, host: Host, supplier: Any) -> Asked:
         def opened(outlet: int) -> None:

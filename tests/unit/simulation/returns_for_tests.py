@@ -14,7 +14,8 @@ CUT, BACK = 2.0, 16.0  # when the supplier's process is cut off, and until when
 
 def supplier_returns(seed: int) -> Scenario:
     """Consumers come while a supplier publishes, also in its own process. It is cut off with events
-    that are not acknowledged, and publishes them again. Then a broker may die, or a filter move."""
+    that are not acknowledged, and publishes them again. Then a filter may move, a broker die,
+    and the process be cut off once more."""
     rng = random.Random(seed)
     pick = rng.choice
 

@@ -6,6 +6,7 @@ import functools
 from collections import Counter
 
 import pytest
+from returns_for_tests import supplier_returns
 
 from activebroker.simulation.drawing import draw
 from activebroker.simulation.run import run
@@ -30,3 +31,12 @@ def test_they_are_lost_and_come_back() -> None:
         counts.update(outcome.counts)
     assert counts["hosts expelled"] == counts["hosts back"] > 5
     assert counts["events seen"] > 100
+
+
+@pytest.mark.slow(sample=10)
+@pytest.mark.parametrize("first", range(0, 1000, 10))
+def test_what_a_supplier_publishes_again_is_whole_for_each_subscriber(first: int) -> None:
+    for seed in range(first, first + 10):
+        outcome = run(supplier_returns(seed), record=False)
+        assert not outcome.violations, seed
+        assert outcome.counts["hosts back"]
