@@ -94,9 +94,9 @@ class Executor:
             payload = self._unpack(envelope)
             self._replicas = Replicas(payload.cls) if envelope.shares else None
             self._runner = make(payload, envelope, self.spec)
+            log = self._runner.state if isinstance(self._runner, LogWriter) else None
         except BaseException as error:  # noqa: BLE001 - a payload can raise anything
             return StageLoaded(self.spec.id, _text(error))
-        log = self._runner.state if isinstance(self._runner, LogWriter) else None
         return StageLoaded(self.spec.id, log=log)
 
     def carry_out(self, work: Work) -> list[Answer]:

@@ -117,6 +117,7 @@ class LogState(Struct, frozen=True):
     first: int
     position: int
     offsets: Offsets
+    ends: tuple[StreamEnded, ...] = ()  # of streams, after the last event
 
 
 class StageLoaded(Struct, frozen=True):

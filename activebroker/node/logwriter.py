@@ -59,7 +59,8 @@ class Store(Protocol):
         ...
 
     def read(self, position: int, upto: int, nbytes: int) -> Sequence[Record]:
-        """The committed records from a position to another one, about so many bytes of them."""
+        """The committed records from a position to another one, about so many bytes of them.
+        The end of a stream has the position of the next event; all ends at `position` come."""
         ...
 
     def position_of(self, time: int) -> int:
@@ -81,7 +82,10 @@ class LogWriter:
 
     @property
     def state(self) -> LogState:
-        return LogState(self._store.first, self._store.next, dict(self._store.offsets))
+        store = self._store
+        last = store.read(store.next, store.next, 1)
+        ends = tuple(StreamEnded(0, 0, each.supplier, each.upto) for each in last)
+        return LogState(store.first, store.next, dict(store.offsets), ends)
 
     def append(self, items: Iterable[Chunk | StreamEnded]) -> int:
         """Append items, and bring them to disk. Returns the first position that is kept."""

@@ -72,15 +72,18 @@ class _Disk:
     def read(self, position: int, upto: int, nbytes: int) -> Sequence[Record]:
         reader = self._readers.pop(position, None) or self._reader(position)
         try:
-            entries = reader.read(most_bytes=nbytes)
+            entries: list[Entry] = []
+            while more := reader.read(most_bytes=nbytes):
+                entries += more
+                if more[-1].record.events:
+                    break
         except BaseException:
             reader.close()
             raise
-        if (other := self._readers.pop(reader.position, None)) is not None:
-            other.close()
-        self._readers[reader.position] = reader
-        if len(self._readers) > READERS:
-            self._readers.pop(next(iter(self._readers))).close()
+        if more:
+            self._keep(reader)
+        else:  # it may be past ends of streams that the next read at its position needs
+            reader.close()
         return [_before(upto, entry) for entry in entries if _is_before(upto, entry)]
 
     def position_of(self, time: int) -> int:
@@ -93,6 +96,13 @@ class _Disk:
         for reader in (self._search, *self._readers.values()):
             reader.close()
         self._log.close()
+
+    def _keep(self, reader: Reader) -> None:
+        if (other := self._readers.pop(reader.position, None)) is not None:
+            other.close()
+        self._readers[reader.position] = reader
+        if len(self._readers) > READERS:
+            self._readers.pop(next(iter(self._readers))).close()
 
     def _reader(self, position: int) -> Reader:
         return Reader(self._path, self._type, position)

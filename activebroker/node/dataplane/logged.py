@@ -60,6 +60,7 @@ class LogOutlet(Outlet):
         """Go on after what the log has."""
         self.first, self.position = log.first, log.position
         self.offsets.update(log.offsets)
+        self._ends = list(log.ends)
 
     def info(self, supplier: str) -> LogInfo:
         """What the log has, in all and of one supplier."""

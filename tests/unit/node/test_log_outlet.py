@@ -30,9 +30,9 @@ EVEN = Interest(extract(lambda note: note.group % 2 == 0).predicate.to_json())
 class Logged:
     """A log's outlet with its log, and what it has handed on, by flow."""
 
-    def __init__(self) -> None:
+    def __init__(self, writer: LogWriter | None = None) -> None:
         self.log = MemoryLog()
-        self.writer = LogWriter(self.log)
+        self.writer = writer or LogWriter(self.log)
         self.sent: dict[int, list[Any]] = {}
         self.outlet = LogOutlet(1, "late.log", self._carry)
         self.asked: list[ReadLog] = []
@@ -337,6 +337,19 @@ def test_one_that_resumes_begins_after_what_it_has(logged: Logged) -> None:
     logged.settle()
     logged.events(6)
     assert logged.got(8) == [5, 6]
+
+
+def test_one_that_resumes_at_the_end_of_a_recovered_log_gets_the_end_of_a_stream(
+    logged: Logged,
+) -> None:
+    logged.events(1)
+    logged.end()
+    again = Logged(logged.writer)
+    again.outlet.begin(logged.writer.state)
+    again.open(7, ALL, since={"A": (1, 1)})
+    again.open(8, ALL, since={"A": (1, 2)})
+    again.settle()
+    assert (again.got(7), again.got(8)) == (["StreamEnded"], [])
 
 
 steps = st.one_of(
