@@ -37,6 +37,8 @@ class Record:
     hosts: list[str] = field(default_factory=list)
     times: list[float] = field(default_factory=list)
     placed: float | None = None  # since when it has its present place; None: it has none
+    sent: Offsets = field(default_factory=dict)  # how far it was sent events at the last death
+    excused: int = 0  # deaths since the last one that counted, for which another filter was blamed
 
     def died(self, host: str, now: float, stuck: Offsets) -> None:
         """Note a death. `stuck`: how far the filter has come, by supplier with events under
@@ -48,13 +50,19 @@ class Record:
         self.stuck = still or stuck
         self.times = [*self.recent(now), now]
         self.hosts = [*self.hosts, host][-max(self.count, len(self.times), 1) :]
-        self.placed = None
+        self.placed, self.excused = None, 0
 
     def by_one_event(self, inputs: Offsets) -> int:
         """How many deaths one event may have caused: none if the filter, which has come to
         `inputs`, is past it."""
         stays = any(inputs.get(name, NOWHERE) == at for name, at in self.stuck.items())
         return self.count if stays else 0
+
+    def cleared(self, inputs: Offsets) -> bool:
+        """Whether the filter, which has come to `inputs`, is past all events that may have caused
+        the last death."""
+        past = all(inputs.get(name, NOWHERE) >= at for name, at in self.sent.items())
+        return past and not self.by_one_event(inputs)
 
     def recent(self, now: float) -> list[float]:
         return [at for at in self.times if now - at < MINUTE]

@@ -116,11 +116,11 @@ class Endings:
             for outlet in list(channel.outlets.values()):
                 self._graph.remove_outlet(channel, outlet.id)
             if isinstance(channel, Derived):
+                self._recoveries.forget(channel)
                 for stage_id in list(channel.stages):
                     self._graph.displace(channel, stage_id)
                 channel.checkpoint, channel.returning, channel.next = None, False, None
                 self._checkpoints.forget(channel.name)
-                self._recoveries.forget(channel.name)
             channel.inlets.clear()
             channel.subscribers.clear()
             channel.left.clear()
@@ -187,9 +187,9 @@ class Endings:
                 self._queue.go_on()
 
     def _remove_relay(self, relay: Relay) -> None:
+        self._recoveries.forget(relay)
         self._graph.remove_relay(relay)
         self._checkpoints.forget(relay.name)
-        self._recoveries.forget(relay.name)
 
     # --- what is lost -------------------------------------------------------------------------
 

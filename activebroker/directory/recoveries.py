@@ -11,20 +11,21 @@ from __future__ import annotations
 
 import logging
 from dataclasses import dataclass, field
+from functools import reduce
 
 from activebroker.directory.checkpoints import Checkpoints
 from activebroker.directory.context import Context
-from activebroker.directory.deaths import Budget, Record, acquit
+from activebroker.directory.deaths import MINUTE, Budget, Record, acquit
 from activebroker.directory.parts import Derived, Made, Relay, inputs_of
 from activebroker.directory.recovery import PROOF, Recovery, Refusals, Stages
 from activebroker.directory.requests import Attempt, Change
 from activebroker.directory.wiring import Wiring
 from activebroker.protocol.orders import ReportSent, Undeploy
-from activebroker.protocol.specs import NOWHERE, Offsets
+from activebroker.protocol.specs import NOWHERE, Offsets, later
 
 log = logging.getLogger(__name__)
 TOGETHER = 12.0  # seconds that may lie between the news of two deaths by one event
-TRIAL = 5.0  # seconds that a suspect is alone at a broker, unless it gets further before
+TRIAL = 5.0  # seconds that a suspect is alone at a broker, unless it is cleared before
 # Seconds to wait for another broker; the longer one if no other process can take the filter.
 WAIT, LONGEST_WAIT = 2.0, 30.0
 LOOK_UP = 0.25  # seconds between two looks for such a broker
@@ -39,6 +40,15 @@ class Search:
     tried: float | None = None  # since when places have been tried without success
     left: Stages = ()  # those that it had before, or was to have
     refusals: Refusals = field(default_factory=Refusals)
+
+
+@dataclass(frozen=True, slots=True)
+class Trial:
+    """A filter runs again after `deaths` that one of its events may have caused."""
+
+    node: str
+    since: float
+    deaths: int
 
 
 class Recoveries:
@@ -61,6 +71,8 @@ class Recoveries:
         self._records: dict[str, Record] = {}
         self._cut_off: list[tuple[float, str, str]] = []  # when a supplier died, of which filter
         self._waiting: dict[str, Search] = {}
+        # Of filters whose channel was closed: they still run on what was published before.
+        self._closed: list[Trial] = []
 
     def waits(self, name: str) -> bool:
         """Whether a filter or relay waits for its recovery."""
@@ -74,11 +86,13 @@ class Recoveries:
         """The nodes where a filter or relay can run, the best first."""
         return self._recovery.candidates(made)
 
-    def forget(self, name: str) -> None:
-        """A filter or relay has ended."""
-        self._records.pop(name, None)
-        if self._waiting.pop(name, None) is not None:
-            self._context.set_timer("recover", name, None)
+    def forget(self, made: Made) -> None:
+        """A filter or relay is about to leave the picture."""
+        recent = (each for each in self._closed if self._context.now - each.since < MINUTE)
+        self._closed = [*recent, *self._trials(made)]
+        self._records.pop(made.name, None)
+        if self._waiting.pop(made.name, None) is not None:
+            self._context.set_timer("recover", made.name, None)
 
     def died(self, node: str) -> Change:
         """A process has died: note it for the filters and relays that it ran, with the events that
@@ -97,32 +111,37 @@ class Recoveries:
             own = flow.outlet.node == node and self._graph.relay_at(flow.outlet) is None
             if own and supplier is not None and made is not None:
                 self._cut_off.append((now, made.name, supplier))
-        acquitted = self._tried_before(lost)
+        acquitted = self._tried_before(node, lost)
+        self._closed = [each for each in self._closed if each.node != node]
         for each in lost:
-            stuck = yield from self._stuck(each)
+            stuck, sent = yield from self._stuck(each)
             record = self._records.setdefault(each.name, Record())
+            record.sent = sent
             if each in acquitted:
-                record.placed = None
+                record.placed, record.excused = None, record.excused + 1
             else:
                 record.died(node, now, stuck)
         filters = [each for each in lost if not each.harmless and each not in acquitted]
         found = [(self._records[each.name], inputs_of(each)) for each in filters]
         acquit(found, self._records.values(), self._budget, now)
 
-    def _tried_before(self, lost: list[Made]) -> list[Made]:
-        """The suspects that had been tried at their host, without its death, before another came
-        there to be tried: that one is the cause.
+    def _tried_before(self, node: str, lost: list[Made]) -> list[Made]:
+        """The suspects that had been tried at their host, without its death, before another filter
+        came there to be tried: that one is the cause. A suspect is let off only so often, since it
+        may take longer than a trial to kill.
 
         They may not have got further: a filter has to wait for subscribers that are lost as well.
         """
-        tried: dict[str, float] = {}
-        for each in lost:
-            record = self._records.get(each.name, Record())
-            suspect = record.by_one_event(inputs_of(each)) >= self._budget.suspect
-            if suspect and record.placed is not None:
-                tried[each.name] = record.placed
-        last = max(tried.values(), default=0.0)
-        return [each for each in lost if tried.get(each.name, last) <= last - TRIAL]
+        budget = self._budget
+        trials = [(made, each) for made in lost for each in self._trials(made)]
+        there = [*(each for _, each in trials), *self._closed]
+        last = max((each.since for each in there if each.node == node), default=0.0)
+        return [
+            made
+            for made, each in trials
+            if each.deaths >= budget.suspect and each.since <= last - TRIAL
+            if self._records[made.name].excused < budget.in_a_minute
+        ]
 
     def recover(self, made: Made, also: Stages = ()) -> Change:
         """Let a filter or relay go on from its last checkpoint, now or later. Returns why it
@@ -192,12 +211,15 @@ class Recoveries:
         return f"it could not go on elsewhere: {refused.story() or 'there is no broker'}"
 
     def _stuck(self, made: Made) -> Change:
-        """How far a filter or relay has come, by supplier with events under way to it."""
+        """How far a filter or relay has come, by supplier with events under way to it; and how far
+        it was sent events, where that is known."""
         graph = self._graph
         if isinstance(made, Relay):
             feeds = [made.feeder]
         else:
-            feeds = [outlet for outlet, flows in graph.feeds(made) if flows]
+            # An outlet that has ended, as that of a closed supplier, sends its events again too.
+            feeds = [each for each in made.parent.left.values() if each.node in self._members]
+            feeds += [outlet for outlet, flows in graph.feeds(made) if flows]
         inputs = inputs_of(made)
         asked = [outlet for outlet in feeds if outlet.node in self._members]
         answers = yield Attempt(
@@ -226,22 +248,25 @@ class Recoveries:
                 stuck.setdefault(supplier, inputs.get(supplier, NOWHERE))
         # Nobody can send these events again: they cause no second death.
         self._cut_off = [each for each in self._cut_off if each[1] != made.name]
-        return stuck
+        known: list[Offsets] = [each for each in answers if each is not None]
+        return stuck, reduce(later, known, Offsets())
 
     def _on_trial(self, made: Made, deaths: int) -> list[str]:
         """The brokers to avoid for now: those where a suspect has not run for long enough; and, for
         a suspect itself, also those of any filter that was involved in a death."""
         enough = 1 if deaths >= self._budget.suspect else self._budget.suspect
-        nodes = []
-        for each in self._graph.all_made():
-            record = self._records.get(each.name)
-            if record is None or each is made or record.placed is None:
-                continue
-            blamed = record.by_one_event(inputs_of(each)) >= enough
-            if blamed and self._context.now - record.placed < TRIAL:
-                nodes += [stage.node for stage in each.stages.values()]
-        spare = (each for each in nodes if each in self._members and self._recovery.is_spare(each))
-        return list(spare)
+        others = (other for other in self._graph.all_made() if other is not made)
+        trials = [*self._closed, *(each for other in others for each in self._trials(other))]
+        now = self._context.now
+        nodes = (each.node for each in trials if each.deaths >= enough and now - each.since < TRIAL)
+        return [each for each in nodes if each in self._members and self._recovery.is_spare(each)]
+
+    def _trials(self, made: Made) -> list[Trial]:
+        """Where a filter runs that has not got past the events at which processes died."""
+        record = self._records.get(made.name)
+        if record is None or record.placed is None or record.cleared(inputs_of(made)):
+            return []
+        return [Trial(each.node, record.placed, record.count) for each in made.stages.values()]
 
     def _later(self, made: Made, search: Search, after: float) -> Change:
         """Try again after a time. Until then the filter runs nowhere: it is taken down where hosts

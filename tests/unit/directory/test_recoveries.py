@@ -81,7 +81,7 @@ def test_after_five_deaths_within_a_minute_it_is_in_quarantine(bench: Deaths) ->
 def test_what_has_ended_starts_over(bench: Deaths) -> None:
     bench.dies("b1")
     bench.dies("b2")
-    bench.recoveries.forget(NAME)
+    bench.recoveries.forget(bench.late)
     assert bench.timers == {} and not bench.recoveries.waits(NAME)
     assert bench.recover() == "" and not bench.recoveries.waits(NAME)
 

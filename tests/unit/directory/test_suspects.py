@@ -7,6 +7,7 @@ from deaths_for_tests import NAME, Deaths
 from picture_for_tests import ANY_TYPE
 
 from activebroker.core.errors import DeadlineExceeded
+from activebroker.directory.deaths import Record
 from activebroker.directory.parts import Derived, Relay, Root
 from activebroker.directory.recoveries import TOGETHER, TRIAL
 from activebroker.protocol.orders import ReportSent
@@ -22,6 +23,17 @@ def two_filters(bench: Deaths) -> Derived:
     other = bench.trade.derive("x.Other", "b1")
     bench.trade.put(other, "b1")
     bench.trade.connect()
+    return other
+
+
+def two_suspects(bench: Deaths) -> Derived:
+    """Both have been at two deaths, and `b1` is the only broker now."""
+    other = two_filters(bench)
+    bench.dies("b1", back=False)
+    bench.recover(other)
+    bench.dies("b2", back=False)
+    bench.members["b1"] = bench.member("b1")
+    bench.time += 1.0
     return other
 
 
@@ -57,18 +69,74 @@ def test_others_wait_while_a_suspect_is_tried(bench: Deaths) -> None:
 
 def test_who_was_tried_without_a_death_is_not_blamed_for_the_next_one(bench: Deaths) -> None:
     """It may not have got further: it waits for a subscriber that is lost, too."""
-    other = two_filters(bench)
-    bench.dies("b1", back=False)
-    bench.recover(other)
-    bench.dies("b2", back=False)
-    bench.members["b1"] = bench.member("b1")  # the only one now
-    bench.time += 1.0
+    other = two_suspects(bench)
     bench.recover()
     bench.time += TRIAL
     bench.recover(other)
     assert (bench.place(), bench.place(other)) == ("b1", "b1")
     assert bench.dies("b1") == "" and bench.recoveries._records[NAME].count == 2
     assert "quarantine: 3 processes died with it" in bench.recover(other)
+
+
+@pytest.mark.parametrize(("come_to", "waits"), [(9, True), (10, False)])
+def test_a_trial_ends_early_only_after_all_that_was_under_way(
+    bench: Deaths, come_to: int, waits: bool
+) -> None:
+    other = two_suspects(bench)
+    bench.recoveries._records["x.Other"].sent = {"A": (1, 10)}
+    bench.recover(other)
+    other.checkpoint = Checkpoint({}, {"A": (1, come_to)}, {})
+    bench.recover()
+    assert bench.recoveries.waits(NAME) == waits
+
+
+def test_a_suspect_whose_channel_was_closed_is_still_on_trial(bench: Deaths) -> None:
+    """It runs on what was published before."""
+    other = two_suspects(bench)
+    bench.recover(other)
+    bench.carry_out(bench.endings.close(other))
+    bench.recover()
+    assert bench.recoveries.waits(NAME)
+    bench.time += TRIAL
+    bench.recover()
+    assert bench.place() == "b1"
+
+
+def test_a_suspect_whose_channel_was_closed_may_still_be_the_cause(bench: Deaths) -> None:
+    other = two_suspects(bench)
+    bench.recover()
+    bench.time += TRIAL
+    bench.recover(other)
+    bench.carry_out(bench.endings.close(other))
+    assert bench.dies("b1") == "" and bench.recoveries._records[NAME].count == 2
+
+
+@pytest.mark.parametrize(
+    ("come_to", "excused", "deaths"),
+    [(0, 0, 2), (9, 0, 2), (10, 0, 3), (0, 5, 3)],
+    ids=["it is stuck", "it got further", "it is cleared", "too often"],
+)
+def test_a_filter_of_one_death_that_came_later_is_the_cause_until_it_is_cleared(
+    bench: Deaths, come_to: int, excused: int, deaths: int
+) -> None:
+    other = two_suspects(bench)
+    records = bench.recoveries._records
+    records["x.Other"] = Record({"A": (1, 0)}, count=1, sent={"A": (1, 10)})
+    records[NAME].excused = excused
+    other.checkpoint = Checkpoint({}, {"A": (1, 0)}, {})
+    bench.recover()
+    bench.time += TRIAL
+    bench.recover(other)
+    other.checkpoint = Checkpoint({}, {"A": (1, come_to)}, {})
+    bench.dies("b1")
+    assert records[NAME].count == deaths
+
+
+def test_the_events_of_a_closed_supplier_may_be_the_cause(bench: Deaths) -> None:
+    bench.carry_out(bench.endings.remove_supplier(bench.trade.x, "A"))
+    bench.gone("b2")
+    bench.dies("b1", back=False)
+    assert bench.recoveries.waits(NAME), "for another broker than the directory's"
 
 
 def test_what_had_nothing_to_do_is_not_blamed(bench: Deaths) -> None:
