@@ -76,6 +76,21 @@ def test_a_filter_that_kills_its_brokers(brokers: Brokers, joined: ab.Fabric) ->
 
 
 @pytest.mark.table
+@pytest.mark.timeout(180)
+def test_a_deadly_event_of_a_supplier_that_is_closed_at_once(
+    brokers: Brokers, joined: ab.Fabric
+) -> None:
+    first, _ = brokers.pid("atlanta"), brokers.pid("dallas")
+    words = joined.channel("words", object)
+    with words.derive(Deadly, at="dallas").subscribe(timeout=PATIENCE) as bad:
+        with words.supplier("poet") as poet:
+            poet.publish("poison")
+        with pytest.raises(Unreachable, match="quarantine: 3 processes died with it"):
+            next(iter(bad))
+    assert brokers.pid("atlanta") == first
+
+
+@pytest.mark.table
 @pytest.mark.timeout(300)
 def test_a_filter_that_kills_a_broker_time_and_again(
     brokers: Brokers, joined: ab.Fabric, tmp_path: Path
