@@ -139,10 +139,15 @@ def test_one_that_fails_costs_no_event(fabric: ab.Fabric, tmp_path: Path) -> Non
     for to in (ticks, Count):
         with pytest.raises(SwitchFailed, match=r"stays with channel 'ticks.stuck'.*within 0.1 s"):
             events.switch(to, timeout=0.1)
-    (tmp_path / "free").touch()
     assert [each["closed"] for each in fabric.status()["channels"]] == [False, False, True]
     clock.publish(Tick(1))
-    assert events.switch(Count) == {"A": 2}
+    with ThreadPoolExecutor(1) as thread:  # the old marks come when the new filter is there
+        switching = thread.submit(events.switch, Count)
+        switches = fabric._membership._runtime._node.orders.switches
+        while switches._awaited is None and not switching.done():
+            time.sleep(0.005)
+        (tmp_path / "free").touch()
+        assert switching.result() == {"A": 2}
     clock.publish(Tick(2))
     ticks.close()
     assert [event.content for event in events] == [Tick(0), Tick(1), Counted(1)]

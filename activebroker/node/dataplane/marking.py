@@ -13,9 +13,11 @@ from activebroker.protocol.specs import NOWHERE, Offsets
 
 
 class Marking:
-    """`gated`: the filter is not to see a supplier's events before its mark."""
+    """Of the stage with this `id`. `gated`: the filter is not to see a supplier's events before its
+    mark."""
 
-    def __init__(self, gated: bool) -> None:
+    def __init__(self, id: int, gated: bool) -> None:
+        self._id = id
         self.gated = gated
         self.last: Mark | None = None  # to send when the flows are aligned
         self._began: Offsets = {}  # how far the inputs had come at the marks
@@ -24,7 +26,9 @@ class Marking:
         return self.gated and supplier not in self._began
 
     def arrived(self, mark: Mark, inputs: Offsets) -> None:
-        if mark.supplier is not None and self.drops(mark.supplier):
+        # The marks of a failed switch travel on, and may find a later filter of the same name.
+        # Switches and stages are numbered in one sequence.
+        if mark.switch > self._id and mark.supplier is not None and self.drops(mark.supplier):
             self._began[mark.supplier] = inputs.get(mark.supplier, NOWHERE)
 
     def take_last(self, inlet: Inlet) -> Mark | None:

@@ -70,7 +70,7 @@ class Stage:
         self._bytes_in_hand = 0
         self.changing: Changing | None = None
         self._last_change = 0
-        self.marking = Marking(spec.gated)
+        self.marking = Marking(spec.id, spec.gated)
         self.saving = Saving(spec, inlet, outlet)
         hooks = () if spec.envelope is None else spec.envelope.intercepts
         self.intercepting = Intercepting(hooks, spec.horizon, outlet) if hooks else None
