@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import secrets
 import socket
+import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Protocol
@@ -398,4 +399,5 @@ def local_host(address: str) -> str:
 
 
 def _incarnation() -> int:
-    return secrets.randbits(48) | 1
+    """Higher for a later process; milliseconds, and random bits for those of one moment."""
+    return time.time_ns() // 1_000_000 << 20 | secrets.randbits(20)

@@ -278,6 +278,8 @@ class Node:
             # process of its name. The answer tells it our incarnation.
             self._context.effects.append(self.peers.answer(frame, Heard()))
             return False
+        if self.peers.is_late(frame, self._context.now):
+            return False
         if self.peers.restarted(frame):
             self._lose(frame.sender)
             self.peers.drop(frame.sender)  # with the messages for its predecessor
@@ -480,18 +482,22 @@ class Node:
     def _members_changed(self, members: tuple[Member, ...]) -> None:
         """Take the new members. A process that is no longer one is gone for everybody."""
         before, self.peers.members = self.peers.members, {each.name: each for each in members}
-        if self.directory is None:  # else it knows, and still has to answer those that leave
-            for name, member in before.items():
-                if name in self.peers.members:
-                    continue
-                self.peers.see_off(name, member.incarnation)
-                if self.peers.is_succeeded(member):
-                    self.inlets.lost(name, unopened=True)
-                else:
-                    self._lose(name)
-            for member in members:
-                if self.peers.is_successor(member):
-                    self._lose(member.name)
+        gone = [member for name, member in before.items() if name not in self.peers.members]
+        if self.directory is not None:
+            # It has freed what was for the lost. It keeps its links to those that leave, to answer.
+            for member in gone:
+                if self.peers.incarnation(member.name) == member.incarnation:
+                    self._free(member.name)
+            return
+        for member in gone:
+            self.peers.see_off(member.name, member.incarnation)
+            if self.peers.is_succeeded(member):
+                self.inlets.lost(member.name, unopened=True)
+            else:
+                self._lose(member.name)
+        for member in members:
+            if self.peers.is_successor(member):
+                self._lose(member.name)
 
     def _lose(self, peer: str) -> None:
         """A peer is gone: free everything here that was for it or from it."""
@@ -501,17 +507,21 @@ class Node:
             self.departing.note_lost(peer)
         self.peers.drop(peer)
         self._context.effects.append(ForgetPeer(peer))
-        self.orders.switches.lost(peer)
-        self.outlets.lost(peer)
-        self.inlets.lost(peer)
-        self.stages.keeping.lost(peer)
-        self.moves.lost(peer)
+        self._free(peer)
         # Before calls to the peer fail, and those that wait for them go on:
         if self.directory is not None:
             self.directory.lost(peer)
         elif peer == self._context.directory:
             self._lose_fabric(acknowledged, left)
         self.calls.lost(peer)
+
+    def _free(self, peer: str) -> None:
+        """End the flows to and from a peer, and its part in moves and switches."""
+        self.orders.switches.lost(peer)
+        self.outlets.lost(peer)
+        self.inlets.lost(peer)
+        self.stages.keeping.lost(peer)
+        self.moves.lost(peer)
 
     def _lose_fabric(self, acknowledged: dict[int, int], left: Legacy) -> None:
         self.detector.orphan()

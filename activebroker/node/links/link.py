@@ -19,6 +19,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from itertools import islice
 
+from activebroker.protocol.flows import Events
 from activebroker.protocol.frame import MOST_GAPS, PROTOCOL_VERSION, Buffers, Frame, decode, encode
 from activebroker.protocol.messages import Body, Heard
 
@@ -65,7 +66,7 @@ class Link:
         head = self._frame(body, self._sent)
         self._unacked.append((self._sent, head, buffers, self.sent_bytes))
         self.outgoing.append((head, buffers))
-        if self.metered:
+        if self.metered and isinstance(body, Events):
             self.sent_bytes += sum(map(len, buffers))
 
     def heard(self, now: float) -> None:

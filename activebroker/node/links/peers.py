@@ -118,6 +118,16 @@ class Peers:
         )
         return Transmit(frame.sender, None, [(head, ())])
 
+    def is_late(self, frame: Frame, now: float) -> bool:
+        """Whether the frame is from an earlier process than the one of that name which is heard.
+
+        Incarnations rise with the clock. A successor whose clock is behind is listened to once its
+        predecessor is quiet, and sends its frames again.
+        """
+        if (link := self.links.get(frame.sender)) is None:
+            return False
+        return frame.incarnation < link.peer_incarnation and not self.is_quiet(frame.sender, now)
+
     def restarted(self, frame: Frame) -> bool:
         """Whether the sender is a new incarnation of a peer that we have a link with. If the
         directory has not announced it, messages that wait were for an earlier process."""

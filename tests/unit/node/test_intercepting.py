@@ -15,6 +15,7 @@ from activebroker.filters.intercepts import INTERCEPTS, Flow, Load, Subscribers
 from activebroker.node.dataplane.subscribers import WINDOW
 from activebroker.node.effects import RunStage, SnapshotStage
 from activebroker.node.links.link import Link
+from activebroker.protocol.flows import Events
 from activebroker.protocol.frame import PROTOCOL_VERSION, Frame
 from activebroker.protocol.messages import Heard
 from activebroker.protocol.specs import Horizon, StageSpec
@@ -75,7 +76,8 @@ def test_the_facts() -> None:
     bench.filter(cpu_seconds=0.1)
     bench.stages.cpu_seconds = 0.4
     for size in (1000, 0, 3000):
-        bench.link.send(Heard(), [bytes(size)])
+        bench.link.send(Events((), "A", "", True, (0, 0)), [bytes(size)])
+    bench.link.send(Heard(), [bytes(500)])  # as the blocks of a checkpoint: not events
     bench.link.receive(Frame(PROTOCOL_VERSION, "there", 1, 1, 0, 2, (), Heard()), (), 0.0)
     credit = WINDOW - chunk(1).nbytes
     assert bench.told() == {

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from activebroker.node.links.peers import LOST_AFTER, Peers
+from activebroker.node.links.peers import LOST_AFTER, QUIET_AFTER, Peers
 from activebroker.protocol.frame import Frame, decode
 from activebroker.protocol.messages import Greet
 from activebroker.protocol.specs import Member
@@ -32,6 +32,20 @@ def test_a_new_process_of_a_peer_is_recognised() -> None:
     assert here.restarted(frame)
     here.drop("b")
     assert here.receive(frame, (), 0.0)
+
+
+@pytest.mark.parametrize(
+    ("incarnation", "now", "late"), [(1, 0.0, True), (3, 0.0, False), (1, 2 * QUIET_AFTER, False)]
+)
+def test_a_process_that_is_heard_is_not_displaced_by_an_earlier_one(
+    incarnation: int, now: float, late: bool
+) -> None:
+    """Once it is quiet it is: the other one may be its successor, with a clock that is behind."""
+    here, present, other = peers("a"), peers("b", 2), peers("b", incarnation)
+    for each in (present, other):
+        each.send("a", Greet("anyone"), 0.0)
+    here.receive(*frames_of(present), (), 0.0)
+    assert here.is_late(*frames_of(other), now) is late
 
 
 def test_what_is_meant_for_a_predecessor_is_stale() -> None:
