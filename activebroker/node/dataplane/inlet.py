@@ -82,7 +82,7 @@ class Inlet:
         self._finished: set[int] = set()
         self._lost: set[int] = set()
         self._broken: list[InFlow] = []
-        self._repeated: list[tuple[InFlow, int]] = []
+        self._dropped: list[tuple[InFlow, int]] = []
         self._released: dict[int, None] = {}  # outlets that will be replaced
         self._awaited: frozenset[int] | None = None  # set when the channel closes
 
@@ -212,10 +212,11 @@ class Inlet:
         self.received[supplier] = so_far
         return so_far[1] - had[1]
 
-    def take_repeated(self) -> list[tuple[InFlow, int]]:
-        """The repeated items that were dropped since the last call, as (flow, bytes)."""
-        repeated, self._repeated = self._repeated, []
-        return repeated
+    def take_dropped(self) -> list[tuple[InFlow, int]]:
+        """The items that were dropped since the last call, as (flow, bytes): repeated ones, and
+        those after an error."""
+        dropped, self._dropped = self._dropped, []
+        return dropped
 
     def take_broken(self) -> list[InFlow]:
         """The flows that were broken since the last call."""
@@ -290,10 +291,14 @@ class Inlet:
     def _pass(self, flow: InFlow, items: list[Item]) -> list[tuple[InFlow, Item]]:
         free: list[tuple[InFlow, Item]] = []
         for item in items:
+            if self.error is not None and not isinstance(item, FlowEnded):
+                # It may come after a gap, and the inlet ends. Its flow needs credit to end, too.
+                self._dropped.append((flow, item.nbytes if isinstance(item, Chunk) else 0))
+                continue
             if flow.repeats and isinstance(item, Chunk):
                 known, new = split(item, self.received[item.batch.supplier], by_seq=True)
                 if known is not None:
-                    self._repeated.append((flow, known.nbytes))
+                    self._dropped.append((flow, known.nbytes))
                 if new is None:
                     continue
                 item = new

@@ -253,8 +253,8 @@ class Inlets:
             self._after(inlet)  # it may have waited for this flow alone
 
     def _pass(self, inlet: Inlet, free: list[tuple[InFlow, Item]]) -> None:
-        repeated = inlet.take_repeated()
-        for flow, nbytes in repeated:
+        dropped = inlet.take_dropped()
+        for flow, nbytes in dropped:
             flow.consumed += nbytes
             self.give_back(flow)
         stage = self._plane.stages.get(inlet.id)
@@ -272,7 +272,7 @@ class Inlets:
             for flow, item in free:
                 self._deliver(inlet, flow, item)
             if inlet.sources:
-                news = inlet.received if repeated else offsets_after(item for _, item in free)
+                news = inlet.received if dropped else offsets_after(item for _, item in free)
                 self.acknowledging.setdefault(inlet.id, {}).update(news)
                 if self._context.now - self._acknowledged_at >= ACKNOWLEDGE_EVERY or self._all_here(
                     inlet

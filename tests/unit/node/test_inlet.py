@@ -45,6 +45,18 @@ def test_a_follower_is_held_until_all_that_it_follows_have_ended() -> None:
     assert shown(inlet.arrived(12, chunk(8))) == [(12, [8])]
 
 
+def test_nothing_passes_after_a_flow_that_ended_with_an_error() -> None:
+    """The rest of that flow is missing, and its follower would go on after the gap."""
+    inlet = Inlet(1)
+    opened(inlet, 10)
+    opened(inlet, 11, 10)
+    inlet.arrived(11, chunk(7))
+    assert shown(inlet.arrived(10, end(10, error=LOST))) == [(10, "FlowEnded")]
+    assert inlet.arrived(11, chunk(8)) == []
+    assert shown(inlet.arrived(11, end(11))) == [(11, "FlowEnded")]
+    assert [nbytes for _, nbytes in inlet.take_dropped()] == [chunk(7).nbytes, chunk(8).nbytes]
+
+
 def test_a_follower_that_opens_after_the_end_does_not_wait() -> None:
     inlet = Inlet(1)
     opened(inlet, 10)
