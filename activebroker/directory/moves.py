@@ -81,6 +81,7 @@ class Moves:
             isinstance(body, Prepared)
             and planned is not None
             and isinstance(planned.channel, Derived)
+            and planned.plan.origins  # else no state moves, and `Started` may follow at once
             and planned.machine.state is InitiatorState.PREPARING
             and planned.machine.waiting_for == (body.party,)
         ):

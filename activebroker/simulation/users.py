@@ -193,7 +193,7 @@ class Users:
         supply = supplier.supply
         if supply is None or supplier.over or supplier.host.paused:
             return
-        if len(supply.waiting) > MOST_WAITING:
+        if not count or len(supply.waiting) > MOST_WAITING:  # shrinking may have left no events
             return
         type_, count = (rows.TOUCHY, count - TOUCHY) if count > TOUCHY else (ITEM, count)
         first = supplier.next_seq
