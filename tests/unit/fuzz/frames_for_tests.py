@@ -61,6 +61,7 @@ from activebroker.protocol.flows import (
 )
 from activebroker.protocol.frame import PROTOCOL_VERSION, Frame, decode, encode
 from activebroker.protocol.messages import Body, Call, CallBody, Expelled
+from activebroker.protocol.requests import Join
 from activebroker.protocol.specs import FlowSpec, Member, StageSpec
 
 QUOTE = EventType.of(Quote)
@@ -193,7 +194,7 @@ class Trial:
         self.frames: list[bytes] = [b"\x98\x08"]
         self._inputs: list[Input] = []
         node = self.node
-        node.peers.members[GOOD] = Member(GOOD, None, False, 1)
+        self.say(Call(1, Join(Member(GOOD, None, False, 1))))
         self.handle(InletOpened(PORT))
         stage = node.stages.open(StageSpec(RELAY, "x", "python", None, GOOD))
         node.stages.start(stage)
