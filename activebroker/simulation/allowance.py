@@ -110,12 +110,8 @@ class Allowance:
 
     def ahead(self, consumer: Consumer) -> bool:
         """Whether a consumer may have got more of a `cut` stream than the state holds with which a
-        keyed filter ends. Whoever had those events from the filter was not there to say so:
-        the consumer itself, or a filter between the two."""
-        channel, gone = consumer.channel, not consumer.there or consumer.host.expelled
-        while channel.parent is not None and channel.parent.made_by(Grouped):
-            gone |= channel.name in self._world.died_with_host
-            channel = channel.parent
+        keyed filter ends. It was not there to say so, and nobody else had those events."""
+        gone = not consumer.there or consumer.host.expelled
         return gone and consumer.channel.made_by(Grouped)
 
     def cut(self, supplier: Supplier, channel: Channel) -> bool:

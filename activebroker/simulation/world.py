@@ -69,7 +69,6 @@ class World(Surroundings):
         self._killers: dict[str, None] = {}  # channels whose filters have killed their hosts
         # How often a filter's process has crashed, by channel and by the inputs of its checkpoint.
         self.crashes: Counter[tuple[str, frozenset[tuple[str, Offset]]]] = Counter()
-        self.died_with_host: set[str] = set()  # channels, by their filters
         self._crashed: dict[Host, list[str]] = {}  # still members; for whom they have counted
         self._logs: dict[tuple[str, str], MemoryLog] = {}  # by host and path, whatever processes do
         self.network = Network(self, calm(options), self._arrive)  # calm until there are faults
@@ -205,7 +204,6 @@ class World(Surroundings):
         self.cover("crash", name)
         self.note("fault", name, "crash")
         self.deaths[name] = None
-        self.died_with_host |= {channel for channel, _ in checkpointed(self.directory, host.node)}
         self.end_process(host)
         if self.options.noticed:
             self.soon(self.options.noticed, lambda _: self._notice(host))
