@@ -112,6 +112,14 @@ def eventually(look: Callable[[], object]) -> None:
         time.sleep(0.005)
 
 
+def is_back(party: ab.Fabric) -> bool:
+    """A process is answered only when it has made its subscriptions again."""
+    try:
+        return bool(party.status())
+    except Unreachable:
+        return False
+
+
 def even(number: int) -> bool:
     return number % 2 == 0
 
@@ -135,8 +143,10 @@ def test_a_restarted_broker_costs_no_event(broker: Broker, at: str) -> None:
                 broker.start()
                 feeding.wait_for(200)
             feeding.wait_for(500)
-        # A channel that was closed before its consumer is back is none any more.
         eventually(lambda: plain[-1] == feeding.count - 1 and filtered[-1] in plain[-2:])
+        # A channel that was closed before its consumer is back is none any more. Events do not
+        # show that it is back: they may have come over the old links.
+        eventually(lambda: is_back(sink))
         source.channel("numbers").close()
         one.join(PATIENCE)
         two.join(PATIENCE)
