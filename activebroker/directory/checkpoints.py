@@ -103,7 +103,7 @@ class Checkpoints:
         if any(stage.node not in self._context.members for stage in channel.stages.values()):
             return  # it was lost with one of them, and goes on elsewhere
         channel.returning, channel.checkpoint = False, None
-        channel.away.clear()
+        channel.away, channel.delivered = {}, {}
         channel.stopped &= len(channel.stages) == 1  # else each stage is on its own from now on
         self.forget(channel.name)
         self._graph.relocate(channel, SUPPLIER)

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from activebroker.directory.checkpoints import Checkpoints
 from activebroker.directory.context import Context
 from activebroker.directory.parts import SUPPLIER, Channel, Derived, Inlet, Relay, Root, Stage
+from activebroker.directory.reached import bequeath, unrepeated
 from activebroker.directory.recoveries import Recoveries
 from activebroker.directory.recovery import Stages
 from activebroker.directory.requests import Attempt, Calls, Change, RequestQueue
@@ -23,6 +24,7 @@ from activebroker.protocol.orders import (
     ReportSent,
     Undeploy,
 )
+from activebroker.protocol.specs import later
 
 log = logging.getLogger(__name__)
 FLUSH = 5.0  # seconds that a channel waits at its end for the filters above it
@@ -105,10 +107,16 @@ class Endings:
 
     def _complete(self, inlet: Inlet) -> tuple[str, CallBody]:
         flows = tuple(flow.id for flow in self._graph.into(inlet.id))
+        if isinstance(made := inlet.makes, Derived) and made.fenced:  # it has been recovered
+            reached = unrepeated(self._graph, made)
+            return inlet.node, CloseInlet(inlet.id, flows, tuple(reached.items()))
         return inlet.node, CloseInlet(inlet.id, flows)
 
     def _forget(self, tops: Sequence[Channel]) -> Change:
         """Take closed channels and all below them out of the picture."""
+        for top in tops:
+            if isinstance(top, Derived):
+                bequeath(self._graph, top)
         for channel in self._graph.subtree(*tops):
             channel.closed = True
             for relay in self._graph.relays_of(channel):
@@ -348,20 +356,24 @@ class Endings:
         it."""
         log.warning("channel %r ends: %s", top.name, reason)
         calls: Calls = []
+        consumers: list[tuple[Derived, Inlet]] = []
         tops = [each for each in self._graph.ending_with(top) if isinstance(each, Derived)]
         for channel in (*tops, *self._graph.below(*tops)):
             channel.ended = f" {reason}"
             stages = channel.stages.values()
             calls += [(stage.node, Undeploy(stage.id, True)) for stage in stages]
             calls += [(each.node, CloseOutlet(each.id, True)) for each in channel.left.values()]
-            consumers = [each for each in channel.inlets.values() if each.makes is None]
+            consumers += [(channel, each) for each in channel.wanting if each.makes is None]
             if channel in tops:
                 for stage in stages:
                     calls += self._wiring.stop_feeding(channel, stage)
-            calls += [(inlet.node, AbandonInlet(inlet.id, reason)) for inlet in consumers]
         # The channel may have no stage now, and `stop_feeding` has not been called for it then.
         for first in tops:
             outlets = first.parent.outlets.values()
             calls += [(each.node, ForgetSubscriber(each.id, first.name)) for each in outlets]
-        yield from self._wiring.tidy(calls)
+        consumers = [(channel, each) for channel, each in consumers if each.node in self._members]
+        calls += [(each.node, AbandonInlet(each.id, reason)) for _, each in consumers]
+        answers = yield from self._wiring.tidy(calls)
+        for (channel, _), had in zip(reversed(consumers), reversed(answers), strict=False):
+            channel.delivered = later(channel.delivered, had or {})
         yield from self._forget(tops)

@@ -275,6 +275,7 @@ class Derived(_Channel):
     junction: Junction | None = None  # of which it is a branch
     shared: Home | None = None  # of its filter's shared objects
     fenced: int = 0  # stages up to this id have been replaced: nothing of them counts any more
+    delivered: Offsets = field(default_factory=dict)  # the most that a subscriber has said it has
     # By inlet, the subscriptions that were lost with their processes: where each had begun.
     away: dict[int, Had] = field(default_factory=dict)
 

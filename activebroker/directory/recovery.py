@@ -14,6 +14,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from functools import reduce
 
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, Unreachable
 from activebroker.directory.context import Context
@@ -172,6 +173,7 @@ class Recovery:
                 began = made.subscribers.get(inlet.subscriber, {})
                 received[inlet.id] = later(received[inlet.id], began)
         if isinstance(made, Derived):
+            made.delivered = reduce(later, received.values(), made.delivered)
             yield from set_horizon(self._context, made)
         feeds = self._feeds(made)
         if isinstance(made, Relay) and not feeds:

@@ -181,10 +181,10 @@ class Orders:
             case SetHorizon(stage_id, horizon):
                 if (stage := self._plane.stages.get(stage_id)) and stage.intercepting:
                     stage.intercepting.horizon = horizon
-            case CloseInlet(inlet, flows):
-                self._inlets.complete(inlet, flows)
+            case CloseInlet(inlet, flows, reached):
+                self._inlets.complete(inlet, flows, reached)
             case AbandonInlet(inlet, reason):
-                self._inlets.abandon(inlet, reason)
+                return self._inlets.abandon(inlet, reason)
             case ReleaseInlet(inlet, outlets):
                 return self._inlets.release(inlet, outlets)
             case Undeploy(stage_id, discard):

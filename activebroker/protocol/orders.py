@@ -10,6 +10,7 @@ from activebroker.protocol.specs import (
     FlowSpec,
     Horizon,
     LogInfo,
+    Offset,
     Offsets,
     Request,
     StageSpec,
@@ -162,13 +163,17 @@ class CloseInlet(Request, frozen=True):
 
     inlet: int
     flows: tuple[int, ...]
+    # By supplier, how far the output of the inlet's filter had come at an earlier place.
+    reached: tuple[tuple[str, Offset], ...] = ()
 
 
 class AbandonInlet(Request, frozen=True):
-    """What fed the inlet was lost and will not come back."""
+    """What fed the inlet was lost and will not come back. The answer is what the inlet has."""
 
     inlet: int
     reason: str
+
+    answer = Offsets
 
 
 class ReleaseInlet(Request, frozen=True):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from activebroker.core.errors import (
@@ -35,7 +35,7 @@ from activebroker.protocol.flows import (
     StreamEnded,
 )
 from activebroker.protocol.messages import FlowRefused
-from activebroker.protocol.specs import FlowSpec, Offsets
+from activebroker.protocol.specs import FlowSpec, Offset, Offsets
 
 log = logging.getLogger(__name__)
 CREDIT_STEP = WINDOW // 4  # bytes consumed before credit goes back
@@ -72,20 +72,25 @@ class Inlets:
                 self._context.effects += inlet.switch.fail(why)
                 self._plane.facts.append(SwitchAdvanced())
 
-    def complete(self, id: int, flows: Sequence[int]) -> None:
-        """The channel was closed: the inlet ends when `flows` have finished."""
+    def complete(
+        self, id: int, flows: Sequence[int], reached: Iterable[tuple[str, Offset]] = ()
+    ) -> None:
+        """The channel was closed: the inlet ends when `flows` have finished. See `CloseInlet`."""
         self._plane.stopped.pop(id, None)
         if (inlet := self._plane.inlets.get(id)) is not None:
             inlet.close(flows)
             if (stage := self._plane.stages.get(id)) is not None:
+                stage.reached.update(reached)
                 stage.outlet.let_go()  # no filter of the channel will go on elsewhere
             self._after(inlet)
 
-    def abandon(self, id: int, reason: str) -> None:
-        """What fed a subscription is gone: end it."""
-        if id in self._plane.inlets and id not in self._plane.stages:
-            self.close(id)
-            self._context.effects.append(EndSubscription(id, Unreachable(reason)))
+    def abandon(self, id: int, reason: str) -> Offsets:
+        """What fed a subscription is gone: end it, and return how far it has come."""
+        if (inlet := self._plane.inlets.get(id)) is None or id in self._plane.stages:
+            return {}
+        self.close(id)
+        self._context.effects.append(EndSubscription(id, Unreachable(reason)))
+        return inlet.received
 
     def release(self, id: int, outlets: Sequence[int]) -> Offsets:
         """These outlets, which fed an inlet, will be replaced; return how far it has come, by

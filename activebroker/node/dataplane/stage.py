@@ -37,7 +37,7 @@ from activebroker.node.effects import (
     SnapshotStage,
 )
 from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
-from activebroker.protocol.specs import Offsets, StageSpec, later
+from activebroker.protocol.specs import NOWHERE, Offsets, StageSpec, later
 from derivation.protocol import Error, State
 
 WORK_BYTES = 1 << 20  # that one piece of work may hold
@@ -61,6 +61,7 @@ class Stage:
         self.taken_events = 0
         self.python_events = 0
         self.cpu_seconds = 0.0
+        self.reached: Offsets = {}  # by its output at an earlier place; told when it is closed
         self._captures = False  # a move waits for its state
         self._resumes = False  # it was handed over, and has not gone on yet
         self._then = Then.GO_ON
@@ -292,7 +293,7 @@ class Stage:
         self.keys = result.keys
         made: list[Item] = []
         for batch in result.batches:
-            if self.state is StageState.ENDING and self.outlet.repeats([batch.supplier]):
+            if self.state is StageState.ENDING and self._lags(batch.supplier):
                 # The supplier died with the events after the checkpoint. What the end hook makes
                 # of that older state would contradict what subscribers have got already.
                 self.lost_events += batch.num_rows
@@ -324,6 +325,11 @@ class Stage:
             if self.state is StageState.ENDING:
                 self._then = Then.END
             self._enter(StageState.IDLE)
+
+    def _lags(self, supplier: str) -> bool:
+        """Whether the filter has not made again all that it had made at an earlier place."""
+        made = self.outlet.offsets.get(supplier, NOWHERE)
+        return made < self.reached.get(supplier, NOWHERE) or self.outlet.repeats([supplier])
 
     def leave_when_empty(self) -> None:
         """Nothing will feed the stage any more: end it when it is empty, but not its channel."""

@@ -220,6 +220,20 @@ def test_the_end_of_the_channel_lets_the_filter_end_first(python: Bench) -> None
     assert python.outlet.drained
 
 
+@pytest.mark.parametrize(("reached", "sent", "lost"), [(1, [[2], [3]], 0), (2, [], 2)])
+def test_the_end_of_a_state_that_is_older_than_what_the_directory_knows_of_is_not_delivered(
+    python: Bench, reached: int, sent: list[object], lost: int
+) -> None:
+    python.stage.reached["A"] = 1, reached
+    python.put(chunk(1))
+    python.close()
+    python.stage.pump()
+    python.stage.done(result(1))
+    python.stage.pump()
+    python.stage.done(result(2, 3))
+    assert (python.sent, python.stage.lost_events) == ([[1], *sent, "FlowEnded"], lost)
+
+
 @pytest.mark.parametrize(("had", "sent", "lost"), [(1, [[2], [3]], 0), (2, [], 2), (9, [], 2)])
 def test_the_end_of_a_state_that_is_older_than_what_a_subscriber_has_is_not_delivered(
     python: Bench, had: int, sent: list[object], lost: int
