@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from itertools import count
+from itertools import count, islice, zip_longest
 from typing import NamedTuple, TypeVar
 
 from activebroker.filters.journal import Journal
@@ -199,11 +199,14 @@ def _cut(data: bytes, before: Mapping[str, bytes], writing: Writing) -> dict[str
             blocks[writing.put(block)] = block
 
     done = due = 0  # how far there are blocks; where the next old one is, if nothing has shifted
-    for name, block in before.items():
+    following = islice(before.values(), 1, None)
+    for (name, block), after in zip_longest(before.items(), following):
         # Short blocks are not kept, so that they merge with their neighbours.
         if name in writing.known and 2 * len(block) >= size:
             at = due
-            if not data.startswith(block, at):
+            # A search is slow, and in vain if the next block is in its place: nothing has shifted.
+            stays = after is not None and data.startswith(after, due + len(block))
+            if not stays and not data.startswith(block, at):
                 at = data.find(block[:PROBE], max(done, due - size), due + size)
             if at >= 0 and data.startswith(block, at):
                 fresh(done, at)

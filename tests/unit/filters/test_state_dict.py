@@ -248,6 +248,19 @@ def test_a_copy_has_the_entries_and_no_more(made: Callable[[Any], Any]) -> None:
     assert other == {1: [2], 3: 4} and place.moved().filter.state == {1: [2]}
 
 
+@pytest.mark.parametrize("changed", range(7))
+def test_a_block_that_has_changed_in_its_place_is_not_searched_for(changed: int) -> None:
+    class Unsearchable(bytes):
+        def find(self, *_: Any) -> int:
+            raise AssertionError("searched")
+
+    states, data = States(1, size=100), bytearray(random.Random(0).randbytes(800))
+    first = states.take(lambda: {"A": bytes(data)}, ())
+    data[100 * changed] ^= 1
+    second = states.take(lambda: {"A": Unsearchable(data)}, first.blocks)
+    assert list(second.blocks.values()) == [data[100 * changed :][:100]]
+
+
 def test_a_value_that_cannot_be_pickled_fails_the_snapshot_until_it_is_gone() -> None:
     place = Place(StateDict({1: 1}))
     place.filter._begin()
