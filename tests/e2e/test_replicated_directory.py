@@ -119,6 +119,50 @@ def test_the_first_broker_dies_and_then_its_successor(three: Brokers) -> None:
         assert len(three.fabric.status()["registrars"]) == 2
 
 
+def tickets(consistency: Any) -> type[ab.FIFOFilter]:
+    class Tickets(ab.FIFOFilter):
+        output = object
+        taken = ab.Shared(0, consistency)
+
+        def enqueue(self, event: ab.Event) -> None:
+            self.taken.update(1)
+            super().enqueue(event.replace(self.taken.value))
+
+    return Tickets
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("at", ["supplier", "home"])
+@pytest.mark.parametrize("consistency", ["eventual", "sequential", "lease"])
+def test_a_shared_object_outlives_its_home(three: Brokers, consistency: str, at: str) -> None:
+    with (
+        ab.connect(three.address, three.key, reconnect=False) as north,
+        ab.connect(three.address, three.key, reconnect=False) as south,
+    ):
+        numbers, home = north.channel("numbers", object), leader(north)
+        pid = three.pid(home)
+        derived = numbers.derive(tickets(consistency), at=home if at == "home" else at)
+        suppliers = [numbers.supplier("north"), south.channel("numbers", object).supplier("south")]
+        with derived.subscribe(timeout=60) as events:
+            got: list[ab.Event] = []
+            for round in range(30):
+                for supplier in suppliers:
+                    supplier.publish_batch(list(range(10)))
+                if round == 15:  # some updates have been read, and others are under way
+                    got += itertools.islice(events, 200)
+                    os.kill(pid, signal.SIGKILL)
+            got += itertools.islice(events, 400)
+            until(lambda: derived.shared("taken") >= 600, "the next home has all updates")
+            numbers.close()
+            assert not list(events)
+        assert derived.shared("taken") == 600
+    for name in ("north", "south"):
+        reads = [each.content for each in got if each.supplier == name]
+        assert len(reads) == 300 and reads == sorted(reads)
+    if consistency == "lease":
+        assert sorted(each.content for each in got) == list(range(1, 601))
+
+
 @pytest.mark.table
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("how", ["kill", "short freeze", "long freeze"])
