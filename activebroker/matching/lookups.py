@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from bisect import bisect_left, bisect_right, insort
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Generic, TypeVar
 
 from ahocorasick_rs import AhoCorasick
@@ -18,7 +18,7 @@ V = TypeVar("V")
 Range = tuple[float, float]
 
 FEW_TEXTS = 12  # that are searched for one by one; as many cost what the automaton does
-NUMBERS = frozenset((int, float, bool))
+NUMBERS, TEXTS = frozenset((int, float, bool)), frozenset((str,))
 ABOVE, BELOW = 1000, -1000  # the classes of ranges without an upper end, and without a lower one
 _contains = FUNCTIONS["contains"].run
 
@@ -28,7 +28,12 @@ class Doubt(Exception):
 
 
 class Lookup(Generic[V]):
-    """Finds by equality. `1`, `1.0` and `True` are one key."""
+    """Finds by equality. `1`, `1.0` and `True` are one key.
+
+    For a value of one of the `types`, `condition` is the source that asks for a single key.
+    """
+
+    types, condition = KEYS, "{value} == {key}"
 
     def __init__(self) -> None:
         self.filed: dict[Any, V] = {}
@@ -36,6 +41,10 @@ class Lookup(Generic[V]):
     def places(self, keys: tuple[Any, ...]) -> tuple[Any, ...]:
         """The keys under which a step with these keys is filed."""
         return keys
+
+    def entries(self) -> Iterable[tuple[Any, V]]:
+        """What is filed, each with the key for its `condition`."""
+        return self.filed.items()
 
     def put(self, key: Any, value: V) -> None:
         """File something under a new key."""
@@ -61,6 +70,8 @@ class Test(Lookup[V]):
 class Guard(Lookup[V]):
     """Passes a value of one of these types."""
 
+    condition = "True"
+
     def __init__(self, types: frozenset[type]) -> None:
         super().__init__()
         self.types = types
@@ -76,6 +87,8 @@ class Ends(Lookup[V]):
 
     def __init__(self, prefixes: bool) -> None:
         super().__init__()
+        self.types = TEXTS
+        self.condition = "{value}.startswith({key})" if prefixes else "{value}.endswith({key})"
         self._prefixes = prefixes
         self._lengths: Counter[int] = Counter()
         self._cuts: list[slice] = []
@@ -107,6 +120,8 @@ class Ends(Lookup[V]):
 class Parts(Lookup[V]):
     """Texts that are in a text (Aho and Corasick, "Efficient string matching", 1975), or among the
     items of a collection. The automaton is made when it is first needed after a change."""
+
+    types, condition = TEXTS, "{key} in {value}"
 
     def __init__(self) -> None:
         super().__init__()
@@ -141,6 +156,8 @@ class Ranges(Lookup[V]):
     """Closed ranges of floats. They are sorted in classes by their width, so that a wide one does
     not make the search among narrow ones longer."""
 
+    types, condition = NUMBERS, "{key}[0] <= {value} <= {key}[1]"
+
     def __init__(self) -> None:
         super().__init__()
         self._classes: dict[int, list[Range]] = {}
@@ -173,6 +190,8 @@ class Ranges(Lookup[V]):
 class Hull(Lookup[V]):
     """Passes a number between the lowest and the highest end of all ranges that it has seen."""
 
+    types, condition = NUMBERS, Ranges.condition
+
     def __init__(self) -> None:
         super().__init__()
         self._low, self._high = math.inf, -math.inf
@@ -181,6 +200,9 @@ class Hull(Lookup[V]):
         ((low, high),) = keys
         self._low, self._high = min(self._low, low), max(self._high, high)
         return YES
+
+    def entries(self) -> Iterable[tuple[Range, V]]:
+        return [((self._low, self._high), self.filed[True])]
 
     def find(self, value: Any) -> Sequence[V]:
         if type(value) not in NUMBERS:
@@ -205,5 +227,5 @@ LOOKUPS: dict[How, Callable[[], Lookup[Any]]] = {
     How.TEST: Test,
     How.PLAIN: lambda: Guard(NUMBERS | {str, bytes, type(None)}),
     How.NUMBER: lambda: Guard(NUMBERS),
-    How.TEXT: lambda: Guard(frozenset((str,))),
+    How.TEXT: lambda: Guard(TEXTS),
 }

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Hashable
+from collections.abc import Callable, Collection, Hashable, Iterator
 from functools import lru_cache
 from typing import Any, Generic, TypeVar
 
-from activebroker.matching.lookups import LOOKUPS, Doubt, Guard, Lookup
+from activebroker.matching.lookups import LOOKUPS, Lookup
 from activebroker.matching.witnesses import How, Path, Probe
 from predicate_extract import Predicate, Term
 from predicate_extract.backends.compiled import Source, compiled
@@ -15,6 +15,9 @@ K = TypeVar("K", bound=Hashable)
 
 FEW = 2  # predicates that a node has without branching
 HOT = 200  # visits, after which the probes of a node are compiled into one function
+WARM = 10  # visits, after which they become part of the function of the node above
+WRITTEN_OUT = 8  # keys of a probe that such a function asks for one by one
+DEEPEST = 8  # nodes above each other in one function
 
 
 class Node(Generic[K]):
@@ -48,8 +51,8 @@ class Node(Generic[K]):
         forks = self._forks = self._forks or {}
         if probe not in forks:
             forks[probe] = probe, LOOKUPS[probe.how]()
-            self.probes = Probes(forks.values())
         lookup, rest = forks[probe][1], Path(path.steps[1:], path.decides)
+        self._changed_below(lookup)
         for answer in lookup.places(answers):
             if answer not in lookup.filed:
                 lookup.put(answer, Node())
@@ -75,60 +78,102 @@ class Node(Generic[K]):
                 lookup.drop(answer)
         if not lookup.filed:
             del forks[probe]
-            self._forks, self.probes = (forks, Probes(forks.values())) if forks else (None, None)
+            self._forks = forks or None
+        self._changed_below(lookup)
+
+    def _changed_below(self, lookup: Lookup[Node[K]]) -> None:
+        if len(lookup.filed) <= WRITTEN_OUT:
+            self.probes = Probes(self._forks.values()) if self._forks else None
 
 
 Fork = tuple[Probe, Lookup[Node[K]]]
-# Of a content and its header: adds the nodes to go on with to the first list, and to the second all
-# that is filed below the probes that have no answer.
-Visit = Callable[[object, object, list[Node[K]], list[K]], None]
+Found = dict[K, bool | None]
+# Of a content and its header: notes what is true, and adds the nodes to go on with to the first
+# list, and to the second what has to be evaluated.
+Visit = Callable[[object, object, Found[K], list[Node[K]], list[K]], None]
 
 
 class Probes(Generic[K]):
-    """Asks the probes of a node. What is filed under them may change, they themselves do not."""
+    """Asks the probes of a node. They do not change, nor does what is below one with few keys."""
 
-    __slots__ = ("_visits", "forks", "visit")
+    __slots__ = ("_asked", "forks", "visit", "visits")
 
     def __init__(self, forks: Collection[Fork[K]]) -> None:
         self.forks = forks
         self.visit: Visit[K] = self._one_by_one
-        self._visits = 0
+        self.visits = 0
+        self._asked: list[tuple[Callable[..., Any], Lookup[Node[K]]]] | None = None
 
     def _one_by_one(
-        self, content: object, header: object, nodes: list[Node[K]], maybe: list[K]
+        self, content: object, header: object, found: Found[K], nodes: list[Node[K]], maybe: list[K]
     ) -> None:
-        self._visits += 1
-        if self._visits == HOT:
-            self.visit = self._compiled()
-        for probe, lookup in self.forks:
+        self.visits += 1
+        if self.visits == HOT:
+            source = Source(self._terms(DEEPEST))
+            lines = list(self._lines(source, DEEPEST))
+            self.visit = source.function(lines, "c, h, found, nodes, maybe")
+        if self._asked is None:
+            self._asked = [(_function(probe.term), lookup) for probe, lookup in self.forks]
+        for function, lookup in self._asked:
             try:
-                nodes += lookup.find(_function(probe.term)(content, header))
+                nodes += lookup.find(function(content, header))
             except Exception:  # noqa: BLE001 - whatever the filters would raise, or a doubt
                 maybe += below(lookup)
 
-    def _compiled(self) -> Visit[K]:
-        """`_one_by_one` as one function, which computes each subterm once. If that has raised, its
+    def _terms(self, depth: int) -> Iterator[Term]:
+        """Those in `_lines`."""
+        for probe, lookup in self.forks:
+            yield probe.term
+            for node in lookup.filed.values() if len(lookup.filed) <= WRITTEN_OUT else ():
+                if node.probes is not None and depth and node.probes.visits >= WARM:
+                    yield from node.probes._terms(depth - 1)
+
+    def _lines(self, source: Source, depth: int) -> Iterator[str]:
+        """`_one_by_one` as source, which computes each subterm once. If that has raised, its
         variable is unbound, and raises again."""
-        source = Source(probe.term for probe, _ in self.forks)
-        doubt, all_below = source.bind(Doubt), source.bind(below)
-        lines = []
-        for (how, term), lookup in self.forks:
-            filed = source.bind(lookup.filed)
-            if how is How.TEST:
-                assert isinstance(term, Predicate)
-                body = [f"if {source.truth(term)}: nodes.append({filed}[True])"]
-            elif isinstance(lookup, Guard):
-                types = source.bind(lookup.types)
-                body = [f"if type({source.value(term)}) not in {types}: raise {doubt}"]
-                body.append(f"nodes.append({filed}[True])")
-            elif how is How.EQUAL:
-                body = [f"if type(v := {source.value(term)}) not in KEYS: raise {doubt}"]
-                body.append(f"if v in {filed}: nodes.append({filed}[v])")
-            else:
-                body = [f"nodes += {source.bind(lookup.find)}({source.value(term)})"]
-            lines += ["try:", *(f" {line}" for line in body)]
-            lines.append(f"except Exception: maybe += {all_below}({source.bind(lookup)})")
-        return source.function(lines, "c, h, nodes, maybe")
+        for probe, lookup in self.forks:
+            yield "try:"
+            yield from _indented(_asking(source, probe, lookup, depth))
+            yield f"except Exception: maybe += {source.bind(below)}({source.bind(lookup)})"
+
+
+def _asking(source: Source, probe: Probe, lookup: Lookup[Node[K]], depth: int) -> Iterator[str]:
+    """The source of one probe."""
+    if probe.how is How.TEST:
+        assert isinstance(probe.term, Predicate)
+        yield f"if {source.truth(probe.term)}:"
+        yield from _indented(_entering(source, lookup.filed[True], depth))
+        return
+    first, value = source.named(probe.term)
+    looking_up = f"nodes += {source.bind(lookup)}.find({value})"
+    yield f"if type({first}) not in {source.bind(lookup.types)}: {looking_up}"
+    if len(lookup.filed) <= WRITTEN_OUT:
+        yield "else:"
+        for key, node in lookup.entries():
+            yield f" if {lookup.condition.format(value=value, key=source.bind(key))}:"
+            yield from _indented(_indented(_entering(source, node, depth)))
+    elif probe.how is How.EQUAL:
+        filed = source.bind(lookup.filed)
+        yield f"elif {value} in {filed}: nodes.append({filed}[{value}])"
+    else:
+        yield f"else: {looking_up}"
+
+
+def _entering(source: Source, node: Node[K], depth: int) -> Iterator[str]:
+    """The source for an event that comes to a node."""
+    if node.probes is None or not depth or node.probes.visits < WARM:
+        yield f"nodes.append({source.bind(node)})"
+        return
+    if node.true:
+        yield f"for key in {source.bind(node)}.true: found[key] = True"
+    if node.maybe:
+        yield f"maybe += {source.bind(node)}.maybe"
+    with source.branch():
+        yield from node.probes._lines(source, depth - 1)
+
+
+def _indented(lines: Iterator[str]) -> Iterator[str]:
+    return (f" {line}" for line in lines)
 
 
 def below(lookup: Lookup[Node[K]]) -> list[K]:

@@ -21,6 +21,8 @@ Ints = npt.NDArray[np.int64]
 Floats = npt.NDArray[np.float64]
 Bools = npt.NDArray[np.bool_]
 
+FEW = 3  # slots for a row, in the mean: to look at them all is quicker than a search
+
 
 class Answers(NamedTuple):
     """What a probe has found, with an item for each row unless said otherwise."""
@@ -50,12 +52,11 @@ class Spans:
 
     def expand(self) -> Ints:
         """The pairs, as `predicate << 32 | row`."""
-        rows, slots = np.repeat(self.rows, self.counts), _ranges(self.firsts, self.counts)
+        rows, slots = _spread(self.rows, self.firsts, self.counts)
         for numbers, (lows, highs) in zip(self.numbers, self.run.ends, strict=False):
             values = numbers.take(rows)
             inside = (lows.take(slots) <= values) & (values <= highs.take(slots))
-            if not inside.all():
-                rows, slots = rows[inside], slots[inside]
+            rows, slots = _where(inside, rows, slots)
         return self.run.predicates.take(slots) | rows
 
 
@@ -94,27 +95,29 @@ class Run:
             if each.doubt is not None and (doubt := each.doubt[rows]).any():
                 at = group[doubt]
                 yield Spans(self, rows[doubt], starts[at], starts[at + 1] - starts[at])
-                rows, group = rows[~doubt], group[~doubt]
+                rows, group = _where(~doubt, rows, group)
             if each.passes is not None:
-                rows, group = rows[passes := each.passes[rows]], group[passes]
+                rows, group = _where(each.passes.take(rows), rows, group)
             if each.codes is None:
                 continue
             at = rows
             if each.among is not None:
                 firsts, counts = (part[rows] for part in each.among)
-                rows, group, at = rows.repeat(counts), group.repeat(counts), _ranges(firsts, counts)
+                (rows, at), group = _spread(rows, firsts, counts), group.repeat(counts)
             keys, starts = next(levels)
-            wanted = group << 32 | each.codes[at]
+            wanted = group << 32 | each.codes.take(at)
             group = _search(keys, wanted)
-            rows, group = rows[found := keys[group] == wanted], group[found]
+            rows, group = _where(keys.take(group) == wanted, rows, group)
         if not len(rows):
             return
         numbers = [each.numbers for each in answers if each.numbers is not None]
-        if not numbers:
-            yield Spans(self, rows, starts[group], starts[group + 1] - starts[group], True)
+        firsts = starts.take(group)
+        counts = starts.take(group + 1) - firsts
+        if not numbers or counts.sum() <= FEW * len(rows):
+            yield Spans(self, rows, firsts, counts, True, numbers)
             return
-        counts = self._blocks[group + 1] - self._blocks[group]
-        rows, blocks = rows.repeat(counts), _ranges(self._blocks[group], counts)
+        firsts = self._blocks.take(group)
+        rows, blocks = _spread(rows, firsts, self._blocks.take(group + 1) - firsts)
         points = self._keys(blocks, numbers[0][rows])
         by = np.argsort(points)  # searches that follow each other then read the same memory
         firsts = np.searchsorted(self._highs, points := points[by])
@@ -142,10 +145,19 @@ def _grouped(keys: Ints) -> tuple[Ints, Ints, Ints]:
     return keys[new], np.append(np.flatnonzero(new), len(keys)), np.cumsum(new) - 1
 
 
-def _ranges(firsts: Ints, counts: Ints) -> Ints:
-    """The numbers of all these ranges, one range after the other."""
+def _where(wanted: Bools, one: Ints, other: Ints) -> tuple[Ints, Ints]:
+    if wanted.all():
+        return one, other
+    at = np.flatnonzero(wanted)  # quicker than a mask, whose branches cannot be predicted
+    return one.take(at), other.take(at)
+
+
+def _spread(rows: Ints, firsts: Ints, counts: Ints) -> tuple[Ints, Ints]:
+    """Each row with each number of its range, as two columns."""
+    if counts.max(initial=0) <= 1:
+        return _where(counts > 0, rows, firsts)
     ends = np.cumsum(counts)
-    return np.repeat(firsts - ends + counts, counts) + np.arange(ends[-1] if len(ends) else 0)
+    return rows.repeat(counts), np.repeat(firsts - ends + counts, counts) + np.arange(ends[-1])
 
 
 def _width_classes(lows: Floats, highs: Floats) -> Floats:

@@ -16,7 +16,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 import numpy as np
 
 from activebroker.matching.judging import Columns
-from activebroker.matching.lookups import LOOKUPS, NUMBERS, Lookup
+from activebroker.matching.lookups import LOOKUPS, Lookup
 from activebroker.matching.runs import Answers, Ints, Run, Spans
 from activebroker.matching.witnesses import GUARDS, How, Path, Probe, Step, paths
 from predicate_extract import Const, Predicate, Term
@@ -176,7 +176,7 @@ def _answers(columns: Columns, probe: Probe, lookup: Lookup[Any]) -> Answers:
         return Answers(numbers[1], numbers=numbers[0])
     values, rows = columns.distinct(term)
     if how is How.RANGE or how in GUARDS:
-        types = getattr(lookup, "types", NUMBERS)
+        types = lookup.types
         fits = np.array([type(each) in types for each in values], np.bool_)
         if how in GUARDS:
             return Answers(~fits[rows])

@@ -15,9 +15,9 @@ from collections.abc import Callable, Hashable
 from typing import Generic, TypeVar
 
 from activebroker.matching.layouts import Layout, Unsettled, settled
-from activebroker.matching.nodes import Fork, Node, Probes, below
+from activebroker.matching.nodes import Fork, Found, Node, Probes, below
 from activebroker.matching.witnesses import GUARDS, How, Path, Probe, Step, paths
-from predicate_extract import Predicate
+from predicate_extract import Field, Predicate
 from predicate_extract.backends.compiled import compiled
 
 K = TypeVar("K", bound=Hashable)
@@ -35,7 +35,7 @@ class Tree(Generic[K]):
         self._root: Node[K] = Node()
         self._predicates: dict[K, Predicate] = {}
         self._functions: dict[K, Callable[..., bool]] = {}  # made when they are first needed
-        self._shortcuts: dict[Layout, tuple[Node[K], dict[K, bool | None]]] = {}
+        self._shortcuts: dict[Layout, tuple[Node[K], Found[K]]] = {}
         self._seen: Counter[Layout] = Counter()
 
     def add(self, key: K, predicate: Predicate) -> None:
@@ -50,24 +50,25 @@ class Tree(Generic[K]):
         for path in paths(self._predicates.pop(key)):
             self._root.remove(key, _ranges_last(path))
 
-    def find(self, content: object, header: object = None) -> dict[K, bool | None]:
+    def find(self, content: object, header: object = None) -> Found[K]:
         """The predicates that are true (True) or raise (None); see `compiled` for the header."""
         root, known = self._root, None
         if type(content) is dict and len(content) <= MOST_KEYS:
             layout = tuple(content)
             root, known = self._shortcuts.get(layout) or self._meet(layout)
-        found: dict[K, bool | None] = {}
+        found: Found[K] = {}
         maybe: list[K] = []
         nodes = [root]
         for node in nodes:
-            for key in node.true:
-                found[key] = True
+            if node.true:
+                for key in node.true:
+                    found[key] = True
             if node.maybe:
                 maybe += node.maybe
             if node.probes is not None:
-                node.probes.visit(content, header, nodes, maybe)
+                node.probes.visit(content, header, found, nodes, maybe)
         if maybe:
-            self._evaluate(dict.fromkeys(maybe), content, header, found)
+            self._evaluate(maybe, content, header, found)
         if known:
             found.update(known)
         return found
@@ -76,7 +77,7 @@ class Tree(Generic[K]):
         self._shortcuts.clear()
         self._seen.clear()
 
-    def _meet(self, layout: Layout) -> tuple[Node[K], dict[K, bool | None]]:
+    def _meet(self, layout: Layout) -> tuple[Node[K], Found[K]]:
         """Where to begin for a layout that has no shortcut yet."""
         if not all(type(key) is str and len(key) <= LONGEST_KEY for key in layout):
             return self._root, {}
@@ -88,7 +89,7 @@ class Tree(Generic[K]):
         self._shortcuts[layout] = self._shortcut(layout)
         return self._shortcuts[layout]
 
-    def _shortcut(self, layout: Layout) -> tuple[Node[K], dict[K, bool | None]]:
+    def _shortcut(self, layout: Layout) -> tuple[Node[K], Found[K]]:
         """A node in place of all that a layout surely leads to, and the answers that it settles."""
         start: Node[K] = Node()
         forks: list[Fork[K]] = []
@@ -99,12 +100,13 @@ class Tree(Generic[K]):
             maybe += node.maybe
             for probe, lookup in node.probes.forks if node.probes else ():
                 try:
-                    nodes += lookup.find(settled(probe.term, layout))
+                    of_keys = probe == (How.PART, Field(()))
+                    nodes += lookup.find(layout if of_keys else settled(probe.term, layout))
                 except Unsettled:
                     forks.append((probe, lookup))
                 except Exception:  # noqa: BLE001 - whatever the filters would raise, or a doubt
                     maybe += below(lookup)
-        known: dict[K, bool | None] = {}
+        known: Found[K] = {}
         for key in dict.fromkeys(maybe):
             try:
                 if settled(self._predicates[key], layout):
@@ -116,9 +118,8 @@ class Tree(Generic[K]):
         start.probes = Probes(forks) if forks else None
         return start, known
 
-    def _evaluate(
-        self, keys: dict[K, None], content: object, header: object, found: dict[K, bool | None]
-    ) -> None:
+    def _evaluate(self, maybe: list[K], content: object, header: object, found: Found[K]) -> None:
+        keys = dict.fromkeys(maybe) if len(maybe) > 1 else maybe
         self.evaluated += len(keys)
         functions = self._functions
         for key in keys:

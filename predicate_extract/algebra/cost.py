@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from decimal import Decimal
+from typing import Any
 
 MAX_BITS = 1 << 16
 """Of an integer; Python multiplies and divides larger ones in more than linear time."""
@@ -53,14 +54,14 @@ def rounded(value: object, *digits: int) -> object:
     return round(value, *digits)  # type: ignore[call-overload]
 
 
-def integer(value: int | float | Decimal | str | bytes) -> int:
+def integer(value: Any, *base: int) -> int:
     """`int`; reading digits takes the square of their number.
 
     Raises: Undecided.
     """
     if isinstance(value, str | bytes) and len(value) > _MAX_DIGITS:
         raise Undecided("these are many digits")
-    return int(value)
+    return int(value, *base)
 
 
 def power(base: float, exponent: float) -> object:

@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import keyword
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import lru_cache
-from types import SimpleNamespace
+from itertools import islice
 from typing import Any, NoReturn, TypeGuard
 
 from predicate_extract.algebra.constants import Member
@@ -73,7 +73,9 @@ _INLINE: dict[str, tuple[str, str]] = {
     "item": ("in CONTAINERS", "{0}[{rest}]"),
     **{name: ("is str", f"{{0}}.{name}({{rest}})") for name in _TEXT_METHODS},
 }
+_RUN = {name: f"FUNCTIONS[{name!r}].run" for name in FUNCTIONS}
 _GLOBALS = {
+    "FUNCTIONS": FUNCTIONS,
     "KEYS": KEYS,
     "HASHED": KEYS - {Decimal},  # a signalling NaN has no hash
     "PLAIN": PLAIN,
@@ -82,17 +84,18 @@ _GLOBALS = {
 }
 
 
-def compiled(term: Term) -> Callable[..., Any]:
+def compiled(term: Term, skipped: int = 0) -> Callable[..., Any]:
     """A function of a content that returns what a predicate, or another term, does, and raises
     where that raises.
 
     Its optional second argument is the header: an object with the attributes `seq`, `time`,
-    `supplier`, `type`, and `types`, the names of the event's type and of its ancestors.
+    `supplier`, `type`, and `types`, the names of the event's type and of its ancestors. With
+    `skipped`, it is given not the content, but what so many steps of each field lead to.
 
     >>> compiled(Predicate.parse("content['price'] > 100"))({"price": 101})
     True
     """
-    source = Source([term])
+    source = Source([term], skipped)
     return source.function([f"return {source.value(term)}"])
 
 
@@ -118,10 +121,13 @@ class Source:
     """The source of one function over the content `c` and the header `h`.
 
     What occurs several times in `terms` is computed once, where it is sure to be known by then.
+    `skipped` is as for `compiled`.
     """
 
-    def __init__(self, terms: Iterable[Term]) -> None:
+    def __init__(self, terms: Iterable[Term], skipped: int = 0) -> None:
+        self._skipped = skipped
         self._bound: list[object] = []
+        self._names: dict[object, str] = {}  # of what is bound
         self._known: dict[Term, str] = {}
         self._variables = 0
         self._uses: Counter[Term] = Counter()
@@ -134,9 +140,21 @@ class Source:
         self._apart = set(level)  # these get functions of their own
 
     def bind(self, value: object) -> str:
-        """The name under which the function has a value."""
-        self._bound.append(value)
-        return f"k{len(self._bound) - 1}"
+        """The name under which the function has a value. Each name costs time at every call."""
+        if value is None:
+            return "None"
+        key = value if type(value) is str else id(value)
+        if key not in self._names:
+            self._names[key] = f"k{len(self._bound)}"
+            self._bound.append(value)
+        return self._names[key]
+
+    @contextmanager
+    def branch(self) -> Iterator[None]:
+        """For source that may not be run: what it computes is not known after it."""
+        sure = dict(self._known)
+        yield
+        self._known = sure
 
     def function(self, lines: Sequence[str], parameters: str = "c, h=None") -> Callable[..., Any]:
         """The function with this body."""
@@ -176,9 +194,9 @@ class Source:
             return self.bind(const.value)
         if term in self._known:
             return self._known[term]
-        return self._named(term)[0] if self._uses[term] > 1 else self._computed(term)
+        return self.named(term)[0] if self._uses[term] > 1 else self._computed(term)
 
-    def _named(self, term: Term) -> tuple[str, str]:
+    def named(self, term: Term) -> tuple[str, str]:
         """An expression for a term, and the variable that has its value after that."""
         if term in self._known:
             return self._known[term], self._known[term]
@@ -191,7 +209,7 @@ class Source:
 
     def _computed(self, term: Term) -> str:
         if term in self._apart:
-            return f"{self.bind(compiled(term))}(c, h)"
+            return f"{self.bind(compiled(term, self._skipped))}(c, h)"
         match term:
             case Const(value):
                 return self.bind(value)
@@ -200,15 +218,17 @@ class Source:
             case Predicate():
                 return f"(True if {self.truth(term)} else False)"
         assert isinstance(term, Call)
-        run = self.bind(FUNCTIONS[term.function].run)
+        run = _RUN[term.function]
         inline = _INLINE.get(term.function)
         if term.function == "isinstance" and _names_types(names := term.args[1:]):
             inline = "in PLAIN", f"type({{0}}) in {self.bind(_subclasses(names))}"
-        elif term.function == "some" and (some := _some(term.args[1:])) is not None:
-            inline = "is list", f"{self.bind(some)}({{0}})"
+        elif term.function == "some" and len(term.args) == 2 and (test := _of_item(term.args[1])):
+            inline = "is list", f"any(map({self.bind(test)}, {{0}}))"
+        elif term.function == "replace" and _shortens(term.args[1:]):
+            inline = "is str", "{0}.replace({rest})"
         if inline is None or not _fits(term):
             return f"{run}({', '.join(map(self.value, term.args))})"
-        first, name = self._named(term.args[0])
+        first, name = self.named(term.args[0])
         rest = [self.value(each) for each in term.args[1:]]
         quick = inline[1].format(name, rest=", ".join(rest))
         return f"({quick} if type({first}) {inline[0]} else {run}({', '.join([name, *rest])}))"
@@ -219,7 +239,8 @@ class Source:
         if field.path[:1] == IS.path:
             return f"({self.bind(field.path[-1])} in h.types)"
         text = "c"
-        for key, keyed in zip(field.path, field.keyed or (False,) * len(field.path), strict=True):
+        steps = zip(field.path, field.keyed or (False,) * len(field.path), strict=True)
+        for key, keyed in islice(steps, self._skipped, None):
             if keyed:
                 text += f"[{self.bind(key)}]"
             elif _is_name(key):
@@ -235,7 +256,7 @@ class Source:
         slow = self.bind(among.holds_of)
         if not all(map(is_key, among.values)):
             return f"{slow}({self.value(among.item)})"
-        first, name = self._named(among.item)
+        first, name = self.named(among.item)
         keys = self.bind(frozenset(values))
         return f"({name} in {keys} if type({first}) in HASHED else {slow}({name}))"
 
@@ -243,10 +264,8 @@ class Source:
         if not parts:
             return ""
         first = self.truth(parts[0])
-        sure = dict(self._known)  # the later parts may not be evaluated
-        text = word.join([first, *map(self.truth, parts[1:])])
-        self._known = sure
-        return f"({text})"
+        with self.branch():
+            return f"({word.join([first, *map(self.truth, parts[1:])])})"
 
 
 @lru_cache(maxsize=4096)
@@ -267,15 +286,22 @@ def _fits(call: Call) -> bool:
     return fits and all(constant(each) is not None for each in call.args[1:])
 
 
-def _some(args: tuple[Term, ...]) -> Callable[[list[object]], bool] | None:
-    """`some` as a function of the list, if its condition needs no more than an item."""
-    match args:
-        case (Const(str() as text),):
-            with suppress(PredicateFormatError, Undecided):  # then it raises for each event
-                if all(field.path[:1] == (ITEM,) for field in inner(text).fields()):
-                    test = compiled(inner(text))
-                    return lambda items: any(test(SimpleNamespace(**{ITEM: x})) for x in items)
+def _of_item(text: Term) -> Callable[[object], Any] | None:
+    """What `some` asks of an item, as a function of that; None if it needs more."""
+    if isinstance(text, Const) and isinstance(text.value, str):
+        with suppress(PredicateFormatError, Undecided):  # then it raises for each event
+            term = inner(text.value)
+            if all(field.path[:1] == (ITEM,) for field in term.fields()):
+                return compiled(term, skipped=1)
     return None
+
+
+def _shortens(args: tuple[Term, ...]) -> bool:
+    """Whether `replace` with these arguments makes no text longer."""
+    match args:
+        case (Const(str() as old), Const(str() as new)):
+            return len(new) <= len(old)
+    return False
 
 
 def _names_types(terms: tuple[Term, ...]) -> TypeGuard[tuple[Const, ...]]:

@@ -42,7 +42,7 @@ def decimal(function: str, numbers: list[Value]) -> Value:
 
     Raises: Unfaithful.
     """
-    if function == "int":
+    if function == "int" and len(numbers) == 1:
         return _whole(numbers[0])
     sides = [as_decimal(number) for number in numbers]
     match function, sides:

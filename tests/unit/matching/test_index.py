@@ -41,6 +41,9 @@ SEEDS = 40
 def eager(monkeypatch: pytest.MonkeyPatch) -> None:
     """What is done for many events and many texts is done for few."""
     monkeypatch.setattr(nodes, "HOT", 4)
+    monkeypatch.setattr(nodes, "WARM", 1)
+    monkeypatch.setattr(nodes, "WRITTEN_OUT", 3)
+    monkeypatch.setattr(runs, "FEW", 1)
     monkeypatch.setattr(tree, "COMMON", 2)
     monkeypatch.setattr(lookups, "FEW_TEXTS", 3)
 
@@ -152,6 +155,11 @@ def first_text_only(self: Any, value: Any, find: Any = lookups.Parts.find) -> An
     return find(self, value)[:1]
 
 
+def for_new_probes_only(self: Any, lookup: Any, changed: Any = nodes.Node._changed_below) -> None:
+    if not lookup.filed:
+        changed(self, lookup)
+
+
 def ends_as_they_are(self: Any, *args: Any, init: Any = runs.Run.__init__) -> None:
     init(self, *args)
     if self.ends:
@@ -171,6 +179,8 @@ PLANTED: dict[str, tuple[Any, Any, str, Any]] = {
     "all ranges are narrow": (OBJECTS, lookups, "width_class", lambda low, high: 0),
     "a range that is put off cannot raise": (OBJECTS, tree, "_ranges_last", ranges_unguarded),
     "a doubt is a no": (OBJECTS, nodes, "below", lambda lookup: ()),
+    "what is compiled stays": (OBJECTS, nodes.Node, "_changed_below", for_new_probes_only),
+    "a part is a prefix": (OBJECTS, lookups.Parts, "condition", "{value}.startswith({key})"),
     "a shortcut stays as it is": (OBJECTS, tree.Tree, "_changed", lambda self: None),
     "a key that is there settles, too": (OBJECTS, layouts._Blank, "get", dict.get),
     "the tree keeps what is removed": (OBJECTS, nodes.Node, "remove", lambda *_: None),
@@ -304,6 +314,15 @@ def test_a_value_that_no_object_has_does_not_raise(term: Term) -> None:
     first = date(1970, 1, 1) if isinstance(term, Field) else 1970
     each = Index(dict.fromkeys(range(10), Compare("==", term, Const(first))))
     assert each.select(batch)[3].rows[0] == 0
+
+
+def test_a_hot_path_of_any_length_is_compiled() -> None:
+    tests = [Truthy(Field((n,), (True,))) for n in range(30)]
+    each = Index(
+        {n: And((*tests, Compare("==", Field((30,), (True,)), Const(n)))) for n in range(3)}
+    )
+    for _ in range(50):
+        assert (each.find([1] * 31), each.find([1] * 20)) == ({1: True}, dict.fromkeys(range(3)))
 
 
 def test_a_long_text_is_searched_too() -> None:

@@ -68,6 +68,19 @@ def test_some_item(text: str, items: object) -> None:
     assert agree(Truthy(Call("some", (Field(()), Const(text)))), items)
 
 
+@pytest.mark.parametrize("text", ["0x17", "17", "g", "", 23, None, b"17"])
+def test_an_integer_of_another_base(text: Any) -> None:
+    predicate = extract(lambda content: int(content, 16) == 23).predicate
+    assert predicate.evaluate(text) is outcome(lambda: int(text, 16) == 23)
+    assert agree(predicate, text)
+
+
+@pytest.mark.parametrize("new", ["", "b", "b" * 2_000])
+def test_replacing_makes_no_text_large(new: str) -> None:
+    replaced = compiled(Call("replace", (Field(()), Const("a"), Const(new))))
+    assert outcome(lambda: replaced("a" * 1_000)) == (Undecided if new[1:] else new * 1_000)
+
+
 def test_predicates_of_one_shape_share_their_code() -> None:
     one, two = (Predicate.parse(f"content['{n}'] = 'x{n}' AND price > {n}") for n in (1, 2))
     assert compiled(one).__code__ is compiled(two).__code__
