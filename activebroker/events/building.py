@@ -79,9 +79,14 @@ def _batch(type: EventType, arrays: list[pa.Array], supplier: str) -> Batch:
     return bounded(Batch(supplier, type, columns))
 
 
+def is_bounded(batch: Batch) -> bool:
+    """Whether a batch has `MOST_BYTES` at most."""
+    return batch.nbytes <= MOST_BYTES
+
+
 def bounded(batch: Batch) -> Batch:
     """The batch. Raises `EventRefused` if it has more than `MOST_BYTES`."""
-    if batch.nbytes > MOST_BYTES:
+    if not is_bounded(batch):
         events = "An event" if len(batch) == 1 else f"{len(batch)} events"
         raise EventRefused(
             f"{events} of {batch.nbytes:,} bytes: too large, {MOST_BYTES:,} may go on their way at "

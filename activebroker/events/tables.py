@@ -9,7 +9,7 @@ from typing import Any
 import pyarrow as pa
 
 from activebroker.events.batch import Batch
-from activebroker.events.building import bounded, encode
+from activebroker.events.building import bounded, encode, is_bounded
 from activebroker.events.columns.kinds import Kind, Misfit, unpacked
 from activebroker.events.columns.piecewise import piecewise
 from activebroker.events.columns.records import Record
@@ -34,6 +34,10 @@ def from_table(
         record = type.codec
         if not isinstance(record, Record):
             raise Misfit.of("a list, since an untyped channel has no columns", rows)
+        if isinstance(rows, pa.RecordBatch) and (fitting := record.fitting(rows)):
+            whole = Unnumbered(supplier, type, fitting, rows.num_rows, first_seq, time)
+            if is_bounded(whole):
+                return [whole]
         table = _table(record, rows)
 
         def conform(part: Sequence[int]) -> Batch:

@@ -105,6 +105,11 @@ class Kind:
         """What an error message says was expected."""
         return self.signature
 
+    @property
+    def is_arrow_type(self) -> bool:
+        """Whether each value of its Arrow type fits: a column of that type needs no look."""
+        return type(self).conform is Kind.conform
+
     def field(self, name: str) -> pa.Field:
         """The Arrow field of this kind."""
         return pa.field(name, self.arrow, self.nullable, self.metadata or None)

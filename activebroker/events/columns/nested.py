@@ -37,6 +37,10 @@ class Maybe(Kind):
     def expected(self) -> str:
         return f"{self.item.expected} | None"
 
+    @property
+    def is_arrow_type(self) -> bool:
+        return self.item.is_arrow_type
+
     def test(self, v: str, bind: Bind) -> str:
         return f"({v} is None or {self.item.test(v, bind)})"
 
@@ -68,6 +72,8 @@ class Maybe(Kind):
         return values
 
     def conform(self, array: pa.Array) -> pa.Array:
+        if self.is_arrow_type and array.type == self.arrow:
+            return array
         array = unpacked(array)
         present = _present(array)
         try:

@@ -6,6 +6,7 @@ import dataclasses
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import cached_property
+from itertools import compress
 from typing import Any
 
 import pyarrow as pa
@@ -24,6 +25,11 @@ class Record:
         self.cls = cls
         self.fields = fields
         self.schema = pa.schema([kind.field(name) for name, kind in fields.items()])
+        # Tables of these schemas need no look at their values. Most say of no column "not null".
+        lenient = pa.schema([(name, kind.arrow) for name, kind in fields.items()])
+        are_arrow_types = all(kind.is_arrow_type for kind in fields.values())
+        self._schemas = (lenient, self.schema) if are_arrow_types else ()
+        self._required = [not kind.nullable for kind in fields.values()]
         described = ", ".join(f"{name}: {kind.signature}" for name, kind in fields.items())
         self.signature = f"{cls.__name__}{{{described}}}"
         self.fits = record_tester(cls, fields)
@@ -79,6 +85,15 @@ class Record:
             f"{name}={_stored(column)}" for name, column in zip(self.fields, columns, strict=True)
         )
         return f"{self.cls.__name__}({values})"
+
+    def fitting(self, table: pa.RecordBatch) -> list[pa.Array] | None:
+        """The columns of a table whose schema and counts of nulls show that it fits as it is."""
+        if table.schema not in self._schemas:
+            return None
+        columns: list[pa.Array] = table.columns
+        return (
+            None if any(each.null_count for each in compress(columns, self._required)) else columns
+        )
 
     def conform(self, columns: Mapping[str, pa.Array]) -> list[pa.Array]:
         """Bring columns from elsewhere into this record's order and types; raise `Misfit`."""

@@ -15,7 +15,9 @@ import pyarrow as pa
 import pytest
 
 from activebroker.core.errors import EventRefused
-from activebroker.events import ANY, EventType, Precision, Shape, Zone, from_table
+from activebroker.events import ANY, EventType, Precision, Shape, Zone, dump, from_table, load
+from predicate_extract import Predicate
+from predicate_extract.backends.columns import mask
 
 
 class Status(Enum):
@@ -77,6 +79,8 @@ def refused_column(values: Any, annotation: Any, arrow: pa.DataType | None = Non
     [
         pa.table(COLUMNS),
         pa.record_batch(COLUMNS),
+        pa.record_batch(COLUMNS).select(FLIGHT.schema.names),
+        pa.record_batch(COLUMNS, FLIGHT.schema),
         pa.concat_tables([pa.table(COLUMNS).slice(0, 2), pa.table(COLUMNS).slice(2)]),
         pa.table(COLUMNS).cast(
             pa.schema([("carrier", pa.large_string()), ("delay", "float32"), ("number", "int8")])
@@ -139,6 +143,34 @@ def test_a_null_where_none_is_allowed_is_named_by_row():
         pa.table({**COLUMNS, "carrier": chunks})
     )
     assert ", row 0, field 'x'" in refused_column([None, None], int)
+
+
+@pytest.mark.parametrize("nullable", [True, False])
+def test_a_batch_of_the_right_schema_is_not_taken_at_its_word(nullable):
+    schema = pa.schema([each.with_nullable(nullable or each.nullable) for each in FLIGHT.schema])
+    assert refused(pa.record_batch({**COLUMNS, "carrier": ["DL", None, "UA"]}, schema)) == (
+        ", row 1, field 'carrier': expected str, got null"
+    )
+
+
+@pytest.mark.parametrize(
+    ("annotation", "values"),
+    [(Status, ["EARLY"]), (Status | None, ["EARLY"]), (date | None, [10**8])],
+)
+def test_values_that_the_arrow_type_does_not_vouch_for_are_looked_at(annotation, values):
+    type = one(annotation)
+    assert ", row 0, field 'x'" in refused(pa.record_batch([values], type.schema), type)
+
+
+def test_what_lies_under_a_null_does_not_matter():
+    type, data = one(str | None), pa.array([b"a", b"\xff\xfe", b"c"]).buffers()[1:]
+    texts = pa.Array.from_buffers(pa.string(), 3, [pa.py_buffer(b"\x05"), *data])
+    (batch,) = from_table(type, pa.record_batch({"x": texts}), "flights", "JFK", 0, 0)
+    came = load(type, "JFK", dump(batch))
+    assert [each.x for each in came.contents()] == ["a", None, "c"]
+    assert came.nbytes == batch.nbytes
+    found = mask(Predicate.parse("x IS NOT NULL AND lower(x) != 'a'"), came.columns)
+    assert found.keep.tolist() == [False, False, True]
 
 
 def test_a_list_names_the_row():
