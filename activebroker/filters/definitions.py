@@ -15,6 +15,8 @@ from activebroker.core.errors import EventTypeError, InvalidFilter
 from activebroker.events import EventType
 from activebroker.filters.shipping import classes_in
 
+_FIXED = frozenset(("activebroker", "cloudpickle", "builtins"))  # nobody defines their classes anew
+
 
 def meant(name: str, classes: Collection[type], input_type: EventType) -> EventType:
     """The event type of a channel as a filter knows it whose code refers to these `classes`.
@@ -25,6 +27,7 @@ def meant(name: str, classes: Collection[type], input_type: EventType) -> EventT
     same = [type_ for type_ in _event_types(classes) if type_ == input_type]
     if input_type.cls not in classes:  # code that goes by name refers to what its module has now
         input_type = same[-1] if same else input_type.latest()
+    classes = [each for each in classes if str(each.__module__).partition(".")[0] not in _FIXED]
     if not classes:
         return input_type
     parts = {

@@ -61,7 +61,7 @@ def check_class(
 def check_function(name: str, function: Any) -> None:
     """Raise InvalidFilter for what cannot be called with the content for an answer."""
     _check_call(name, function, ("content",))
-    if isinstance(function, FunctionType) and set(_returns(function.__code__)) == {False}:
+    if isinstance(function, FunctionType) and _returns_nothing(function.__code__):
         raise InvalidFilter(
             f"{name} returns nothing, so that no event passes: return the condition."
         )
@@ -222,6 +222,11 @@ def _misfit(function: Any, *args: object) -> str:
     except TypeError as error:
         return str(error)
     return ""
+
+
+@functools.lru_cache(maxsize=256)  # thousands of closures may have one code
+def _returns_nothing(code: CodeType) -> bool:
+    return set(_returns(code)) == {False}
 
 
 def _returns(code: CodeType) -> Iterator[bool]:
