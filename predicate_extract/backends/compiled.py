@@ -49,19 +49,8 @@ _FEW = 4  # constants that are compared one by one
 _DEEPEST = 30  # levels of a term in one function: Python reads 200 levels of brackets at most
 _TEXT_METHODS = (
     *("lower", "upper", "casefold", "startswith", "endswith", "split", "removeprefix"),
-    *(
-        "removesuffix",
-        "strip",
-        "lstrip",
-        "rstrip",
-        "find",
-        "count",
-        "isascii",
-        "isdigit",
-        "isalpha",
-        "isupper",
-        "islower",
-    ),
+    *("removesuffix", "strip", "lstrip", "rstrip", "find", "count"),
+    *("isascii", "isdigit", "isalpha", "isupper", "islower"),
 )
 # Where the first argument has one of these types, the function does what this expression does.
 _INLINE: dict[str, tuple[str, str]] = {
@@ -73,6 +62,10 @@ _INLINE: dict[str, tuple[str, str]] = {
     "item": ("in CONTAINERS", "{0}[{rest}]"),
     **{name: ("is str", f"{{0}}.{name}({{rest}})") for name in _TEXT_METHODS},
 }
+_OF_TEXT = frozenset((*_TEXT_METHODS, "contains", "len"))  # whose expressions fit bytes, too
+_MAKE_TEXT = frozenset(
+    ("str", "lower", "upper", "casefold", "strip", "lstrip", "rstrip", "replace")
+)
 _RUN = {name: f"FUNCTIONS[{name!r}].run" for name in FUNCTIONS}
 _GLOBALS = {
     "FUNCTIONS": FUNCTIONS,
@@ -228,6 +221,9 @@ class Source:
             inline = "is str", "{0}.replace({rest})"
         if inline is None or not _fits(term):
             return f"{run}({', '.join(map(self.value, term.args))})"
+        if term.function in _OF_TEXT and _is_text(term.args[0]):
+            text, *rest = map(self.value, term.args)
+            return f"({inline[1].format(text, rest=', '.join(rest))})"
         first, name = self.named(term.args[0])
         rest = [self.value(each) for each in term.args[1:]]
         quick = inline[1].format(name, rest=", ".join(rest))
@@ -294,6 +290,11 @@ def _of_item(text: Term) -> Callable[[object], Any] | None:
             if all(field.path[:1] == (ITEM,) for field in term.fields()):
                 return compiled(term, skipped=1)
     return None
+
+
+def _is_text(term: Term) -> bool:
+    """Whether each value of a term is a `str` or `bytes`, and of no subclass."""
+    return isinstance(term, Call) and term.function in _MAKE_TEXT
 
 
 def _shortens(args: tuple[Term, ...]) -> bool:
