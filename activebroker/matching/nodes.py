@@ -113,7 +113,7 @@ class Probes(Generic[K]):
             lines = list(self._lines(source, DEEPEST))
             self.visit = source.function(lines, "c, h, found, nodes, maybe")
         if self._asked is None:
-            self._asked = [(_function(probe.term), lookup) for probe, lookup in self.forks]
+            self._asked = [(function_of(probe.term), lookup) for probe, lookup in self.forks]
         for function, lookup in self._asked:
             try:
                 nodes += lookup.find(function(content, header))
@@ -188,4 +188,4 @@ def below(lookup: Lookup[Node[K]]) -> list[K]:
     return keys
 
 
-_function: Callable[[Term], Callable[..., Any]] = lru_cache(maxsize=1 << 14)(compiled)
+function_of: Callable[[Term], Callable[..., Any]] = lru_cache(maxsize=1 << 14)(compiled)

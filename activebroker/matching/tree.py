@@ -15,10 +15,9 @@ from collections.abc import Callable, Hashable
 from typing import Generic, TypeVar
 
 from activebroker.matching.layouts import Layout, Unsettled, settled
-from activebroker.matching.nodes import Fork, Found, Node, Probes, below
+from activebroker.matching.nodes import Fork, Found, Node, Probes, below, function_of
 from activebroker.matching.witnesses import GUARDS, How, Path, Probe, Step, paths
 from predicate_extract import Field, Predicate
-from predicate_extract.backends.compiled import compiled
 
 K = TypeVar("K", bound=Hashable)
 
@@ -122,14 +121,17 @@ class Tree(Generic[K]):
         keys = dict.fromkeys(maybe) if len(maybe) > 1 else maybe
         self.evaluated += len(keys)
         functions = self._functions
+        answers: dict[object, bool | None] = {}  # equal predicates have one function
         for key in keys:
-            if key not in functions:
-                functions[key] = compiled(self._predicates[key])
-            try:
-                if functions[key](content, header):
-                    found[key] = True
-            except Exception:  # noqa: BLE001 - whatever the filter would raise
-                found[key] = None
+            if (function := functions.get(key)) is None:
+                function = functions[key] = function_of(self._predicates[key])
+            if function not in answers:
+                try:
+                    answers[function] = function(content, header)
+                except Exception:  # noqa: BLE001 - whatever the filter would raise
+                    answers[function] = None
+            if (answer := answers[function]) is not False:
+                found[key] = answer
 
 
 def _ranges_last(path: Path) -> Path:

@@ -250,6 +250,19 @@ def test_look_ups_decide_whatever_the_order_of_the_fields(range_first: bool) -> 
     assert each.tree.evaluated == 0
 
 
+def test_equal_predicates_are_evaluated_once() -> None:
+    reads = []
+
+    class Counting:
+        def __getattr__(self, name: str) -> int:
+            reads.append(name)
+            return 5
+
+    each = Index({number: Predicate.parse("a != 1") for number in range(100)})
+    assert each.find(Counting()) == dict.fromkeys(range(100), True)
+    assert reads == ["a"]
+
+
 def test_a_wide_range_does_not_lengthen_the_search_among_narrow_ones() -> None:
     lows = np.arange(1000.0)
     slots = np.array([np.arange(1001), [-1e9, *lows], [1e9, *(lows + 0.5)]])
