@@ -85,7 +85,7 @@ class Calling:
         """Call the callback for the events of a batch; return whether the stream has ended."""
         queue, callback, timeout = self._queue, self._callback, self._timeout()
         for event in queue.rows:
-            if inspect.isawaitable(result := callback(event)):
+            if (result := callback(event)) is not None and inspect.isawaitable(result):
                 raise unawaited(callback, result)
         if queue.fetch():
             self._attend()  # after other tasks of this thread
