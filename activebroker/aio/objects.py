@@ -123,7 +123,7 @@ class Subscription(ClosingWrapper[blocking.Subscription]):
     async def _call_back(self, callback: Callable[[Event], object]) -> None:
         try:
             async for event in self:
-                if inspect.isawaitable(result := callback(event)):
+                if (result := callback(event)) is not None and inspect.isawaitable(result):
                     await result
         except Exception:
             log.exception("the callback on channel %r gets no more events", self.channel)

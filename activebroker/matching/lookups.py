@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from bisect import bisect_left, bisect_right, insort
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Generic, TypeVar
 
 from ahocorasick_rs import AhoCorasick
@@ -42,7 +42,7 @@ class Lookup(Generic[V]):
         """The keys under which a step with these keys is filed."""
         return keys
 
-    def entries(self) -> Iterable[tuple[Any, V]]:
+    def entries(self) -> Collection[tuple[Any, V]]:
         """What is filed, each with the key for its `condition`."""
         return self.filed.items()
 
@@ -201,7 +201,7 @@ class Hull(Lookup[V]):
         self._low, self._high = min(self._low, low), max(self._high, high)
         return YES
 
-    def entries(self) -> Iterable[tuple[Range, V]]:
+    def entries(self) -> Collection[tuple[Range, V]]:
         return [((self._low, self._high), self.filed[True])]
 
     def find(self, value: Any) -> Sequence[V]:

@@ -17,7 +17,7 @@ FEW = 2  # predicates that a node has without branching
 HOT = 200  # visits, after which the probes of a node are compiled into one function
 WARM = 10  # visits, after which they become part of the function of the node above
 WRITTEN_OUT = 8  # keys of a probe that such a function asks for one by one
-DEEPEST = 8  # nodes above each other in one function
+ROOM, DEEPEST = 128, 8  # for the nodes below, in one function: keys, and levels
 
 
 class Node(Generic[K]):
@@ -109,9 +109,7 @@ class Probes(Generic[K]):
     ) -> None:
         self.visits += 1
         if self.visits == HOT:
-            source = Source(self._terms(DEEPEST))
-            lines = list(self._lines(source, DEEPEST))
-            self.visit = source.function(lines, "c, h, found, nodes, maybe")
+            self.visit = _Writer(self).function
         if self._asked is None:
             self._asked = [(function_of(probe.term), lookup) for probe, lookup in self.forks]
         for function, lookup in self._asked:
@@ -120,56 +118,76 @@ class Probes(Generic[K]):
             except Exception:  # noqa: BLE001 - whatever the filters would raise, or a doubt
                 maybe += below(lookup)
 
-    def _terms(self, depth: int) -> Iterator[Term]:
-        """Those in `_lines`."""
-        for probe, lookup in self.forks:
-            yield probe.term
-            for node in lookup.filed.values() if len(lookup.filed) <= WRITTEN_OUT else ():
-                if node.probes is not None and depth and node.probes.visits >= WARM:
-                    yield from node.probes._terms(depth - 1)
 
-    def _lines(self, source: Source, depth: int) -> Iterator[str]:
-        """`_one_by_one` as source, which computes each subterm once. If that has raised, its
-        variable is unbound, and raises again."""
-        for probe, lookup in self.forks:
+class _Writer(Generic[K]):
+    """Writes `Probes._one_by_one` as a function, for a hot node and for warm ones below it.
+
+    Each subterm is computed once. If that has raised, its variable is unbound, and raises again.
+    """
+
+    def __init__(self, top: Probes[K]) -> None:
+        self._region = _region(top)
+        self._source = Source(probe.term for each in self._region for probe, _ in each.forks)
+        lines = list(self._probes(top))
+        self.function: Visit[K] = self._source.function(lines, "c, h, found, nodes, maybe")
+
+    def _probes(self, probes: Probes[K]) -> Iterator[str]:
+        bind = self._source.bind
+        for probe, lookup in probes.forks:
             yield "try:"
-            yield from _indented(_asking(source, probe, lookup, depth))
-            yield f"except Exception: maybe += {source.bind(below)}({source.bind(lookup)})"
+            yield from _indented(self._probe(probe, lookup))
+            yield f"except Exception: maybe += {bind(below)}({bind(lookup)})"
+
+    def _probe(self, probe: Probe, lookup: Lookup[Node[K]]) -> Iterator[str]:
+        source, bind = self._source, self._source.bind
+        if probe.how is How.TEST:
+            assert isinstance(probe.term, Predicate)
+            yield f"if {source.truth(probe.term)}:"
+            yield from _indented(self._node(lookup.filed[True]))
+            return
+        first, value = source.named(probe.term)
+        looking_up = f"nodes += {bind(lookup)}.find({value})"
+        yield f"if type({first}) not in {bind(lookup.types)}: {looking_up}"
+        if written_out := _written_out(lookup):
+            yield "else:"
+            for key, node in written_out:
+                yield f" if {lookup.condition.format(value=value, key=bind(key))}:"
+                yield from _indented(_indented(self._node(node)))
+        elif probe.how is How.EQUAL:
+            filed = bind(lookup.filed)
+            yield f"elif {value} in {filed}: nodes.append({filed}[{value}])"
+        else:
+            yield f"else: {looking_up}"
+
+    def _node(self, node: Node[K]) -> Iterator[str]:
+        bind = self._source.bind
+        if node.probes is None or node.probes not in self._region:
+            yield f"nodes.append({bind(node)})"
+            return
+        if node.true:
+            yield f"for key in {bind(node.true)}: found[key] = True"
+        if node.maybe:
+            yield f"maybe += {bind(node.maybe)}"
+        with self._source.branch():
+            yield from self._probes(node.probes)
 
 
-def _asking(source: Source, probe: Probe, lookup: Lookup[Node[K]], depth: int) -> Iterator[str]:
-    """The source of one probe."""
-    if probe.how is How.TEST:
-        assert isinstance(probe.term, Predicate)
-        yield f"if {source.truth(probe.term)}:"
-        yield from _indented(_entering(source, lookup.filed[True], depth))
-        return
-    first, value = source.named(probe.term)
-    looking_up = f"nodes += {source.bind(lookup)}.find({value})"
-    yield f"if type({first}) not in {source.bind(lookup.types)}: {looking_up}"
-    if len(lookup.filed) <= WRITTEN_OUT:
-        yield "else:"
-        for key, node in lookup.entries():
-            yield f" if {lookup.condition.format(value=value, key=source.bind(key))}:"
-            yield from _indented(_indented(_entering(source, node, depth)))
-    elif probe.how is How.EQUAL:
-        filed = source.bind(lookup.filed)
-        yield f"elif {value} in {filed}: nodes.append({filed}[{value}])"
-    else:
-        yield f"else: {looking_up}"
+def _region(top: Probes[K]) -> dict[Probes[K], int]:
+    """The probes that go into one function, each with its level; the upper ones first."""
+    region, room = [(top, 0)], ROOM
+    for probes, level in region:
+        reached = (node.probes for _, lookup in probes.forks for _, node in _written_out(lookup))
+        for each in reached if level < DEEPEST else ():
+            if each is not None and each.visits >= WARM:
+                keys = sum(len(_written_out(lookup)) or 1 for _, lookup in each.forks)
+                if keys <= room:
+                    region.append((each, level + 1))
+                    room -= keys
+    return dict(region)
 
 
-def _entering(source: Source, node: Node[K], depth: int) -> Iterator[str]:
-    """The source for an event that comes to a node."""
-    if node.probes is None or not depth or node.probes.visits < WARM:
-        yield f"nodes.append({source.bind(node)})"
-        return
-    if node.true:
-        yield f"for key in {source.bind(node)}.true: found[key] = True"
-    if node.maybe:
-        yield f"maybe += {source.bind(node)}.maybe"
-    with source.branch():
-        yield from node.probes._lines(source, depth - 1)
+def _written_out(lookup: Lookup[Node[K]]) -> Collection[tuple[Any, Node[K]]]:
+    return lookup.entries() if len(lookup.filed) <= WRITTEN_OUT else ()
 
 
 def _indented(lines: Iterator[str]) -> Iterator[str]:

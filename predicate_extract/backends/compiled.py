@@ -134,8 +134,6 @@ class Source:
 
     def bind(self, value: object) -> str:
         """The name under which the function has a value. Each name costs time at every call."""
-        if value is None:
-            return "None"
         key = value if type(value) is str else id(value)
         if key not in self._names:
             self._names[key] = f"k{len(self._bound)}"
@@ -184,7 +182,7 @@ class Source:
     def value(self, term: Term) -> str:
         """An expression for the value of a term."""
         if (const := constant(term)) is not None:
-            return self.bind(const.value)
+            return "None" if const.value is None else self.bind(const.value)
         if term in self._known:
             return self._known[term]
         return self.named(term)[0] if self._uses[term] > 1 else self._computed(term)
@@ -215,8 +213,8 @@ class Source:
         inline = _INLINE.get(term.function)
         if term.function == "isinstance" and _names_types(names := term.args[1:]):
             inline = "in PLAIN", f"type({{0}}) in {self.bind(_subclasses(names))}"
-        elif term.function == "some" and len(term.args) == 2 and (test := _of_item(term.args[1])):
-            inline = "is list", f"any(map({self.bind(test)}, {{0}}))"
+        elif term.function == "some" and len(term.args) == 2 and (some := _some(term.args[1])):
+            inline = "is list", f"{self.bind(some)}({{0}})"
         elif term.function == "replace" and _shortens(term.args[1:]):
             inline = "is str", "{0}.replace({rest})"
         if inline is None or not _fits(term):
@@ -282,13 +280,15 @@ def _fits(call: Call) -> bool:
     return fits and all(constant(each) is not None for each in call.args[1:])
 
 
-def _of_item(text: Term) -> Callable[[object], Any] | None:
-    """What `some` asks of an item, as a function of that; None if it needs more."""
+def _some(text: Term) -> Callable[[list[object]], bool] | None:
+    """`some` as a function of the list, if its condition needs no more than an item."""
     if isinstance(text, Const) and isinstance(text.value, str):
         with suppress(PredicateFormatError, Undecided):  # then it raises for each event
             term = inner(text.value)
             if all(field.path[:1] == (ITEM,) for field in term.fields()):
-                return compiled(term, skipped=1)
+                test = compiled(term, skipped=1)
+                # Not `map`, which would take a StopIteration of the test for the end of the list.
+                return lambda items: any(test(item) for item in items)
     return None
 
 

@@ -91,9 +91,8 @@ class Record:
         if table.schema not in self._schemas:
             return None
         columns: list[pa.Array] = table.columns
-        return (
-            None if any(each.null_count for each in compress(columns, self._required)) else columns
-        )
+        lacking = any(each.null_count for each in compress(columns, self._required))
+        return None if lacking else columns
 
     def conform(self, columns: Mapping[str, pa.Array]) -> list[pa.Array]:
         """Bring columns from elsewhere into this record's order and types; raise `Misfit`."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 import tracemalloc
 from collections.abc import Callable, Iterator
 from datetime import date
+from functools import partial
+from itertools import product
 from random import Random
 from typing import Any
 
@@ -336,6 +338,20 @@ def test_a_hot_path_of_any_length_is_compiled() -> None:
     )
     for _ in range(50):
         assert (each.find([1] * 31), each.find([1] * 20)) == ({1: True}, dict.fromkeys(range(3)))
+
+
+def test_a_function_does_not_grow_with_the_tree_below_it() -> None:
+    fields = [Field((n,), (True,)) for n in range(6)]
+    contents = list(product(range(3), repeat=len(fields)))
+    each = Index(
+        {c: And(tuple(map(partial(Compare, "=="), fields, map(Const, c)))) for c in contents}
+    )
+    for gone in contents[:3]:  # the root is compiled anew, above more and more warm nodes
+        assert all(each.find(content) == {content: True} for content in contents[3:])
+        each.remove(gone)
+    for content in contents:
+        each.find(content)
+    assert len(each.tree._root.probes.visit.__closure__) < 2 * nodes.ROOM
 
 
 def test_a_long_text_is_searched_too() -> None:

@@ -68,6 +68,20 @@ def test_some_item(text: str, items: object) -> None:
     assert agree(Truthy(Call("some", (Field(()), Const(text)))), items)
 
 
+def test_an_item_that_raises_stop_iteration_does_not_end_the_list() -> None:
+    class Spent:
+        @property
+        def s(self) -> int:
+            raise StopIteration
+
+    assert agree(Truthy(Call("some", (Field(()), Const("item.s = 1")))), [Spent()])
+
+
+@pytest.mark.parametrize("function", ["item", "contains", "startswith"])
+def test_none_in_the_place_of_a_container(function: str) -> None:
+    assert compiled(Or((Truthy(Field(())), Truthy(Call(function, (Const(None), Const("a")))))))(1)
+
+
 @pytest.mark.parametrize("text", ["0x17", "17", "g", "", 23, None, b"17"])
 def test_an_integer_of_another_base(text: Any) -> None:
     predicate = extract(lambda content: int(content, 16) == 23).predicate
