@@ -36,6 +36,7 @@ FAULT = "fault"
 """The kind of the reason that tells of a fault in the analysis, not of something in the filter."""
 
 _BEFORE = "derive a condition first, and this filter from its channel"
+_CAUGHT = "after an exception is caught it may change something, or forward more than the event"
 
 ROOM = 10_000
 """Nested calls: an item of a loop, or an `elif`, takes a dozen."""
@@ -251,6 +252,8 @@ def _extract_filter(
     )
     ignored = (Reason(line, cls.__qualname__, "every-event", why, _BEFORE),) if why else ()
     found = replace(found, reasons=(*found.reasons, *hooks, *ignored))
+    if found.catches and not found.reasons and (stateful() or not text.as_it_is):
+        found = replace(found, reasons=(Reason(line, cls.__qualname__, "catches", _CAUGHT),))
     return _result(cls.__qualname__, found, stateful, text)
 
 
@@ -276,8 +279,8 @@ def _result(name: str, found: Found, stateful: Callable[[], bool], text: _Text) 
         predicate=widened(found.predicate) if reasons else found.predicate,
         exact=not reasons,
         raises=not reasons and not found.catches,
-        # Where it is exact it does nothing but forward, unless it handles what is raised.
-        stateful=(bool(reasons) or found.handles) and stateful(),
+        # Where it is exact it does nothing but forward, unless it catches what is raised.
+        stateful=(bool(reasons) or found.catches) and stateful(),
         reasons=reasons,
         fields=text.uses,
         source=source.text if source else None,

@@ -102,7 +102,7 @@ def pack_each(
             members[number],
             predicate=its.predicate.to_json(),
             exact=its.exact and input_type is not ANY,
-            only_looks=its.exact or spec.cls is FunctionFilter,
+            only_looks=its.raises or spec.cls is FunctionFilter,
         )
     few = len(found) <= MOST_UNITED
     together = Extraction(

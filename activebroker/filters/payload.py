@@ -302,7 +302,7 @@ def pack(
         predicate=extraction.predicate.to_json(),
         # On an untyped channel the objects' own methods decide what a comparison means.
         exact=extraction.exact and input_type is not ANY and spec.output is None and not commits,
-        only_looks=(extraction.exact or spec.cls is FunctionFilter) and spec.output is None,
+        only_looks=(extraction.raises or spec.cls is FunctionFilter) and spec.output is None,
         reads=_reads(extraction, input_type) if spec.output is None and not keyed else None,
         in_step=in_step and not (keyed or commits),
         outputs=outputs,

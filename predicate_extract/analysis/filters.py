@@ -39,13 +39,11 @@ _HEADER = {"seq": "integer", "time": "integer", "supplier": "str", "type": "str"
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """The condition, and why it is not exact; `catches`: what raises there may be caught;
-    `handles`: by code that may do anything."""
+    """The condition, and why it is not exact; `catches`: what raises there may be caught."""
 
     predicate: Predicate
     reasons: tuple[Reason, ...]
     catches: bool = False
-    handles: bool = False
 
 
 class Analysis(Statements):
@@ -123,7 +121,7 @@ class Analysis(Statements):
         text = code.name if code is not None else ""
         predicate, reasons = predicate_of(tree, Reason(line, text, "too-large", _TOO_LARGE))
         whole, notes = inverted(settle(predicate)), self.notes
-        return Found(whole, (*notes.reasons, *reasons), notes.catches, notes.handles)
+        return Found(whole, (*notes.reasons, *reasons), notes.catches)
 
     # -- the filter ----------------------------------------------------------------------------
 

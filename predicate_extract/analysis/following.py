@@ -141,14 +141,13 @@ class GotAll:
 
 @dataclass(slots=True)
 class Notes:
-    """What an analysis collects on its way. `catches`: what raises may be caught again;
-    `handles`: by code that is not followed. `in_round`: an item of a list is being followed."""
+    """What an analysis collects on its way. `catches`: what raises may be caught again, and what
+    runs then is not followed. `in_round`: an item of a list is being followed."""
 
     reasons: dict[Reason, None] = field(default_factory=dict)
     steps: int = 0
     unknowns: int = 0
     catches: bool = False
-    handles: bool = False
     in_round: bool = False
 
 

@@ -141,8 +141,8 @@ class Statements(Calls):
                 return self._for(target, source, body, orelse, frame, state)
             case ast.While(test, body, orelse):
                 return self._while(test, body, orelse, node, frame, state, 0)
-            case ast.Try(body, handlers, orelse, final):
-                return self._try(body, handlers, orelse, final, frame, state)
+            case ast.Try(body, _, orelse, final):
+                return self._try(body, orelse, final, frame, state)
             case ast.With(items, body):
                 return self._with(items, body, frame, state)
             case ast.Match(subject, cases):
@@ -325,14 +325,12 @@ class Statements(Calls):
     def _try(
         self,
         body: Sequence[ast.stmt],
-        handlers: Sequence[ast.ExceptHandler],
         orelse: Sequence[ast.stmt],
         final: Sequence[ast.stmt],
         frame: Frame,
         state: State,
     ) -> Tree[Point]:
         self.notes.catches = True
-        self.notes.handles |= bool(handlers)
         tree = self.block([*body, *orelse], frame, state)
         if not final:
             return tree

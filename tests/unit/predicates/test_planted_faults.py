@@ -45,11 +45,11 @@ def flip_ordering(part):
     return NEGATION(part)
 
 
-def without_final(self, body, handlers, orelse, final, frame, state):
-    return TRY(self, body, handlers, orelse, [], frame, state)
+def without_final(self, body, orelse, final, frame, state):
+    return TRY(self, body, orelse, [], frame, state)
 
 
-def final_on_the_way_through(self, body, handlers, orelse, final, frame, state):
+def final_on_the_way_through(self, body, orelse, final, frame, state):
     return self.block([*body, *orelse, *final], frame, state)
 
 
@@ -170,15 +170,15 @@ FOUND_BY: dict[str, int | str] = {
     "state is taken for a constant": 562,
     "collections never change": 562,
     "names are bound once": 852,
-    "forwarding twice is forwarding": 9,
+    "forwarding twice is forwarding": 44,
     "a parent forwards everything": 3,
     "a return ends all functions": 42,
-    "finally is forgotten": 26,
+    "finally is forgotten": 46,
     "finally runs only on the way through": 26,
     "a loop runs once": "weblogs_json.from_agent",
     "what is unknown is false": 6,
     "a default value is None": "iot_plant.wildcard",
-    "calls have no effects": 9,
+    "calls have no effects": 8,
     "contents with a schema raise nothing": OnColumns(20),
     "NOT of what raises is true": OnColumns(4),
     "what a later part raises is false": OnColumns(11),
@@ -186,7 +186,7 @@ FOUND_BY: dict[str, int | str] = {
     "a round of a loop changes nothing": OfLibrary(38),
     "a helper only reads a list": OfLibrary(641),
     "numpy compares as Python does": OfLibrary(929),
-    "numpy answers with a bool": OfLibrary(401),
+    "numpy answers with a bool": OfLibrary(1087),
     "a look-up raises nothing": OfLibrary(20),
     "adding makes a new list": OfLibrary(442),
     "what a decorator wraps is not looked into": """
