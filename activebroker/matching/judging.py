@@ -10,6 +10,7 @@ from typing import Any
 
 import numpy as np
 import numpy.typing as npt
+import pyarrow as pa
 
 from activebroker.events import ANY, Batch
 from activebroker.events.small_batch import SmallBatch
@@ -112,6 +113,14 @@ class Columns:
         if not isinstance(term, Field) or _reads_origin(term):
             return None
         return numbers_of(self._batch.columns, term)
+
+    def texts(self, term: Term) -> pa.StringArray | None:
+        """The column of a field that is a text or None in every row. Raises Unfaithful."""
+        if not isinstance(term, Field) or _reads_origin(term):
+            return None
+        column = column_of(self._batch.columns, term)
+        plain = column.family == "str" and column.reached is None
+        return column.array if plain and pa.types.is_string(column.array.type) else None
 
     def distinct(self, term: Term) -> tuple[list[Any], npt.NDArray[np.int64]]:
         """Values of a term, UNREACHABLE where it raises, and the place of each row's among them.

@@ -3,7 +3,7 @@
 They are sorted by their codes, so the slots that agree in the first codes are a *group* of
 neighbours, and each further code narrows a row's group. The last groups are divided into *blocks*
 by the width of their first range, and a block is sorted by the lower end of that range. With the
-highest upper end so far, two binary searches give the span in which a value's ranges are.
+highest upper end so far, two binary searches in a block give the span of a value's ranges.
 """
 
 from __future__ import annotations
@@ -81,11 +81,11 @@ class Run:
             keys, starts, group = _grouped(group << 32 | codes.astype(np.int64))
             self._levels.append((np.append(keys, np.iinfo(np.int64).max), starts))
         if ranged:
-            keys, _, block = _grouped(group << 32 | order[coded][by].astype(np.int64) - BELOW)
+            keys, self._starts, block = _grouped(
+                group << 32 | order[coded][by].astype(np.int64) - BELOW
+            )
             self._blocks = np.searchsorted(keys >> 32, np.arange(group[-1] + 2))  # by group
-            self._bits = np.uint64(len(keys).bit_length())
-            self._lows = self._keys(block, self.ends[0][0])
-            self._highs = np.maximum.accumulate(self._keys(block, self.ends[0][1]))
+            self._highest = _highest_so_far(block, self.ends[0][1])
 
     def search(self, answers: Sequence[Answers], count: int) -> Iterator[Spans]:
         """The slots that each of `count` rows may match."""
@@ -118,18 +118,26 @@ class Run:
             return
         firsts = self._blocks.take(group)
         rows, blocks = _spread(rows, firsts, self._blocks.take(group + 1) - firsts)
-        points = self._keys(blocks, numbers[0][rows])
-        by = np.argsort(points)  # searches that follow each other then read the same memory
-        firsts = np.searchsorted(self._highs, points := points[by])
-        counts = np.maximum(np.searchsorted(self._lows, points, "right") - firsts, 0)
-        yield Spans(self, rows[by], firsts, counts, True, numbers)
+        values, firsts = numbers[0].take(rows), self._starts.take(blocks)
+        last = self._starts.take(blocks + 1) - 1
+        firsts = _skipped(np.less, self._highest, values, firsts, last)
+        ends = _skipped(np.less_equal, self.ends[0][0], values, firsts, last)
+        yield Spans(self, rows, firsts, ends - firsts, True, numbers)
 
-    def _keys(self, blocks: Ints, numbers: Floats) -> npt.NDArray[np.uint64]:
-        """Integers in the order of (block, number); numbers that are very near may get the same."""
-        bits = (numbers + 0.0).view(np.int64)  # without -0.0
-        ordered = (bits ^ (bits >> 63 | np.iinfo(np.int64).min)).view(np.uint64)
-        keys: Any = blocks.astype(np.uint64) << np.uint64(64) - self._bits | ordered >> self._bits
-        return keys  # type: ignore[no-any-return]
+
+def _skipped(before: np.ufunc, items: Floats, values: Floats, firsts: Ints, last: Ints) -> Ints:
+    """For each value, the first place from `firsts` to `last` whose item is not `before` it; else
+    the place after those. All binary searches take their steps together, without a branch."""
+    at = firsts.copy()
+    for power in reversed(range(int((last - firsts).max(initial=0) + 1).bit_length())):
+        at += before(items.take(np.minimum(at + ((1 << power) - 1), last)), values) << power
+    return np.minimum(at, last + 1)
+
+
+def _highest_so_far(blocks: Ints, numbers: Floats) -> Floats:
+    """The running maximum, begun anew in each block."""
+    values, ranks = np.unique(numbers, return_inverse=True)
+    return values.take(np.maximum.accumulate(blocks << 32 | ranks) & 0xFFFFFFFF)
 
 
 def _search(keys: Ints, wanted: Ints) -> Ints:

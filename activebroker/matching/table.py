@@ -18,6 +18,7 @@ import numpy as np
 from activebroker.matching.judging import Columns
 from activebroker.matching.lookups import LOOKUPS, Lookup
 from activebroker.matching.runs import Answers, Ints, Run, Spans
+from activebroker.matching.texts import MOST_WORDS, Texts
 from activebroker.matching.witnesses import GUARDS, How, Path, Probe, Step, paths
 from predicate_extract import Const, Predicate, Term
 from predicate_extract.backends.compiled import KEYS
@@ -100,6 +101,7 @@ class Shape:
         self._ranges = [at for at, probe in enumerate(probes) if probe.how is How.RANGE]
         self._new = array("d")  # slots, one after the other
         self._runs: list[Run] = []
+        self._texts: dict[int, Texts | None] = {}  # by the place of the probe
         self._rows = 0  # matched since the last change
 
     def add(self, number: int, steps: tuple[Step, ...]) -> None:
@@ -117,9 +119,7 @@ class Shape:
         if len(self.members) <= FEW or not (self._coded or self._ranges):
             return None
         try:
-            answers = [
-                _answers(columns, *each) for each in zip(self._probes, self._lookups, strict=True)
-            ]
+            answers = [self._answers(columns, at) for at in range(len(self._probes))]
         except Unfaithful:
             return None
         self._sort(columns.rows)
@@ -129,6 +129,19 @@ class Shape:
         if sum(each.pairs for each in found) > len(self.members) * (PAIRS + columns.rows // ROWS):
             return None
         return ((each.expand(), each.passed and self._decides) for each in found)
+
+    def _answers(self, columns: Columns, at: int) -> Answers:
+        """What a probe finds for each row. Raises Unfaithful."""
+        probe, lookup = self._probes[at], self._lookups[at]
+        if probe.how is How.EQUAL and (column := columns.texts(probe.term)) is not None:
+            texts = self._texts.get(at)
+            if texts is None or texts.size != len(lookup.filed):
+                # Made anew once the rows since the last change have cost what that does.
+                due = not self._new and self._rows > len(lookup.filed)
+                texts = self._texts[at] = Texts(lookup.filed) if due else None
+            if texts is not None and texts.width <= MOST_WORDS:
+                return Answers(None, codes=texts.find(column))
+        return _answers(columns, probe, lookup)
 
     def _sort(self, rows: int) -> None:
         """Make a run of the new slots and of the runs that are not much longer. Once the search in

@@ -194,7 +194,7 @@ def _witness(condition: Predicate) -> Step | None:
             how, folded = _TEXTS[function], constant(given)
             value: object = None if folded is None else folded.value
             texts = value if type(value) is tuple and how is not How.PART else (value,)
-            if texts and all(type(each) is str and each and _is_utf8(each) for each in texts):
+            if texts and all(type(each) is str and each and is_utf8(each) for each in texts):
                 return Probe(how, term), tuple(dict.fromkeys(texts))
     return None
 
@@ -241,5 +241,5 @@ def _guards(condition: Predicate) -> Iterator[Probe | None]:
             yield None
 
 
-def _is_utf8(text: str) -> bool:
+def is_utf8(text: str) -> bool:
     return text.isascii() or not any("\ud800" <= each <= "\udfff" for each in text)

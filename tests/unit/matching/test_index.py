@@ -165,7 +165,7 @@ def for_new_probes_only(self: Any, lookup: Any, changed: Any = nodes.Node._chang
 def ends_as_they_are(self: Any, *args: Any, init: Any = runs.Run.__init__) -> None:
     init(self, *args)
     if self.ends:
-        self._highs = self._lows
+        self._highest = self.ends[0][0]
 
 
 OBJECTS, COLUMNS = wrong_on_objects, wrong_on_columns
