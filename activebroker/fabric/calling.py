@@ -84,15 +84,15 @@ class Calling:
     def _call(self) -> bool:
         """Call the callback for the events of a batch; return whether the stream has ended."""
         queue, callback, timeout = self._queue, self._callback, self._timeout()
+        # Events are built just before their calls. If those of all subscriptions waited as objects,
+        # they would grow old together, and the garbage collector would take half of the time.
+        queue.fetch()
         for event in queue.rows:
             if (result := callback(event)) is not None and inspect.isawaitable(result):
                 raise unawaited(callback, result)
-        if queue.fetch():
-            self._attend()  # after other tasks of this thread
-            return False
         if timeout is None and queue.idle:
             return False
         if not queue.wait(timeout):
             return True
-        self._attend()
+        self._attend()  # after other tasks of this thread
         return False

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
+from operator import length_hint
 
 import pytest
 from trading_for_tests import PATIENCE, Trade, prices, trades
@@ -12,6 +13,7 @@ from trading_for_tests import PATIENCE, Trade, prices, trades
 import activebroker as ab
 from activebroker.core.errors import DeadlineExceeded
 from activebroker.events import Event
+from activebroker.runtime.pool import THREADS
 
 
 @pytest.fixture
@@ -103,6 +105,21 @@ def test_a_callback_sees_every_event_in_another_thread(channel: ab.Channel) -> N
     assert [price for price, _ in seen] == [1, 2, 3]
     (thread,) = {thread for _, thread in seen}
     assert thread != threading.get_ident()
+
+
+def test_events_are_built_for_one_callback_of_a_thread_at_a_time(channel: ab.Channel) -> None:
+    alive: list[int] = []
+
+    def see(event: Event) -> None:
+        if event.seq == 0:
+            alive.append(sum(bool(length_hint(each._queue.rows)) for each in subscriptions))
+
+    subscriptions = [channel.subscribe(see) for _ in range(10 * THREADS)]
+    channel.supplier("NYSE").publish_batch(trades(1, 2, 3))
+    channel.close()
+    for each in subscriptions:
+        each.join(PATIENCE)
+    assert len(alive) == len(subscriptions) and max(alive) <= 2 * THREADS
 
 
 def test_joining_has_a_deadline(channel: ab.Channel) -> None:
