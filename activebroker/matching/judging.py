@@ -36,17 +36,17 @@ class Header:
 
 
 class Objects:
-    """The rows of an untyped or a small batch. Typed contents are not built, since that may run
-    code of their class: they have stand-ins with the same fields.
+    """The rows of a batch as objects. The contents of a small batch are built only if they have to
+    be `real`, since that may run code of their class: else stand-ins have the same fields.
 
     `unreadable` are the rows that this process cannot decode.
     """
 
-    def __init__(self, batch: Batch, shared: bool = False) -> None:
+    def __init__(self, batch: Batch, shared: bool = False, real: bool = False) -> None:
         self._header = Header(batch.supplier, batch.type.name, batch.type.names)
         self.unreadable: list[int] = []
         self._rows: list[tuple[int, Any, int, int]]  # row, content, seq, time
-        if isinstance(batch, SmallBatch):
+        if isinstance(batch, SmallBatch) and not real:
             names = batch.type.field_names
             self._rows = [
                 (row, SimpleNamespace(**dict(zip(names, values, strict=True))), seq, time)

@@ -70,7 +70,7 @@ class EventQueue:
         """Unless the batch is `certain`, its sender could not tell by columns whether all rows are
         wanted: they are asked as objects here."""
         if not certain and self.interest != EVERYTHING:
-            if not (rows := sorted(Objects(batch).answers(self.interest.whole))):
+            if not (rows := sorted(Objects(batch, real=True).answers(self.interest.whole))):
                 self._consumed(flow, nbytes)
                 return
             batch = batch.take(rows)

@@ -45,6 +45,28 @@ def test_what_comes(fabric: ab.Fabric, text: str, derived: bool, step: int) -> N
         ]
 
 
+@dataclass(frozen=True)
+class Letter:
+    n: int
+
+    def stamp(self) -> None:
+        """Only a letter has this, and no stand-in with its fields."""
+
+
+@pytest.mark.parametrize("count", [1, 40])  # as lists, and as columns
+@pytest.mark.parametrize("others", [0, 8])  # asked one by one, and by the index
+@pytest.mark.parametrize("name", ["stamp", "seal"])
+def test_the_content_itself_is_asked(fabric: ab.Fabric, name: str, others: int, count: int) -> None:
+    letters = fabric.channel("letters", Letter)
+    for n in range(others):
+        letters.subscribe(where=f"n = {n}")
+    where = f"n = 0 AND hasattr(content, '{name}')"
+    with letters.subscribe(where=where) as events, letters.supplier() as supplier:
+        supplier.publish_batch([Letter(n) for n in range(count)])
+        letters.close()
+        assert [each.content.n for each in events] == [0] * hasattr(Letter, name)
+
+
 def test_what_is_dropped_at_the_consumer_gives_its_credit_back(fabric: ab.Fabric) -> None:
     parcels, large = fabric.channel("parcels", Parcel), [Parcel(0, 0.0, ["x" * 20_000])] * 50
     where = "startswith(labels[0], 'l')"
