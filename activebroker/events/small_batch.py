@@ -8,7 +8,7 @@ fields are numbers, truth values, text or bytes (or None) have this form.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import repeat
+from itertools import islice, repeat
 from typing import Any
 
 import msgspec
@@ -25,7 +25,10 @@ from activebroker.events.columns.scalars import Int
 from activebroker.events.event import Event
 from activebroker.events.types import EventType
 
+Ints = npt.NDArray[np.int64]
+
 FEW = 16  # rows; from here on Arrow is as cheap
+SEVERAL, SHORT = 4, 64  # selections from one batch, and their rows; see `take_each`
 
 _HEADER: list[Kind] = [Int(), Int()]
 _encoder = msgspec.msgpack.Encoder()
@@ -98,7 +101,7 @@ class SmallBatch(Batch):
         return nbytes
 
     @property
-    def seqs(self) -> npt.NDArray[np.int64]:
+    def seqs(self) -> Ints:
         return np.array(self.lists[0], np.int64)
 
     @property
@@ -110,14 +113,14 @@ class SmallBatch(Batch):
         return int(self.lists[0][-1])
 
     @property
-    def times(self) -> npt.NDArray[np.int64]:
+    def times(self) -> Ints:
         return np.array(self.lists[1], np.int64)
 
     def slice(self, offset: int, length: int) -> Batch:
         part = [values[offset : offset + length] for values in self.lists]
         return SmallBatch(self.supplier, self.type, part)
 
-    def take(self, rows: Sequence[int] | npt.NDArray[np.int64]) -> Batch:
+    def take(self, rows: Sequence[int] | Ints) -> Batch:
         if len(rows) == len(self.lists[0]):
             return self
         part = [[values[row] for row in rows] for values in self.lists]
@@ -135,6 +138,35 @@ class SmallBatch(Batch):
         record = self.type.listed
         assert record is not None
         return record
+
+
+def take_each(batch: Batch, selections: Sequence[Sequence[int] | Ints]) -> list[Batch]:
+    """`batch.take` of each. Where several are short, Arrow is called once for all of those, and
+    they are small batches: each call costs what dozens of values do, and gives up the interpreter.
+    """
+    most = min(SHORT, len(batch) - 1)
+    short = [rows for rows in selections if len(rows) <= most]
+    if len(short) >= SEVERAL and not isinstance(batch, SmallBatch):
+        wanted, places = np.unique(np.concatenate(short), return_inverse=True)
+        if (united := _listed(batch, wanted)) is not None:
+            ahead = iter(places.tolist())
+            return [
+                united.take([*islice(ahead, len(rows))]) if len(rows) <= most else batch.take(rows)
+                for rows in selections
+            ]
+    return [batch.take(rows) for rows in selections]
+
+
+def _listed(batch: Batch, rows: Ints) -> SmallBatch | None:
+    """Rows of a batch as lists, if they can be."""
+    if (record := batch.type.listed) is None:
+        return None
+    arrays = batch.take(rows).columns.columns
+    columns = zip([*_HEADER, *record.fields.values()], arrays, strict=True)
+    try:
+        return SmallBatch(batch.supplier, batch.type, [kind.decode(each) for kind, each in columns])
+    except (ValueError, pa.ArrowException):  # a text is no UTF-8: its reader is told
+        return None
 
 
 def dump_lists(batch: SmallBatch) -> bytes:

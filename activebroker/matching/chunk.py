@@ -85,8 +85,8 @@ def split(chunk: Chunk, since: tuple[int, int], by_seq: bool) -> tuple[Chunk | N
     )
 
 
-def taken(chunk: Chunk, rows: Sequence[int] | np.ndarray, certain: bool) -> Chunk:
-    """Some rows of a chunk, which are given in order and once each."""
+def taken(chunk: Chunk, rows: Sequence[int] | np.ndarray, batch: Batch, certain: bool) -> Chunk:
+    """Some rows of a chunk, which are given in order and once each, and as a batch."""
     if len(rows) == chunk.batch.num_rows:
         return Chunk(chunk.batch, certain, chunk.upto, chunk._buffers, chunk._rows)
-    return Chunk(chunk.batch.take(rows), certain, chunk.upto, None, chunk.rows[rows])
+    return Chunk(batch, certain, chunk.upto, None, chunk.rows[rows])

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from activebroker.events import ANY
+from activebroker.events import ANY, Batch
+from activebroker.events.small_batch import take_each
 from activebroker.matching.chunk import Chunk, taken
 from activebroker.matching.index import Index, Selected
 from activebroker.matching.interest import EVERYTHING, Interest
@@ -29,7 +30,12 @@ class Selection:
         predicate.
         """
         if interest not in self._found:
-            self._found[interest] = _part(self._chunk, interest, self._select(interest))
+            chunk, selected = self._chunk, self._select(interest)
+            self._found[interest] = (
+                _part(chunk, interest, selected, chunk.batch.take(selected.rows))
+                if len(selected.rows)
+                else None
+            )
         return self._found[interest]
 
     def _select(self, interest: Interest) -> Selected:
@@ -92,11 +98,12 @@ class Audience:
         """What each subscriber wants of a chunk, if anything; see `Selection.of`. `shared`: filters
         in this process look at the same objects."""
         parts: dict[str, Chunk] = {}
-        for interest, selected in self._index.select(chunk.batch, shared).items():
-            part = chunk if interest == EVERYTHING else _part(chunk, interest, selected)
-            if part is not None and (
-                interest.onward != EVERYTHING.onward or interest.predicate is None
-            ):
+        found = self._index.select(chunk.batch, shared)
+        batches = take_each(chunk.batch, [selected.rows for selected in found.values()])
+        for (interest, selected), batch in zip(found.items(), batches, strict=True):
+            part: Chunk | None
+            part = chunk if interest == EVERYTHING else _part(chunk, interest, selected, batch)
+            if interest.onward != EVERYTHING.onward or interest.predicate is None:
                 part = select(part, interest)
             if part is not None:
                 parts.update(dict.fromkeys(self._names[interest], part))
@@ -110,9 +117,7 @@ def _sufficient(interest: Interest) -> Predicate:
     return interest.further if interest.predicate == TRUE else interest.predicate
 
 
-def _part(chunk: Chunk, interest: Interest, selected: Selected) -> Chunk | None:
-    if not len(selected.rows):
-        return None
+def _part(chunk: Chunk, interest: Interest, selected: Selected, batch: Batch) -> Chunk:
     # On an untyped channel the objects' own methods decide what a comparison means.
     certain = selected.certain and interest.certain and chunk.batch.type is not ANY
-    return taken(chunk, selected.rows, certain)
+    return taken(chunk, selected.rows, batch, certain)

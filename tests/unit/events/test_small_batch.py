@@ -6,13 +6,14 @@ from dataclasses import dataclass
 
 import msgspec
 import numpy as np
+import pyarrow as pa
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from activebroker.core.errors import ProtocolError
 from activebroker.events import Batch, EventType, build_batch, dump, encode, load
-from activebroker.events.small_batch import FEW, SmallBatch
+from activebroker.events.small_batch import FEW, SEVERAL, SHORT, SmallBatch, take_each
 
 INTS = st.integers(-(2**63), 2**63 - 1)
 TEXTS = st.text(st.characters(codec="utf-8"))
@@ -63,6 +64,37 @@ def test_it_is_the_batch_that_arrow_would_hold(contents, first_seq, time):
         assert copy.nbytes == arrow.nbytes
         np.testing.assert_array_equal(copy.seqs, arrow.seqs)
         np.testing.assert_array_equal(copy.times, arrow.times)
+
+
+@given(
+    st.lists(CONTENTS, min_size=1, max_size=4),
+    st.lists(st.sets(st.integers(0, 99), min_size=1), max_size=8),
+)
+def test_selections_taken_together_are_those_taken_one_by_one(contents, sets):
+    batch = encode(MIXED, (contents * 100)[:100], "S", 7, list(range(100)))
+    selections = [*map(sorted, sets), range(100), np.arange(SHORT + 1), np.arange(SHORT)]
+    parts = take_each(batch, selections)
+    assert isinstance(parts[-1], SmallBatch) == (
+        sum(len(r) <= SHORT for r in selections) >= SEVERAL
+    )
+    for rows, part in zip(selections, parts, strict=True):
+        for copy in (part, load(MIXED, "S", dump(part))):
+            assert copy.columns == batch.take(rows).columns
+            assert copy.nbytes == batch.take(rows).nbytes
+
+
+def test_what_cannot_be_lists_is_taken_by_arrow():
+    columns = encode(
+        MIXED, [Mixed(1, 0.5, "", True, b"", None, None, None)] * FEW, "S", 0, 0
+    ).columns
+    at, no_texts = (
+        columns.schema.get_field_index("name"),
+        pa.array([b"\xff"] * FEW).view(pa.string()),
+    )
+    damaged = Batch("S", MIXED, columns.set_column(at, columns.schema.field(at), no_texts))
+    for batch in (damaged, encode(EventType.of(Listed), [Listed([1])] * FEW, "S", 0, 0)):
+        parts = take_each(batch, [[row] for row in range(FEW)])
+        assert [part.columns for part in parts] == [batch.take([r]).columns for r in range(FEW)]
 
 
 def test_nan_stays_nan():
