@@ -52,6 +52,8 @@ def decimal(function: str, numbers: list[Value]) -> Value:
             one, two = (cast(side, _checked(digits), scale) for side in sides)
         case "*", [one, two]:
             digits, scale = one.digits + two.digits, one.scale + two.scale
+            if one.digits <= _LONG < digits:  # DuckDB multiplies two short ones in a BIGINT
+                one = cast(one, _LONG + 1, one.scale)
         case (("neg" | "abs"), [one]):
             sql = exp.Neg(this=operand(one.sql)) if function == "neg" else call("ABS", one.sql)
             _checked(one.digits)

@@ -618,3 +618,16 @@ def test_a_truth_value_is_to_a_decimal_what_it_is_to_an_integer(dialect: str, op
     schema = pa.schema([pa.field("flag", pa.bool_(), nullable=False)])
     integer, number = (Compare(op, Field(("flag",)), Const(one)) for one in (1, Decimal(1)))
     assert to_sql(number, schema, dialect) == to_sql(integer, schema, dialect)
+
+
+@pytest.mark.parametrize("function", ["+", "-", "*"])
+def test_decimals_of_any_width_do_not_overflow(engine: Engine, function: str) -> None:
+    """A database keeps decimals in integers of 4, 9, 18 or 38 digits."""
+    widths = [(4, 0), (5, 2), (9, 2), (10, 0), (14, 5), (18, 0), (18, 9), (19, 1)]
+    columns = {}
+    for digits, scale in widths:
+        most = Decimal(10**digits - 1).scaleb(-scale)
+        columns[f"d{digits}_{scale}"] = pa.array([most, -most], pa.decimal128(digits, scale))
+    pairs = itertools.product((Field((name,)) for name in columns), repeat=2)
+    predicates = [Compare(">", Call(function, pair), Const(1)) for pair in pairs]
+    engine.check_all(predicates, pa.record_batch(columns))
