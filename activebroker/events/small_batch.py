@@ -27,7 +27,7 @@ from activebroker.events.types import EventType
 
 Ints = npt.NDArray[np.int64]
 
-FEW = 16  # rows; from here on Arrow is as cheap
+FEW = 16  # rows; from here on it is as cheap to encode them for Arrow
 SEVERAL, SHORT = 4, 64  # selections from one batch, and their rows; see `take_each`
 
 _HEADER: list[Kind] = [Int(), Int()]
