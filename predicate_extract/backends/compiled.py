@@ -14,14 +14,15 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import islice
 from typing import Any, NoReturn, TypeGuard
 
 from predicate_extract.algebra.constants import Member
 from predicate_extract.algebra.cost import Undecided
-from predicate_extract.algebra.functions import FUNCTIONS, ISINSTANCE, PLAIN
+from predicate_extract.algebra.functions import FUNCTIONS, ISINSTANCE, MATCHING, PLAIN
 from predicate_extract.algebra.header import HEADER, IS
+from predicate_extract.algebra.linear import NotLinear, linear
 from predicate_extract.algebra.lists import ITEM, inner
 from predicate_extract.algebra.predicate import (
     COMPARISONS,
@@ -215,6 +216,8 @@ class Source:
             inline = "in PLAIN", f"type({{0}}) in {self.bind(_subclasses(names))}"
         elif term.function == "some" and len(term.args) == 2 and (some := _some(term.args[1])):
             inline = "is list", f"{self.bind(some)}({{0}})"
+        elif term.function in MATCHING and (matches := _matcher(term)):
+            inline = "is str", f"({self.bind(matches)}({{0}}) or None)"
         elif term.function == "replace" and _shortens(term.args[1:]):
             inline = "is str", "{0}.replace({rest})"
         if inline is None or not _fits(term):
@@ -286,9 +289,30 @@ def _some(text: Term) -> Callable[[list[object]], bool] | None:
         with suppress(PredicateFormatError, Undecided):  # then it raises for each event
             term = inner(text.value)
             if all(field.path[:1] == (ITEM,) for field in term.fields()):
-                test = compiled(term, skipped=1)
-                # Not `map`, which would take a StopIteration of the test for the end of the list.
-                return lambda items: any(test(item) for item in items)
+                return partial(_any, compiled(term, skipped=1))
+    return None
+
+
+def _any(test: Callable[[object], object], items: list[object]) -> bool:
+    # Quicker than a generator; `map` would take a StopIteration of the test for the list's end.
+    for item in items:  # noqa: SIM110
+        if test(item):
+            return True
+    return False
+
+
+def _matcher(call: Call) -> Callable[[str], bool] | None:
+    """A regular expression as a function of a text. It keeps its automaton: ten thousand rules may
+    have more of those than are cached."""
+    match call.args[1:]:
+        case (Const(str() as pattern),):
+            flags = 0
+        case (Const(str() as pattern), Const(int() as flags)):
+            pass
+        case _:
+            return None
+    with suppress(NotLinear):  # then it raises for each event
+        return partial(linear(pattern, flags, call.function).matches, call.function)
     return None
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import product
 from random import Random
 from types import SimpleNamespace
 from typing import Any
@@ -18,6 +19,7 @@ from predicate_extract import (
     Compare,
     Const,
     Field,
+    IsNull,
     Not,
     Or,
     Predicate,
@@ -26,6 +28,7 @@ from predicate_extract import (
     extract,
 )
 from predicate_extract.algebra.cost import Undecided
+from predicate_extract.algebra.linear import linear
 from predicate_extract.backends.compiled import compiled
 from tests.corpus.check import all_cases
 
@@ -87,6 +90,22 @@ def test_an_integer_of_another_base(text: Any) -> None:
     predicate = extract(lambda content: int(content, 16) == 23).predicate
     assert predicate.evaluate(text) is outcome(lambda: int(text, 16) == 23)
     assert agree(predicate, text)
+
+
+@pytest.mark.parametrize("how", ["search", "match", "fullmatch"])
+@pytest.mark.parametrize("flags", [(), (2,), (True,), (4,), (-1,), (10**30,), ("i",), (0, 0)])
+def test_a_regular_expression(how: str, flags: tuple[Any, ...]) -> None:
+    for pattern, text in product(
+        ("a\\w", "{0}", "(", r"(a)\1", b"a"), ("bAb", "aa", "aé", b"a", 1)
+    ):
+        found = Call(how, (Field(()), Const(pattern), *map(Const, flags)))
+        assert agree(Truthy(found), text) and agree(IsNull(found), text)
+
+
+def test_a_pattern_is_compiled_once_however_many_there_are() -> None:
+    test = compiled(Truthy(Call("search", (Field(()), Const("a+b")))))
+    linear.cache_clear()
+    assert test("caab") and not linear.cache_info().misses
 
 
 @pytest.mark.parametrize("new", ["", "b", "b" * 2_000])
