@@ -12,7 +12,7 @@ from ahocorasick_rs import AhoCorasick
 
 from activebroker.matching.witnesses import YES, How
 from predicate_extract.algebra.functions import FUNCTIONS
-from predicate_extract.backends.compiled import KEYS
+from predicate_extract.backends.compiled import HASHED, KEYS
 
 V = TypeVar("V")
 Range = tuple[float, float]
@@ -33,7 +33,7 @@ class Lookup(Generic[V]):
     For a value of one of the `types`, `condition` is the source that asks for a single key.
     """
 
-    types, condition = KEYS, "{value} == {key}"
+    types, condition = HASHED, "{value} == {key}"
 
     def __init__(self) -> None:
         self.filed: dict[Any, V] = {}

@@ -44,6 +44,8 @@ KEYS = frozenset(
     (str, int, float, bool, type(None), bytes, date, datetime, time, timedelta, Decimal, Member)
 )
 """The types whose values are equal only if their hashes are: a dict finds what `==` would."""
+HASHED = KEYS - {Decimal}
+"""Those whose values all have a hash: a signalling NaN has none, so that `in` a set raises."""
 
 _HEADER = {field: name for name, field in HEADER.items()}
 _FEW = 4  # constants that are compared one by one
@@ -71,7 +73,7 @@ _RUN = {name: f"FUNCTIONS[{name!r}].run" for name in FUNCTIONS}
 _GLOBALS = {
     "FUNCTIONS": FUNCTIONS,
     "KEYS": KEYS,
-    "HASHED": KEYS - {Decimal},  # a signalling NaN has no hash
+    "HASHED": HASHED,
     "PLAIN": PLAIN,
     "NUMERALS": frozenset((int, float, str)),
     "CONTAINERS": frozenset((str, list, tuple, dict)),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import tracemalloc
 from collections.abc import Callable, Iterator
 from datetime import date
+from decimal import Decimal
 from functools import partial
 from itertools import product
 from random import Random
@@ -220,6 +221,16 @@ def test_integers_beyond_the_precision_of_floats(op: str, rows: int) -> None:
     for n in near:
         batch = encode(FLAT, [Flat("a", "a", n, 0.0, True)] * rows, "a", 0, 0)
         assert wrong_on_batch(each, filed, batch) is None
+
+
+@pytest.mark.parametrize("value", [Decimal("sNaN"), Decimal(1), Decimal("NaN"), [], (1, []), 1.0])
+def test_a_hot_look_up_raises_where_a_set_does(value: object) -> None:
+    texts = ("content IN {'a'}", "content IN {'a', 1}", "content IN ('a', 1)", "content = 'a'")
+    filed = dict(enumerate(map(Predicate.parse, texts)))
+    each = Index(filed)
+    answers = {key: predicate.evaluate(value) for key, predicate in filed.items()}
+    for _ in range(2 * nodes.HOT):
+        assert each.find(value) == {key: it for key, it in answers.items() if it is not False}
 
 
 # --- what it costs ------------------------------------------------------------------------------
