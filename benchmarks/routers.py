@@ -1,6 +1,6 @@
 """Events over real routers: CERI's three experiments, and the cost of a hop.
 
-    uv run python benchmarks/routers.py [--rounds 3] [--json FILE]
+    uv run --group bench python benchmarks/routers.py [--rounds 3] [--json FILE]
 
 Two zones have two brokers each. The supplier is in one zone and the consumers in the other, so that
 with the routing "zones" an event passes three or four brokers. Each figure stands beside "direct"
@@ -23,7 +23,7 @@ from typing import Any
 
 import pyarrow as pa
 from processes import PATIENCE, Worker, broker, workers
-from report import verdict
+from report import FIGURES, plotting, verdict
 from rich.console import Console
 from rich.progress import track
 from rich.table import Table
@@ -31,6 +31,13 @@ from rich.table import Table
 import activebroker as ab
 
 BATCH = 500_000  # bytes
+# What CERI varies, from 1 on, and the share of the first rate that the paper has left at the end.
+# Its total over the consumers is flat once the router is saturated.
+EXPERIMENTS = {
+    "KB": ((100, 500), 1 / 27),
+    "consumers": ((50, 100), None),
+    "types": ((500, 1000), 1.0),
+}
 
 
 @dataclass(frozen=True)
@@ -132,15 +139,28 @@ def compared(
     return rows
 
 
+def plot(path: Path, rates: dict[str, float]) -> None:
+    with plotting(path) as axes:
+        for what, (counts, papers) in EXPERIMENTS.items() if axes else ():
+            shares = [rates[f"{count:,} {what}"] / rates["1 KB"] for count in counts]
+            (line,) = axes.loglog([1, *counts], [1, *shares], "o-", label=what)
+            if papers is not None:
+                label = f"{what}, in the paper"
+                axes.loglog([1, counts[-1]], [1, papers], ":", color=line.get_color(), label=label)
+            axes.set(xlabel="KB, consumers or types", ylabel="events/s, in those with one")
+            axes.legend(fontsize="small")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--json", type=Path, help="write the figures to this file")
+    parser.add_argument("--plot", type=Path, default=FIGURES / "ceri-brokers.svg")
     options = parser.parse_args()
     tasks = {
-        **{f"{n} KB": Task(size=n * 1000) for n in (1, 100, 500)},
-        **{f"{n} consumers": Task(consumers=n) for n in (50, 100)},
-        **{f"{n:,} types": Task(types=n) for n in (500, 1000)},
+        **{f"{n} KB": Task(size=n * 1000) for n in (1, *EXPERIMENTS["KB"][0])},
+        **{f"{n} consumers": Task(consumers=n) for n in EXPERIMENTS["consumers"][0]},
+        **{f"{n:,} types": Task(types=n) for n in EXPERIMENTS["types"][0]},
     }
     with fabric_of(["east", "west"], 2) as measure:
         pairs = {name: (replace(task, routing="zones"), task) for name, task in tasks.items()}
@@ -157,6 +177,7 @@ def main() -> None:
     )
     if options.json:
         options.json.write_text(json.dumps(rows, indent=2))
+    plot(options.plot, {row["what"]: row["events/s"] for row in rows})
 
 
 if __name__ == "__main__":
