@@ -225,7 +225,7 @@ def test_integers_beyond_the_precision_of_floats(op: str, rows: int) -> None:
 
 @pytest.mark.parametrize("value", [Decimal("sNaN"), Decimal(1), Decimal("NaN"), [], (1, []), 1.0])
 def test_a_hot_look_up_raises_where_a_set_does(value: object) -> None:
-    texts = ("content IN {'a'}", "content IN {'a', 1}", "content IN ('a', 1)", "content = 'a'")
+    texts = "content IN {'a'}", "content IN {'a', 'b'}", "content IN ('a', 'b')", "content = 'a'"
     filed = dict(enumerate(map(Predicate.parse, texts)))
     each = Index(filed)
     answers = {key: predicate.evaluate(value) for key, predicate in filed.items()}
