@@ -202,10 +202,16 @@ def columns(**of: tuple[pa.DataType, list[Any]]) -> pa.RecordBatch:
     return pa.RecordBatch.from_arrays(arrays, schema=schema)
 
 
+def column_in(engine: Engine, name: str) -> tuple[pa.DataType, list[Any]]:
+    if COLUMNS[name][0] in engine.lacks:
+        pytest.skip(f"{engine.dialect} has no {COLUMNS[name][0]}")
+    return COLUMNS[name]
+
+
 @pytest.mark.slow(sample=5)
 @pytest.mark.parametrize("name", FAITHFUL)
 def test_comparisons_with_constants_are_exact(engine, name):
-    batch = columns(**{name: COLUMNS[name]})
+    batch = columns(**{name: column_in(engine, name)})
     rows = rows_of(batch)
     every = [Compare(op, Field((name,)), Const(value)) for value in FAITHFUL[name] for op in OPS]
     exact = engine.check_all(every, batch)
@@ -216,8 +222,7 @@ def test_comparisons_with_constants_are_exact(engine, name):
 
 @pytest.mark.parametrize("name", ["i", "k", "u", "f", "g", "b", "s", "y", "d", "t", "z", "m"])
 def test_fields_of_one_type_compare_exactly(engine, name):
-    type, values = COLUMNS[name]
-    batch = columns(p=(type, values), q=(type, values))
+    batch = columns(p=column_in(engine, name), q=column_in(engine, name))
     every = [Compare(op, P, Q) for op in OPS]
     assert all(engine.check_all(every, batch))
 
