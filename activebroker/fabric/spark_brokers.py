@@ -313,19 +313,19 @@ def _host(invitation: Broadcast[Invitation], again: bool) -> ActiveBrokerError |
     parent = os.getppid()
     try:
         while not node.dismissed:
-            time.sleep(LOOK_UP)
             if os.getppid() != parent:
                 os._exit(1)  # Spark is gone, and nobody would end this process
             if node.orphaned:
                 return Unreachable(node.orphaned)
             if node.failure is not None:
                 return Unreachable(f"Its node has failed: {node.failure!r}")
+            time.sleep(LOOK_UP)
         step_down(node, STOP)
-        return None
-    except ActiveBrokerError as error:
-        return error
+    except ActiveBrokerError as error:  # to return it would have the broker started again
+        log.warning("broker %r ends without having left its fabric: %s", name, error)
     finally:
         node.stop()
+    return None
 
 
 def _check(spark: SparkSession, tasks: int) -> None:
