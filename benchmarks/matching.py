@@ -32,6 +32,7 @@ from activebroker.matching.judging import Columns
 from predicate_extract import And, Call, Compare, Const, Field, IsNull, Not, Predicate, Truthy
 
 ROWS = 30_000  # of a batch: about what a supplier joins under load
+WARMING = 6  # batches that are not timed: the index makes its tables of texts during these
 SYM, PRICE = Field(("sym",)), Field(("price",))
 
 
@@ -115,7 +116,7 @@ def on_columns(size: int, case: str) -> dict[str, float]:
         wanted[0] = Wish("S0", -1e9, 1e9)
     index = Index(dict(enumerate(each.predicate(case == "range first") for each in wanted)))
     batch, hand = quotes(symbols), by_hand(wanted)
-    pairs = pairs_of(index, batch)
+    (pairs,) = {pairs_of(index, batch) for _ in range(WARMING)}
     assert pairs == hand(batch)
     ours, theirs = seconds(lambda: pairs_of(index, batch), lambda: hand(batch))
     return {"index": ROWS / ours, "by hand": ROWS / theirs, "matches": pairs / ROWS}
@@ -147,7 +148,7 @@ def on_flights(size: int) -> dict[str, float]:
         return len([(n, row) for row, key in enumerate(keys) for n in cells.get(key, ())])
 
     index = Index(predicates)
-    pairs = pairs_of(index, batch)
+    (pairs,) = {pairs_of(index, batch) for _ in range(WARMING)}
     assert pairs == hand()
     ours, theirs = seconds(lambda: pairs_of(index, batch), hand)
     return {"index": ROWS / ours, "by hand": ROWS / theirs, "matches": pairs / ROWS}
