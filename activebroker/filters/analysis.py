@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from contextlib import suppress
+from types import FunctionType
 
 import pyarrow as pa
 
@@ -13,6 +15,7 @@ from activebroker.filters.definitions import subtypes
 from activebroker.filters.filter import FunctionFilter
 from activebroker.filters.payload import FilterSpec
 from predicate_extract import Extraction, Predicate
+from predicate_extract.shapes import shape_of
 
 
 def analyse(spec: FilterSpec, input_type: EventType, header: bool = True) -> Extraction:
@@ -31,8 +34,7 @@ def extraction_of(
     spec: FilterSpec, input_type: EventType, header: bool = True, channel: str | None = None
 ) -> Extraction:
     """The same without the check; with a `channel`, for the events of this one of its parents."""
-    schema = None if input_type is ANY else input_type.schema
-    content = None if input_type is ANY or input_type.generic else input_type.cls
+    schema, content = _known(input_type)
     target: object = spec.cls if spec.instance is None else spec.instance
     args = spec.args if spec.instance is None else ()
     if spec.cls is FunctionFilter:
@@ -46,6 +48,36 @@ def extraction_of(
         header=header,
         event_channel=channel,
     )
+
+
+class Analyser:
+    """`analyse` and `FilterSpec.check` for many filters, once for the functions of one shape."""
+
+    def __init__(self, input_type: EventType) -> None:
+        from predicate_extract.extractor import Extractor  # devices and brokers do not need it
+
+        self._type = input_type
+        self._extractor = Extractor(*_known(input_type), header=True)
+        self._checked: dict[Hashable, FunctionType] = {}
+
+    def analyse(self, spec: FilterSpec) -> Extraction:
+        if spec.cls is FunctionFilter and isinstance(function := spec.args[0], FunctionType):
+            found = self._extractor.extract(function)
+            if self._checked.setdefault(shape_of(function)[0], function) is not function:
+                return found
+        else:
+            found = extraction_of(spec, self._type)
+        if self._type is not ANY:
+            check_fields(spec, found, self._type)
+        spec.check(found)
+        return found
+
+
+def _known(input_type: EventType) -> tuple[pa.Schema | None, type | None]:
+    """The schema and the class of a type's contents, as far as there are any."""
+    if input_type is ANY:
+        return None, None
+    return input_type.schema, None if input_type.generic else input_type.cls
 
 
 def predicate_of(filter: object, event_type: type | pa.Schema) -> Predicate:

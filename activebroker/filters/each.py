@@ -8,9 +8,8 @@ from __future__ import annotations
 import copy
 import sys
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from activebroker.core.errors import (
     ActiveBrokerError,
@@ -19,7 +18,7 @@ from activebroker.core.errors import (
     check_text,
 )
 from activebroker.events import ANY, Event, EventType
-from activebroker.filters.analysis import analyse
+from activebroker.filters.analysis import Analyser
 from activebroker.filters.filter import FIFOFilter, FunctionFilter, intercepts
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.payload import Envelope, FilterSpec, pack, signed
@@ -31,8 +30,7 @@ MOST_UNITED = 64  # filters whose predicates go upstream as one; of more, that w
 SHOWN = 200  # filters whose analysis shows its progress
 
 
-@dataclass(frozen=True, slots=True)
-class Member:
+class Member(NamedTuple):
     """One of the filters; the last three fields are as in an `Envelope`."""
 
     name: str
@@ -95,11 +93,10 @@ def pack_each(
     members = Members(Member(name, *spec.code[:3]) for name, spec in specs.items())
     whole = FilterSpec(Each, (members,))
     input_type = whole.input_type(channel)
-    found = []
+    found, analyser = [], Analyser(input_type)
     for number, (name, spec) in enumerate(_shown(specs)):
-        found.append(its := _named(name, _analysed, spec, input_type))
-        members[number] = replace(
-            members[number],
+        found.append(its := _named(name, _analysed, spec, analyser))
+        members[number] = members[number]._replace(
             predicate=its.predicate.to_json(),
             exact=its.exact and input_type is not ANY,
             only_looks=its.raises or spec.cls is FunctionFilter,
@@ -127,14 +124,20 @@ def pack_each(
     return signed(envelope, key, several=True), together, input_type
 
 
-def _analysed(spec: FilterSpec, input_type: EventType) -> Extraction:
+def _analysed(spec: FilterSpec, analyser: Analyser) -> Extraction:
+    if spec.cls is not FunctionFilter:
+        _check_only_chooses(spec)
+    return analyser.analyse(spec)
+
+
+def _check_only_chooses(spec: FilterSpec) -> None:
     cls = spec.cls
     hindrances = {
         "an output of its own": cls.output is not None,
         "keys": issubclass(cls, KeyedFilter),
         "on_end or on_idle": cls.on_end is not FIFOFilter.on_end or cls.idle_after is not None,
         "intercept hooks": bool(intercepts(cls)),
-        "shared objects": cls is not FunctionFilter and bool(shared_objects(cls)),
+        "shared objects": bool(shared_objects(cls)),
         "shared = True": cls.shared,
         "deterministic = False": not cls.deterministic,
         'on_error = "stop"': cls.on_error == "stop",
@@ -144,9 +147,6 @@ def _analysed(spec: FilterSpec, input_type: EventType) -> Extraction:
             f"{spec.name} has {what}; derive_each takes filters that only choose among the events "
             "of a stream. Derive a channel of its own from it."
         )
-    found = analyse(spec, input_type)
-    spec.check(found)
-    return found
 
 
 def _named(name: str, function: Any, *args: object) -> Any:

@@ -45,7 +45,7 @@ from activebroker.filters.shipping import dumps, loads
 from predicate_extract import Extraction, Predicate, PredicateFormatError
 from predicate_extract.algebra.header import reader
 
-PAYLOAD_VERSION = 6
+PAYLOAD_VERSION = 7
 PYTHON_VERSION = (sys.version_info.major, sys.version_info.minor)
 
 

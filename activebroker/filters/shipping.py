@@ -21,7 +21,7 @@ import pickle
 import sys
 import threading
 from collections import ChainMap
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 from contextlib import ExitStack
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, TypeVar
@@ -32,6 +32,7 @@ from cloudpickle import cloudpickle as internals
 
 from activebroker.filters.origins import is_users_own
 from activebroker.filters.wrapped import REDUCERS, Cached, reduce_function
+from predicate_extract.shapes import shape_of
 
 _NO_FILE = "<dynamic-code>"  # what cloudpickle gives for the name of a file
 _NAMED = (type, FunctionType, Cached, TypeVar)  # what may be pickled as a name in a module
@@ -120,12 +121,15 @@ class _Finder(_Pickler):
         super().__init__(file, afterwards)
         self.classes: dict[type, None] = {}
         self.functions: list[FunctionType] = []
+        self._shapes: dict[Hashable, FunctionType] = {}
 
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, type):
             self.classes[value] = None
         elif isinstance(value, FunctionType):
             self.functions.append(value)
+            if self._shapes.setdefault(shape_of(value)[0], value) is not value:
+                return tuple, ()  # it refers to no more than the first of its shape
         reduced = super().reducer_override(value)
         if isinstance(value, FunctionType) and isinstance(reduced, tuple) and len(reduced) == 6:
             _, slots = reduced[2] if isinstance(reduced[2], tuple) else ({}, {})

@@ -27,6 +27,7 @@ from predicate_extract.analysis.session import binds_anew, is_of_session
 from predicate_extract.analysis.source import Source, SourceFile
 from predicate_extract.analysis.values import Display, Known, Value
 from predicate_extract.report import Weaken
+from predicate_extract.shapes import Hole
 
 UNRUN = "__unrun__"
 """A global of modules that are put together from source: only their plain statements have run."""
@@ -36,6 +37,8 @@ def wrap(value: object) -> Value:
     """A Python object as a value of the analysis."""
     if is_plain(value):
         return Const(value)  # type: ignore[arg-type]
+    if type(value) is Hole:
+        return value.field
     if isinstance(value, Enum):
         member = member_of(value)
         return Known(value) if member is None else Const(member)

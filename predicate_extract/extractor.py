@@ -1,0 +1,84 @@
+"""The predicates of many functions, with one analysis for all that have the same shape."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from dataclasses import dataclass, replace
+from types import FunctionType
+from typing import TYPE_CHECKING, Any
+
+from predicate_extract.algebra.predicate import Predicate
+from predicate_extract.algebra.substitution import substituted
+from predicate_extract.algebra.terms import Const, Field
+from predicate_extract.extraction import extract
+from predicate_extract.report import Extraction
+from predicate_extract.shapes import Hole, shape_of, with_constants
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+WORTH = 3  # functions of a shape, after which the shape itself is analysed
+
+
+@dataclass(frozen=True, slots=True)
+class _Template:
+    """The exact predicate of a shape, and all else that was found of one of its functions."""
+
+    predicate: Predicate
+    holes: list[Field]
+    found: Extraction
+
+    def filled(self, constants: list[Any]) -> Extraction:
+        values = dict(zip(self.holes, map(Const, constants), strict=True))
+        return replace(self.found, predicate=substituted(self.predicate, values.get))
+
+
+class Extractor:
+    """`extract`, with these arguments, for functions that are all there at one moment: it does not
+    notice that a global changes between two calls.
+
+    A shape is analysed with fields in the places of its constants. The result is used if it is
+    exact, and gives one function the predicate that its own analysis finds. Otherwise, as for a
+    constant that is a regular expression, each function is analysed by itself.
+
+    >>> many = Extractor()
+    >>> [str(many.extract(lambda x, n=n: x.price > n).predicate) for n in range(5)][3:]
+    ['price > 3', 'price > 4']
+    """
+
+    def __init__(
+        self, schema: pa.Schema | None = None, content: type | None = None, header: bool = False
+    ) -> None:
+        self._schema, self._content, self._header = schema, content, header
+        self._met: dict[Hashable, list[FunctionType]] = {}  # which keeps their shapes valid
+        self._templates: dict[Hashable, _Template] = {}
+
+    def extract(self, function: FunctionType) -> Extraction:
+        """What `extract` finds, though the predicate may be written otherwise."""
+        shape, constants = shape_of(function)
+        if (template := self._templates.get(shape)) is not None:
+            return template.filled(constants)
+        found = self._extract(function, self._schema)
+        met = self._met.setdefault(shape, [])
+        met.append(function)
+        if len(met) == WORTH and constants and found.raises:
+            holes = [Field((f"${number}",)) for number in range(len(constants))]
+            general = self._extract(
+                with_constants(function, map(Hole, holes)), self._schema_with(holes, constants)
+            )
+            template = _Template(general.predicate, holes, found)
+            if general.raises and template.filled(constants) == found:
+                self._templates[shape] = template
+        return found
+
+    def _extract(self, function: FunctionType, schema: pa.Schema | None) -> Extraction:
+        return extract(function, schema=schema, content=self._content, header=self._header)
+
+    def _schema_with(self, holes: list[Field], constants: list[Any]) -> pa.Schema | None:
+        if self._schema is None:
+            return None
+        import pyarrow as pa
+
+        types = (pa.scalar(each).type for each in constants)
+        more = (pa.field(h.path[0], t, nullable=False) for h, t in zip(holes, types, strict=True))
+        return pa.schema([*self._schema, *more])

@@ -1,0 +1,60 @@
+"""Functions of one *shape*: one `def` or `lambda` has made them, and they differ only in numbers
+and texts, their *constants*, in closures and defaults."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Hashable, Iterable
+from dataclasses import dataclass
+from types import CellType, FunctionType
+from typing import Any
+
+from predicate_extract.algebra.terms import Field
+
+
+@dataclass(frozen=True, slots=True)
+class Hole:
+    """In the place of a constant. The analysis takes it for a field, so that what it finds holds
+    for any value."""
+
+    field: Field
+
+
+def shape_of(function: FunctionType) -> tuple[Hashable, list[Any]]:
+    """What is equal for the functions of one shape, as long as these live; and the constants.
+
+    >>> one, other = (shape_of(lambda x, n=n: x > n) for n in (1, 2))
+    >>> one[0] == other[0], one[1], other[1]
+    (True, [1], [2])
+    """
+    try:
+        values = [cell.cell_contents for cell in function.__closure__ or ()]
+    except ValueError:  # a variable has no value yet
+        return function, []
+    if function.__dict__ or function.__kwdefaults__:
+        return function, []
+    values += function.__defaults__ or ()
+    kinds = [type(each) if _is_constant(each) else id(each) for each in values]
+    shape = id(function.__code__), id(function.__globals__), function.__qualname__, *kinds
+    return shape, list(filter(_is_constant, values))
+
+
+def with_constants(function: FunctionType, constants: Iterable[object]) -> FunctionType:
+    """The function with these values in the places of its constants."""
+    ahead = iter(constants)
+    cells = [
+        CellType(next(ahead)) if _is_constant(cell.cell_contents) else cell
+        for cell in function.__closure__ or ()
+    ]
+    defaults = [next(ahead) if _is_constant(each) else each for each in function.__defaults__ or ()]
+    code, names = function.__code__, function.__globals__
+    return FunctionType(code, names, None, tuple(defaults) or None, tuple(cells))
+
+
+def _is_constant(value: object) -> bool:
+    """Whether a column could hold a value, and its identity does not count, as that of NaN does."""
+    if type(value) is str:
+        return value.isprintable()
+    if type(value) is int:
+        return value.bit_length() < 64
+    return type(value) is float and math.isfinite(value)
