@@ -93,7 +93,7 @@ class Index(Generic[K]):
 
     def find(self, content: object) -> dict[K, bool | None]:
         """The predicates that are true for a content (True), or raise (None)."""
-        return dict.fromkeys(self.always, True) | self.tree.find(content)
+        return {**dict.fromkeys(self.always, True), **self.tree.find(content)}
 
     def select(self, batch: Batch, shared: bool = False) -> dict[K, Selected]:
         """What each predicate selects of a batch, if anything: the rows for which it is true or

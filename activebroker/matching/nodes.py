@@ -109,7 +109,7 @@ class Probes(Generic[K]):
     ) -> None:
         self.visits += 1
         if self.visits == HOT:
-            self.visit = _Writer(self).function
+            self.visit = _Writer(self, self._one_by_one, type(content) is dict).function
         if self._asked is None:
             self._asked = [(function_of(probe.term), lookup) for probe, lookup in self.forks]
         for function, lookup in self._asked:
@@ -125,11 +125,14 @@ class _Writer(Generic[K]):
     Each subterm is computed once. If that has raised, its variable is unbound, and raises again.
     """
 
-    def __init__(self, top: Probes[K]) -> None:
+    def __init__(self, top: Probes[K], for_any: Visit[K], of_dict: bool) -> None:
         self._region = _region(top)
-        self._source = Source(probe.term for each in self._region for probe, _ in each.forks)
-        lines = list(self._probes(top))
-        self.function: Visit[K] = self._source.function(lines, "c, h, found, nodes, maybe")
+        terms = (probe.term for each in self._region for probe, _ in each.forks)
+        source = self._source = Source(terms, of_dict=of_dict)
+        lines, given = list(self._probes(top)), "c, h, found, nodes, maybe"
+        if source.needs_dict:
+            lines.insert(0, f"if type(c) is not dict: return {source.bind(for_any)}({given})")
+        self.function: Visit[K] = source.function(lines, given, hot=True)
 
     def _probes(self, probes: Probes[K]) -> Iterator[str]:
         bind = self._source.bind
@@ -161,15 +164,16 @@ class _Writer(Generic[K]):
 
     def _node(self, node: Node[K]) -> Iterator[str]:
         bind = self._source.bind
-        if node.probes is None or node.probes not in self._region:
+        if node.probes is not None and node.probes not in self._region:
             yield f"nodes.append({bind(node)})"
             return
         if node.true:
             yield f"for key in {bind(node.true)}: found[key] = True"
         if node.maybe:
             yield f"maybe += {bind(node.maybe)}"
-        with self._source.branch():
-            yield from self._probes(node.probes)
+        if node.probes is not None:
+            with self._source.branch():
+                yield from self._probes(node.probes)
 
 
 def _region(top: Probes[K]) -> dict[Probes[K], int]:

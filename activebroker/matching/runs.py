@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import NamedTuple
 
 import numpy as np
@@ -37,7 +38,7 @@ class Answers(NamedTuple):
 @dataclass(frozen=True, slots=True)
 class Spans:
     """For each of some rows, `counts` slots from `firsts` on. `passed`: no probe had a doubt, and
-    then the row's `numbers` have to be in the slot's ranges."""
+    then the row's `numbers` have to be in the slot's ranges; in the first `known` they are."""
 
     run: Run
     rows: Ints
@@ -45,6 +46,7 @@ class Spans:
     counts: Ints
     passed: bool = False
     numbers: Sequence[Floats] = ()
+    known: int = 0
 
     @property
     def pairs(self) -> int:
@@ -53,11 +55,14 @@ class Spans:
     def expand(self) -> Ints:
         """The pairs, as `predicate << 32 | row`."""
         rows, slots = _spread(self.rows, self.firsts, self.counts)
-        for numbers, (lows, highs) in zip(self.numbers, self.run.ends, strict=False):
+        ranges = zip(self.numbers, self.run.ends, strict=False)
+        for numbers, (lows, highs) in islice(ranges, self.known, None):
             values = numbers.take(rows)
             inside = (lows.take(slots) <= values) & (values <= highs.take(slots))
             rows, slots = _where(inside, rows, slots)
-        return self.run.predicates.take(slots) | rows
+        pairs = self.run.predicates.take(slots)
+        pairs |= rows
+        return pairs
 
 
 class Run:
@@ -86,6 +91,8 @@ class Run:
             )
             self._blocks = np.searchsorted(keys >> 32, np.arange(group[-1] + 2))  # by group
             self._highest = _highest_so_far(block, self.ends[0][1])
+            # Unless a range lies within another, a span has just the ranges of its value.
+            self._nested = bool((self._highest != self.ends[0][1]).any())
 
     def search(self, answers: Sequence[Answers], count: int) -> Iterator[Spans]:
         """The slots that each of `count` rows may match."""
@@ -122,7 +129,7 @@ class Run:
         last = self._starts.take(blocks + 1) - 1
         firsts = _skipped(np.less, self._highest, values, firsts, last)
         ends = _skipped(np.less_equal, self.ends[0][0], values, firsts, last)
-        yield Spans(self, rows, firsts, ends - firsts, True, numbers)
+        yield Spans(self, rows, firsts, ends - firsts, True, numbers, 0 if self._nested else 1)
 
 
 def _skipped(before: np.ufunc, items: Floats, values: Floats, firsts: Ints, last: Ints) -> Ints:
@@ -165,7 +172,11 @@ def _spread(rows: Ints, firsts: Ints, counts: Ints) -> tuple[Ints, Ints]:
     if counts.max(initial=0) <= 1:
         return _where(counts > 0, rows, firsts)
     ends = np.cumsum(counts)
-    return rows.repeat(counts), np.repeat(firsts - ends + counts, counts) + np.arange(ends[-1])
+    # `repeat` branches for each row, and is several times as slow as this.
+    owners = np.cumsum(np.bincount(ends)[:-1])
+    numbers = (firsts - ends + counts).take(owners)
+    numbers += np.arange(len(owners))
+    return rows.take(owners), numbers
 
 
 def _width_classes(lows: Floats, highs: Floats) -> Floats:

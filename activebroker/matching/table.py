@@ -49,6 +49,9 @@ class Table(Generic[K]):
         self._numbers: dict[K, int] = {}
         self._present = bytearray()
         self._shapes: dict[tuple[tuple[Probe, ...], bool], Shape] = {}
+        # glibc returns the temporary arrays of each batch to the system, which doubles their cost,
+        # until the process has once freed a larger block. This one is never written to.
+        np.empty(8 << 20, np.uint8)
 
     @property
     def wasted(self) -> bool:

@@ -12,10 +12,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Hashable
+from functools import cached_property
 from typing import Generic, TypeVar
 
 from activebroker.matching.layouts import Layout, Unsettled, settled
 from activebroker.matching.nodes import Fork, Found, Node, Probes, below, function_of
+from activebroker.matching.topics import Find, by_topic
 from activebroker.matching.witnesses import GUARDS, How, Path, Probe, Step, paths
 from predicate_extract import Field, Predicate
 
@@ -27,7 +29,7 @@ COMMON = 50  # dicts of one layout since the last change, after which it gets a 
 
 
 class Tree(Generic[K]):
-    """Finds the predicates that match an object. `evaluated` counts those that it had to ask."""
+    """Finds the predicates that match an object. `evaluated` counts those that its walks asked."""
 
     def __init__(self) -> None:
         self.evaluated = 0
@@ -49,8 +51,13 @@ class Tree(Generic[K]):
         for path in paths(self._predicates.pop(key)):
             self._root.remove(key, _ranges_last(path))
 
-    def find(self, content: object, header: object = None) -> Found[K]:
-        """The predicates that are true (True) or raise (None); see `compiled` for the header."""
+    @cached_property
+    def find(self) -> Find[K]:
+        """`find(content, header=None)` gives the predicates that are true (True) or raise (None);
+        see `compiled` for the header. This function is valid until the next change."""
+        return by_topic(self._root, self._predicates, self._walk)
+
+    def _walk(self, content: object, header: object = None) -> Found[K]:
         root, known = self._root, None
         if type(content) is dict and len(content) <= MOST_KEYS:
             layout = tuple(content)
@@ -73,6 +80,7 @@ class Tree(Generic[K]):
         return found
 
     def _changed(self) -> None:
+        vars(self).pop("find", None)
         self._shortcuts.clear()
         self._seen.clear()
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 import math
 from collections.abc import Hashable, Iterator
 from enum import Enum, auto
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from activebroker.matching.literals import literals
 from predicate_extract import (
@@ -97,6 +97,9 @@ def _branches(predicate: Predicate) -> list[list[Step]]:
     if isinstance(predicate, And):
         branches: list[list[Step]] = [[]]
         for part in predicate.parts:
+            if len(branches) == 1 and (step := _witness(part)) is not None:
+                branches[0].append(step)
+                continue
             others = _branches(part)
             if len(others) > 1 and len(branches) * len(others) > MOST_BRANCHES:
                 others = [_no_witness(part)]
@@ -172,8 +175,9 @@ def _path(branch: list[Step]) -> Path:
             break
         places *= len(keys)
         if probe.how is How.RANGE and steps and steps[-1][0] == probe:
-            lows, highs = zip(*keys, *steps.pop()[1], strict=True)
-            keys = ((max(lows), min(highs)),)
+            one: Any = keys[0]
+            other: Any = steps.pop()[1][0]
+            keys = ((max(one[0], other[0]), min(one[1], other[1])),)
         elif probe.how in GUARDS:
             decides = False
         steps.append((probe, keys))
@@ -183,11 +187,12 @@ def _path(branch: list[Step]) -> Path:
 
 
 def _witness(condition: Predicate) -> Step | None:
+    if isinstance(condition, Compare):  # as most are; a class pattern takes four times as long
+        op, left, right = condition.op, condition.left, condition.right
+        if isinstance(right, Const):
+            return _comparison(op, left, right)
+        return _comparison(MIRRORED[op], right, left) if isinstance(left, Const) else None
     match condition:
-        case Compare(op, term, Const() as const):
-            return _comparison(op, term, const)
-        case Compare(op, Const() as const, term):
-            return _comparison(MIRRORED[op], term, const)
         case In(term, values) if values and all(map(is_key, values)):
             return Probe(How.EQUAL, term), tuple(dict.fromkeys(each.value for each in values))
         case Truthy(Call(function, (term, given))) if function in _TEXTS:
@@ -203,7 +208,7 @@ def _comparison(op: str, term: Term, const: Const) -> Step | None:
     value = const.value
     if op == "==":
         return (Probe(How.EQUAL, term), (value,)) if is_key(const) else None
-    if op == "!=" or not isinstance(value, int | float) or not -EXACT < value < EXACT:
+    if op == "!=" or not isinstance(value, (int, float)) or not -EXACT < value < EXACT:
         return None
     end = float(value)
     if op in ("<", ">"):

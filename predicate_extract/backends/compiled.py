@@ -1,14 +1,16 @@
 """A predicate as a plain Python function, for single objects.
 
 The source of the function holds only the predicate's *shape*. Its constants are variables of a
-closure, so predicates of one shape are compiled once, and no text of a predicate, which may have
-come from a peer, becomes code. `Predicate.holds` is the reference. The function differs from it in
-one way only: it may decide a comparison that the reference leaves to the filter for its cost.
+closure, and the keys that it reads are globals. So predicates of one shape are compiled once, and
+no text of a predicate, which may have come from a peer, becomes code. `Predicate.holds` is the
+reference. The function differs from it in one way only: it may decide a comparison that the
+reference leaves to the filter for its cost.
 """
 
 from __future__ import annotations
 
 import keyword
+import marshal
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -16,6 +18,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import lru_cache, partial
 from itertools import islice
+from types import FunctionType
 from typing import Any, NoReturn, TypeGuard
 
 from predicate_extract.algebra.constants import Member
@@ -61,11 +64,14 @@ _INLINE: dict[str, tuple[str, str]] = {
     "contains": ("in CONTAINERS", "{rest} in {0}"),
     "len": ("in CONTAINERS", "len({0})"),
     "str": ("is str", "{0}"),
+    "int": ("is int", "{0}"),
     "float": ("in NUMERALS", "float({0})"),
     "item": ("in CONTAINERS", "{0}[{rest}]"),
     **{name: ("is str", f"{{0}}.{name}({{rest}})") for name in _TEXT_METHODS},
 }
+_FOR_DICTS = ("is dict", "in CONTAINERS")
 _OF_TEXT = frozenset((*_TEXT_METHODS, "contains", "len"))  # whose expressions fit bytes, too
+_ARGUMENTS = {"get": 3, "contains": 2, "item": 2, "len": 1, "str": 1, "int": 1, "float": 1}
 _MAKE_TEXT = frozenset(
     ("str", "lower", "upper", "casefold", "strip", "lstrip", "rstrip", "replace")
 )
@@ -91,8 +97,27 @@ def compiled(term: Term, skipped: int = 0) -> Callable[..., Any]:
     >>> compiled(Predicate.parse("content['price'] > 100"))({"price": 101})
     True
     """
-    source = Source([term], skipped)
-    return source.function([f"return {source.value(term)}"])
+    source = Source([term], skipped, of_dict=not skipped)
+    lines = [f"return {source.value(term)}"]
+    if source.needs_dict:
+        lines.insert(0, f"if type(c) is not dict: return {source.bind(_ForAny(term))}(c, h)")
+    return source.function(lines)
+
+
+class _ForAny:
+    """A term's function for contents of any type; it is compiled when the first of them comes."""
+
+    __slots__ = ("_function", "_term")
+
+    def __init__(self, term: Term) -> None:
+        self._term = term
+        self._function: Callable[..., Any] | None = None
+
+    def __call__(self, content: object, header: object) -> Any:
+        if self._function is None:
+            source = Source([self._term])
+            self._function = source.function([f"return {source.value(self._term)}"])
+        return self._function(content, header)
 
 
 def constant(term: Term) -> Const | None:
@@ -117,13 +142,17 @@ class Source:
     """The source of one function over the content `c` and the header `h`.
 
     What occurs several times in `terms` is computed once, where it is sure to be known by then.
-    `skipped` is as for `compiled`.
+    `skipped` is as for `compiled`. With `of_dict`, expressions may take the content for a dict;
+    then the source `needs_dict`, and the function has to make sure of that first.
     """
 
-    def __init__(self, terms: Iterable[Term], skipped: int = 0) -> None:
+    def __init__(self, terms: Iterable[Term], skipped: int = 0, of_dict: bool = False) -> None:
+        self.needs_dict = False
+        self._of_dict = of_dict
         self._skipped = skipped
         self._bound: list[object] = []
         self._names: dict[object, str] = {}  # of what is bound
+        self._shared: dict[object, str] = {}  # values that belong to the shape, with their names
         self._known: dict[Term, str] = {}
         self._variables = 0
         self._uses: Counter[Term] = Counter()
@@ -136,12 +165,18 @@ class Source:
         self._apart = set(level)  # these get functions of their own
 
     def bind(self, value: object) -> str:
-        """The name under which the function has a value. Each name costs time at every call."""
+        """The name under which the function has a value."""
         key = value if type(value) is str else id(value)
         if key not in self._names:
             self._names[key] = f"k{len(self._bound)}"
             self._bound.append(value)
         return self._names[key]
+
+    def _share(self, value: object) -> str:
+        """`bind` for a value that predicates of one shape have in common, as the key of a dict."""
+        if type(value) not in (str, frozenset):  # equal numbers may differ in type
+            return self.bind(value)
+        return self._shared.setdefault(value, f"s{len(self._shared)}")
 
     @contextmanager
     def branch(self) -> Iterator[None]:
@@ -150,10 +185,17 @@ class Source:
         yield
         self._known = sure
 
-    def function(self, lines: Sequence[str], parameters: str = "c, h=None") -> Callable[..., Any]:
-        """The function with this body."""
-        made: Callable[..., Any] = _maker(len(self._bound), parameters, tuple(lines))(*self._bound)
-        return made
+    def function(
+        self, lines: Sequence[str], parameters: str = "c, h=None", hot: bool = False
+    ) -> Callable[..., Any]:
+        """The function with this body. A `hot` one gets code of its own, and has its values as
+        globals: that takes more memory, but each variable of a closure costs time at every call."""
+        bound = [] if hot else self._bound
+        made: FunctionType = _maker(len(bound), parameters, tuple(lines), *self._shared)(*bound)
+        if not hot:
+            return made
+        values = made.__globals__ | dict(zip(self._names.values(), self._bound, strict=True))
+        return FunctionType(made.__code__.replace(), values, None, made.__defaults__)
 
     def truth(self, predicate: Predicate) -> str:
         """An expression whose truth is that of the predicate."""
@@ -214,9 +256,9 @@ class Source:
         assert isinstance(term, Call)
         run = _RUN[term.function]
         inline = _INLINE.get(term.function)
-        if term.function == "isinstance" and _names_types(names := term.args[1:]):
-            inline = "in PLAIN", f"type({{0}}) in {self.bind(_subclasses(names))}"
-        elif term.function == "some" and len(term.args) == 2 and (some := _some(term.args[1])):
+        if term.function == "isinstance" and term.args and _names_types(names := term.args[1:]):
+            return self._is_instance(term.args[0], names)
+        if term.function == "some" and len(term.args) == 2 and (some := _some(term.args[1])):
             inline = "is list", f"{self.bind(some)}({{0}})"
         elif term.function in MATCHING and (matches := _matcher(term)):
             inline = "is str", f"({self.bind(matches)}({{0}}) or None)"
@@ -228,9 +270,26 @@ class Source:
             text, *rest = map(self.value, term.args)
             return f"({inline[1].format(text, rest=', '.join(rest))})"
         first, name = self.named(term.args[0])
-        rest = [self.value(each) for each in term.args[1:]]
-        quick = inline[1].format(name, rest=", ".join(rest))
+        keyed = term.function in ("get", "item")
+        rest = [
+            self._share(each.value) if keyed and _is_str(each) else self.value(each)
+            for each in term.args[1:]
+        ]
+        given = rest[:1] if term.function == "get" and rest[1] == "None" else rest
+        quick = inline[1].format(name, rest=", ".join(given))
+        if name == "c" and self._of_dict and inline[0] in _FOR_DICTS:
+            self.needs_dict = True
+            return f"({quick})"
         return f"({quick} if type({first}) {inline[0]} else {run}({', '.join([name, *rest])}))"
+
+    def _is_instance(self, term: Term, names: tuple[Const, ...]) -> str:
+        (first, name), classes = self.named(term), _subclasses(names)
+        if name == "c" and self._of_dict and dict in classes:
+            self.needs_dict = True
+            return "(True)"
+        given = (self._share(each.value) for each in names)
+        slow = f"{_RUN['isinstance']}({', '.join([name, *given])})"
+        return f"(type({first}) in {self._share(classes)} or type({name}) not in PLAIN and {slow})"
 
     def _read(self, field: Field) -> str:
         if field in _HEADER:
@@ -241,7 +300,7 @@ class Source:
         steps = zip(field.path, field.keyed or (False,) * len(field.path), strict=True)
         for key, keyed in islice(steps, self._skipped, None):
             if keyed:
-                text += f"[{self.bind(key)}]"
+                text += f"[{self._share(key)}]"
             elif _is_name(key):
                 text += f".{key}"
             else:
@@ -268,19 +327,28 @@ class Source:
 
 
 @lru_cache(maxsize=4096)
-def _maker(bound: int, parameters: str, lines: tuple[str, ...]) -> Callable[..., Any]:
+def _maker(
+    bound: int, parameters: str, lines: tuple[str, ...], *shared: object
+) -> Callable[..., Any]:
     """A function of the values that are bound, which returns the function with these lines."""
-    names = ", ".join(f"k{number}" for number in range(bound))
-    body = "".join(f"  {line}\n" for line in lines)
-    scope: dict[str, Any] = dict(_GLOBALS)
-    exec(f"def make({names}):\n def predicate({parameters}):\n{body} return predicate", scope)
+    scope: dict[str, Any] = _GLOBALS | {f"s{number}": each for number, each in enumerate(shared)}
+    # A copy: the interpreter adapts code to its globals.
+    exec(marshal.loads(_code(bound, parameters, lines)), scope)
     made: Callable[..., Any] = scope["make"]
     return made
 
 
+@lru_cache(maxsize=4096)
+def _code(bound: int, parameters: str, lines: tuple[str, ...]) -> bytes:
+    names = ", ".join(f"k{number}" for number in range(bound))
+    body = "".join(f"  {line}\n" for line in lines)
+    text = f"def make({names}):\n def predicate({parameters}):\n{body} return predicate"
+    return marshal.dumps(compile(text, "<predicate>", "exec"))
+
+
 def _fits(call: Call) -> bool:
     """Whether a call has the arguments of its inline form, which are constants but the first."""
-    count = {"get": 3, "contains": 2, "item": 2, "len": 1, "str": 1, "float": 1}.get(call.function)
+    count = _ARGUMENTS.get(call.function)
     fits = len(call.args) == count if count else bool(call.args)
     return fits and all(constant(each) is not None for each in call.args[1:])
 
@@ -316,6 +384,10 @@ def _matcher(call: Call) -> Callable[[str], bool] | None:
     with suppress(NotLinear):  # then it raises for each event
         return partial(linear(pattern, flags, call.function).matches, call.function)
     return None
+
+
+def _is_str(term: Term) -> TypeGuard[Const]:
+    return isinstance(term, Const) and type(term.value) is str
 
 
 def _is_text(term: Term) -> bool:

@@ -15,9 +15,11 @@ import numpy as np
 import pyarrow as pa
 import pytest
 from drawing_for_tests import (
+    INTEGERS,
     OF_DICTS,
     OF_FLAT,
     OF_RICH,
+    TEXTS,
     Flat,
     Loose,
     Rich,
@@ -30,7 +32,17 @@ from drawing_for_tests import (
 from sizes_for_tests import share
 
 from activebroker.events import ANY, Batch, EventType, encode
-from activebroker.matching import Index, layouts, lookups, nodes, runs, table, tree, witnesses
+from activebroker.matching import (
+    Index,
+    layouts,
+    lookups,
+    nodes,
+    runs,
+    table,
+    topics,
+    tree,
+    witnesses,
+)
 from activebroker.matching.judging import Columns
 from activebroker.matching.witnesses import How, Path
 from predicate_extract import And, Call, Compare, Const, Field, In, Or, Predicate, Term, Truthy
@@ -51,10 +63,12 @@ def eager(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lookups, "FEW_TEXTS", 3)
 
 
-def changing(seed: int, terms: Terms) -> Iterator[tuple[Index[int], dict[int, Predicate]]]:
+def changing(
+    seed: int, terms: Terms, coming: list[Predicate] | None = None
+) -> Iterator[tuple[Index[int], dict[int, Predicate]]]:
     """An index, and what is in it, after each of some rounds of changes."""
     draw, index, filed = Random(seed), Index[int](), {}
-    coming = predicates(seed, terms, 70)
+    coming = coming or predicates(seed, terms, 70)
     for added, removed in ((40, 0), (3, 0), (0, 0), (7, 12), (20, 30)):
         for key in draw.sample(sorted(filed), min(removed, len(filed))):
             index.remove(key)
@@ -76,10 +90,12 @@ def allowed(predicate: Predicate, read: Callable[[Field], object]) -> tuple[bool
         return (None,)
 
 
-def wrong_on_objects(seed: int) -> str | None:
+def wrong_on_objects(
+    seed: int, coming: list[Predicate] | None = None, times: int = 1
+) -> str | None:
     draw = Random(seed)
-    for each, filed in changing(seed, OF_DICTS):
-        for content in [a_dict(draw) for _ in range(12)]:
+    for each, filed in changing(seed, OF_DICTS, coming):
+        for content in [a_dict(draw) for _ in range(12)] * times:
             found = each.find(content)
             if not found.keys() <= filed.keys():
                 return "a predicate that was removed"
@@ -87,6 +103,19 @@ def wrong_on_objects(seed: int) -> str | None:
                 if found.get(key, False) not in allowed(predicate, lambda f, c=content: f.read(c)):
                     return f"{predicate} on {content!r}: {found.get(key, False)}"
     return None
+
+
+def wrong_by_topic(seed: int) -> str | None:
+    """All predicates begin with one term, and few have the same constant."""
+    draw, coming = Random(seed), []
+    topic = draw.choice((*OF_DICTS.texts, *OF_DICTS.numbers))
+    keys = [Const(each) for each in (*TEXTS, *INTEGERS, None, True, 1.0, *range(100, 120))]
+    for further in predicates(seed, OF_DICTS, 70):
+        one, other = draw.sample(keys, 2)
+        same, among = Compare("==", topic, one), In(topic, (one, other))
+        both = And((same, further))
+        coming.append(draw.choice((same, among, both, And((among, further)), Or((both, among)))))
+    return wrong_on_objects(seed, coming, times=2)
 
 
 def wrong_on_batch(each: Index[int], filed: dict[int, Predicate], batch: Batch) -> str | None:
@@ -134,7 +163,7 @@ def wrong_on_columns(seed: int) -> str | None:
     return None
 
 
-@pytest.mark.parametrize("wrong", [wrong_on_objects, wrong_on_columns])
+@pytest.mark.parametrize("wrong", [wrong_on_objects, wrong_by_topic, wrong_on_columns])
 def test_it_finds_what_brute_force_finds(
     wrong: Callable[[int], str | None], pytestconfig: pytest.Config
 ) -> None:
@@ -169,6 +198,11 @@ def ends_as_they_are(self: Any, *args: Any, init: Any = runs.Run.__init__) -> No
         self._highest = self.ends[0][0]
 
 
+def none_nested(self: Any, *args: Any, init: Any = runs.Run.__init__) -> None:
+    init(self, *args)
+    self._nested = False
+
+
 OBJECTS, COLUMNS = wrong_on_objects, wrong_on_columns
 PLANTED: dict[str, tuple[Any, Any, str, Any]] = {
     "what comes before a witness cannot raise": (OBJECTS, witnesses, "_path", unguarded),
@@ -193,6 +227,13 @@ PLANTED: dict[str, tuple[Any, Any, str, Any]] = {
         lambda path: SHARED(path)._replace(decides=path.decides),
     ),
     "a range ends where it begins": (COLUMNS, runs.Run, "__init__", ends_as_they_are),
+    "no range lies within another": (COLUMNS, runs.Run, "__init__", none_nested),
+    "the topic decides": (wrong_by_topic, topics, "_after", lambda *_: And(())),
+    "the answer for a topic stays": (wrong_by_topic, tree.Tree, "_changed", lambda self: None),
+    "any value is a topic": (
+        *(wrong_by_topic, topics, "_LINES"),
+        topics._LINES.replace(" in HASHED", ""),
+    ),
 }
 LATE = {"a test that is left out decides": 62}  # the first seeds that find them
 
@@ -362,7 +403,7 @@ def test_a_function_does_not_grow_with_the_tree_below_it() -> None:
         each.remove(gone)
     for content in contents:
         each.find(content)
-    assert len(each.tree._root.probes.visit.__closure__) < 2 * nodes.ROOM
+    assert len(each.tree._root.probes.visit.__globals__) < 2 * nodes.ROOM
 
 
 def test_a_long_text_is_searched_too() -> None:

@@ -29,7 +29,7 @@ from predicate_extract import (
 )
 from predicate_extract.algebra.cost import Undecided
 from predicate_extract.algebra.linear import linear
-from predicate_extract.backends.compiled import compiled
+from predicate_extract.backends.compiled import _code, compiled
 from tests.corpus.check import all_cases
 
 
@@ -116,7 +116,9 @@ def test_replacing_makes_no_text_large(new: str) -> None:
 
 def test_predicates_of_one_shape_share_their_code() -> None:
     one, two = (Predicate.parse(f"content['{n}'] = 'x{n}' AND price > {n}") for n in (1, 2))
-    assert compiled(one).__code__ is compiled(two).__code__
+    code, compilations = compiled(one).__code__, _code.cache_info().misses
+    assert compiled(two).__code__ == code and _code.cache_info().misses == compilations
+    assert compiled(Predicate.parse("content['1'] = 'y' AND price > 3")).__code__ is code
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,59 @@
+"""The short way through a tree whose predicates all begin by comparing one term, the *topic*, with
+constants. That is so where each subscriber has its symbol, device or tenant."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Mapping
+from typing import TypeVar
+
+from activebroker.matching.nodes import Node, function_of
+from activebroker.matching.witnesses import How
+from predicate_extract import And, Compare, Const, Predicate, Term
+from predicate_extract.backends.compiled import Source
+
+K = TypeVar("K", bound=Hashable)
+Find = Callable[..., Mapping[K, bool | None]]
+
+_LINES = """\
+try:
+ if type(topic := {term}) in HASHED:
+  if (found := {decided}.get(topic)) is not None: return found
+  if (asked := {open}.get(topic)) is not None: return asked[1] if asked[0](c, h) else {nothing}
+  if topic not in {filed}: return {nothing}
+  {learn}(topic)
+except Exception: pass
+return {walk}(c, h)"""
+
+
+def by_topic(root: Node[K], predicates: Mapping[K, Predicate], walk: Find[K]) -> Find[K]:
+    """What `walk` does, until the tree changes. The answer for a topic is kept, if it depends on
+    one more predicate at most. All else, and all that raises, is left to `walk`."""
+    if root.true or root.maybe or root.probes is None or len(root.probes.forks) > 1:
+        return walk
+    ((probe, lookup),) = root.probes.forks
+    if probe.how is not How.EQUAL:
+        return walk
+    decided: dict[object, dict[K, bool]] = {}
+    open: dict[object, tuple[Callable[..., bool], dict[K, bool]]] = {}
+
+    def learn(topic: object) -> None:
+        node = lookup.filed[topic]
+        if node.probes is None and not node.maybe:
+            decided[topic] = dict.fromkeys(node.true, True)
+        elif node.probes is None and not node.true and len(node.maybe) == 1:
+            (key,) = node.maybe
+            open[topic] = function_of(_after(probe.term, predicates[key])), {key: True}
+
+    source = Source([probe.term])
+    bound = {"decided": decided, "open": open, "filed": lookup.filed, "learn": learn, "walk": walk}
+    names = {name: source.bind(value) for name, value in bound.items()}
+    lines = _LINES.format(term=source.value(probe.term), nothing=source.bind({}), **names)
+    return source.function(lines.splitlines(), hot=True)
+
+
+def _after(topic: Term, predicate: Predicate) -> Predicate:
+    """What is left of a predicate for the topics under which it is filed."""
+    match predicate:
+        case And((Compare("==", term, Const()), *others)) if term == topic:
+            return And(tuple(others))
+    return predicate
