@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from itertools import chain, repeat
 from typing import Any
 
@@ -37,28 +37,47 @@ class Unreadable:
         return f"{type(self.error).__name__}: {self.error}"
 
 
-@dataclass(frozen=True, slots=True)
 class Batch:
     """Events of one supplier and one concrete type, in the supplier's order.
 
     The first columns are `$seq` and `$time` (nanoseconds since the Unix epoch), both int64; the
-    content's follow, as in `type.schema`.
+    content's follow, as in `type.schema`. Treat a batch as immutable, like an event.
     """
 
-    supplier: str
-    type: EventType
-    columns: pa.RecordBatch
-    _nbytes: int = field(default=-1, init=False, repr=False, compare=False)
-    _shared: Reading | None = field(default=None, init=False, repr=False, compare=False)
-    # Of which batch it is a slice, and where that begins.
-    _whole: tuple[Batch, int] | None = field(default=None, init=False, repr=False, compare=False)
+    __slots__ = ("_columns", "_nbytes", "_shared", "_whole", "num_rows", "supplier", "type")
 
-    @property
-    def num_rows(self) -> int:
-        return int(self.columns.num_rows)
+    def __init__(
+        self,
+        supplier: str,
+        type: EventType,
+        columns: pa.RecordBatch | None,
+        rows: int = 0,
+        nbytes: int = -1,
+    ) -> None:
+        """A subclass that makes its `columns` when they are asked for gives their `rows`."""
+        self.supplier = supplier
+        self.type = type
+        self.num_rows: int = rows if columns is None else columns.num_rows
+        self._columns = columns
+        self._nbytes = nbytes
+        self._shared: Reading | None = None
+        self._whole: tuple[Batch, int] | None = None  # of which it is a slice, and from where on
 
     def __len__(self) -> int:
-        return int(self.columns.num_rows)
+        return self.num_rows
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Batch):
+            return NotImplemented
+        same_origin = self.supplier == other.supplier and self.type == other.type
+        return same_origin and self.columns == other.columns
+
+    def __repr__(self) -> str:
+        return f"Batch(supplier={self.supplier!r}, type={self.type!r}, columns={self.columns!r})"
+
+    @property
+    def columns(self) -> pa.RecordBatch:
+        return self._columns
 
     @property
     def nbytes(self) -> int:
@@ -67,7 +86,7 @@ class Batch:
             nbytes = self.num_rows * self.type.fixed_width
             for index in self.type.varying:
                 nbytes += size(self.columns.column(index))
-            object.__setattr__(self, "_nbytes", nbytes)
+            self._nbytes = nbytes
         return self._nbytes
 
     @property
@@ -117,8 +136,7 @@ class Batch:
         """What `read` returns, made once for all who ask, of this batch and of its slices: neither
         the lists nor the contents may be changed."""
         if self._shared is None:
-            object.__setattr__(self, "_shared", self._read_shared())
-        assert self._shared is not None
+            self._shared = self._read_shared()
         return self._shared
 
     def _read_shared(self) -> Reading:
@@ -161,9 +179,10 @@ class Batch:
         return self.type.codec.decode(self.columns.columns[2:], self.num_rows)
 
     def _events(self) -> list[Event]:
-        seqs, times = self.seqs.tolist(), self.times.tolist()
-        header = repeat(self.type.name), repeat(self.supplier), seqs, times
-        return list(map(Event, self._contents(), *header))
+        seqs, times, *content = self.columns.columns
+        numbers = seqs.to_numpy().tolist(), times.to_numpy().tolist()
+        contents = self.type.codec.decode(content, self.num_rows)
+        return list(map(Event, contents, repeat(self.type.name), repeat(self.supplier), *numbers))
 
     def filter(self, mask: npt.NDArray[np.bool_]) -> Batch:
         """Return the rows where `mask` (one bool a row) is true."""
@@ -180,7 +199,7 @@ class Batch:
         part = Batch(self.supplier, self.type, self.columns.take(int_column(rows)))
         if self._shared is not None and not self._shared[2]:
             events = self._shared[1]
-            object.__setattr__(part, "_shared", (part, [events[row] for row in rows], []))
+            part._shared = part, [events[row] for row in rows], []
         return part
 
     def as_type(self, type: EventType) -> Batch:
@@ -209,7 +228,7 @@ class Batch:
         """Return up to `length` rows from `offset` on, without copying."""
         part = Batch(self.supplier, self.type, self.columns.slice(offset, length))
         whole, first = self._whole or (self, 0)
-        object.__setattr__(part, "_whole", (whole, first + offset))
+        part._whole = whole, first + offset
         return part
 
 

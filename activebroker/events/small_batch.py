@@ -8,7 +8,7 @@ fields are numbers, truth values, text or bytes (or None) have this form.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import islice, repeat
+from itertools import repeat
 from typing import Any
 
 import msgspec
@@ -28,7 +28,6 @@ from activebroker.events.types import EventType
 Ints = npt.NDArray[np.int64]
 
 FEW = 16  # rows; from here on it is as cheap to encode them for Arrow
-SEVERAL, SHORT = 4, 64  # selections from one batch, and their rows; see `take_each`
 
 _HEADER: list[Kind] = [Int(), Int()]
 _encoder = msgspec.msgpack.Encoder()
@@ -37,20 +36,13 @@ _encoder = msgspec.msgpack.Encoder()
 class SmallBatch(Batch):
     """`lists`: the sequence numbers, the times, then the values of each field."""
 
-    __slots__ = ("_columns", "lists")
+    __slots__ = ("lists",)
 
-    lists: Sequence[list[Any]]
-    _columns: pa.RecordBatch | None
-
-    def __init__(self, supplier: str, type: EventType, lists: Sequence[list[Any]]) -> None:
-        set_ = object.__setattr__  # a batch is frozen
-        set_(self, "supplier", supplier)
-        set_(self, "type", type)
-        set_(self, "lists", lists)
-        set_(self, "_columns", None)
-        set_(self, "_nbytes", -1)
-        set_(self, "_shared", None)
-        set_(self, "_whole", None)
+    def __init__(
+        self, supplier: str, type: EventType, lists: Sequence[Sequence[Any]], nbytes: int = -1
+    ) -> None:
+        Batch.__init__(self, supplier, type, None, len(lists[0]), nbytes)
+        self.lists = lists
 
     def as_type(self, type: EventType) -> Batch:
         return SmallBatch(self.supplier, type, self.lists)
@@ -73,22 +65,14 @@ class SmallBatch(Batch):
     def columns(self) -> pa.RecordBatch:
         if self._columns is None:
             kinds = _HEADER + list(self._record.fields.values())
-            arrays = [kind.encode(values) for kind, values in zip(kinds, self.lists, strict=True)]
-            made = pa.RecordBatch.from_arrays(arrays, schema=self.type.batch_schema)
-            object.__setattr__(self, "_columns", made)
+            arrays = [kind.encode(list(v)) for kind, v in zip(kinds, self.lists, strict=True)]
+            self._columns = pa.RecordBatch.from_arrays(arrays, schema=self.type.batch_schema)
         return self._columns
-
-    @property
-    def num_rows(self) -> int:
-        return len(self.lists[0])
-
-    def __len__(self) -> int:
-        return len(self.lists[0])
 
     @property
     def nbytes(self) -> int:
         if self._nbytes < 0:
-            object.__setattr__(self, "_nbytes", self._size())
+            self._nbytes = self._size()
         return self._nbytes
 
     def _size(self) -> int:
@@ -140,33 +124,25 @@ class SmallBatch(Batch):
         return record
 
 
-def take_each(batch: Batch, selections: Sequence[Sequence[int] | Ints]) -> list[Batch]:
-    """`batch.take` of each. Where several are short, Arrow is called once for all of those, and
-    they are small batches: each call costs what dozens of values do, and gives up the interpreter.
-    """
-    most = min(SHORT, len(batch) - 1)
-    short = [rows for rows in selections if len(rows) <= most]
-    if len(short) >= SEVERAL and not isinstance(batch, SmallBatch):
-        wanted, places = np.unique(np.concatenate(short), return_inverse=True)
-        if (united := _listed(batch, wanted)) is not None:
-            ahead = iter(places.tolist())
-            return [
-                united.take([*islice(ahead, len(rows))]) if len(rows) <= most else batch.take(rows)
-                for rows in selections
-            ]
-    return [batch.take(rows) for rows in selections]
-
-
-def _listed(batch: Batch, rows: Ints) -> SmallBatch | None:
-    """Rows of a batch as lists, if they can be."""
+def listed(batch: Batch) -> list[list[Any]] | None:
+    """The columns of a batch as the `lists` of a small one, if they can be."""
     if (record := batch.type.listed) is None:
         return None
-    arrays = batch.take(rows).columns.columns
-    columns = zip([*_HEADER, *record.fields.values()], arrays, strict=True)
+    columns = zip([*_HEADER, *record.fields.values()], batch.columns.columns, strict=True)
     try:
-        return SmallBatch(batch.supplier, batch.type, [kind.decode(each) for kind, each in columns])
+        return [kind.decode(each) for kind, each in columns]
     except (ValueError, pa.ArrowException):  # a text is no UTF-8: its reader is told
         return None
+
+
+def row_sizes(batch: Batch) -> Ints:
+    """The `nbytes` of each row of a batch that can be `listed`, as a small batch counts them."""
+    import pyarrow.compute as pc  # here: it is slow to import
+
+    sizes = np.full(len(batch), batch.type.fixed_width + 4 * len(batch.type.varying))
+    for index in batch.type.varying:
+        sizes += pc.binary_length(batch.columns[index]).fill_null(0).to_numpy()
+    return sizes
 
 
 def dump_lists(batch: SmallBatch) -> bytes:

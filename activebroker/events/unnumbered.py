@@ -19,13 +19,7 @@ from activebroker.events.types import EventType
 class Unnumbered(Batch):
     """`content` has the columns of the type's fields; all rows have one `time`."""
 
-    __slots__ = ("_columns", "_first_seq", "_rows", "content", "time")
-
-    content: list[pa.Array]
-    time: int
-    _columns: pa.RecordBatch | None
-    _first_seq: int
-    _rows: int
+    __slots__ = ("_first_seq", "content", "time")
 
     def __init__(
         self,
@@ -36,34 +30,17 @@ class Unnumbered(Batch):
         first_seq: int,
         time: int,
     ) -> None:
-        set_ = object.__setattr__  # a batch is frozen
-        set_(self, "supplier", supplier)
-        set_(self, "type", type)
-        set_(self, "content", content)
-        set_(self, "time", time)
-        set_(self, "_rows", rows)
-        set_(self, "_first_seq", first_seq)
-        set_(self, "_columns", None)
-        set_(
-            self,
-            "_nbytes",
-            rows * type.fixed_width + sum(size(content[at - 2]) for at in type.varying),
-        )
-        set_(self, "_shared", None)
-        set_(self, "_whole", None)
+        nbytes = rows * type.fixed_width + sum([size(content[at - 2]) for at in type.varying])
+        Batch.__init__(self, supplier, type, None, rows, nbytes)
+        self.content = content
+        self.time = time
+        self._first_seq = first_seq
 
     @property
     def columns(self) -> pa.RecordBatch:
         if self._columns is None:
-            object.__setattr__(self, "_columns", numbered([self]).columns)
+            self._columns = numbered([self]).columns
         return self._columns
-
-    @property
-    def num_rows(self) -> int:
-        return self._rows
-
-    def __len__(self) -> int:
-        return self._rows
 
     @property
     def first_seq(self) -> int:
@@ -79,4 +56,4 @@ def numbered(tables: Sequence[Unnumbered]) -> Batch:
     content = first.content if len(tables) == 1 else map(pa.concat_arrays, parts)
     arrays = [int_column(seqs), int_column(times), *content]
     columns = pa.RecordBatch.from_arrays(arrays, schema=first.type.batch_schema)
-    return Batch(first.supplier, first.type, columns)
+    return Batch(first.supplier, first.type, columns, nbytes=sum(t.nbytes for t in tables))

@@ -86,10 +86,12 @@ class Calling:
         queue, callback, timeout = self._queue, self._callback, self._timeout()
         # Events are built just before their calls. If those of all subscriptions waited as objects,
         # they would grow old together, and the garbage collector would take half of the time.
-        queue.fetch()
-        for event in queue.rows:
-            if (result := callback(event)) is not None and inspect.isawaitable(result):
-                raise unawaited(callback, result)
+        while queue.fetch():
+            for event in queue.rows:
+                if (result := callback(event)) is not None and inspect.isawaitable(result):
+                    raise unawaited(callback, result)
+            if not queue.ahead:
+                break
         if timeout is None and queue.idle:
             return False
         if not queue.wait(timeout):

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
+from msgspec import Struct
 
 from activebroker.events import Batch, dump
 from activebroker.events.small_batch import SmallBatch
 
 
-@dataclass(slots=True)
-class Chunk:
+class Chunk(Struct, gc=False):
     """A batch that flows share, so that it is serialised once for all of them."""
 
     batch: Batch

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 
 from activebroker.events import ANY, Batch
-from activebroker.events.small_batch import take_each
+from activebroker.events.taking import take_each
 from activebroker.matching.chunk import Chunk, taken
 from activebroker.matching.index import Index, Selected
 from activebroker.matching.interest import EVERYTHING, Interest

@@ -47,7 +47,7 @@ class ForgetPeer(Struct, frozen=True):
     peer: str
 
 
-class Deliver(Struct, frozen=True):
+class Deliver(Struct, frozen=True, gc=False):
     """Put a batch in the queue of a subscription; `BatchConsumed` follows when it is taken."""
 
     inlet: int

@@ -181,8 +181,10 @@ class Node:
         """
         self._context.now = now
         match input:
-            case FrameArrived(head, buffers, source):
-                self._frame_arrived(decode(head), buffers, source)
+            case FrameArrived():
+                self._frame_arrived(decode(input.head), input.buffers, input.source)
+            case BatchPublished():
+                self.outlets.publish(input.outlet, Chunk(input.batch))
             case PeerHeard(peer):
                 self.peers.heard(peer, now)
             case PeerHungUp(peer):
@@ -194,8 +196,6 @@ class Node:
             case PeerAbsent(peer):
                 if self.directory is not None and self.peers.is_quiet(peer, now):
                     self.directory.ended(peer)
-            case BatchPublished(outlet, batch):
-                self.outlets.publish(outlet, Chunk(batch))
             case BatchConsumed(inlet, flow, nbytes):
                 self.inlets.consumed(inlet, flow, nbytes)
             case StageLoaded() | WorkDone() | LogAppended() | LogRead():

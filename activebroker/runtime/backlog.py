@@ -7,6 +7,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Literal, get_args
 
+from msgspec import Struct
+
 from activebroker.core.errors import InvalidSubscription, suggestion
 from activebroker.events import Batch
 
@@ -57,8 +59,7 @@ class SlowPolicy:
         set_(self, "disconnects", self.when_slow == "disconnect")
 
 
-@dataclass(slots=True)
-class Waiting:
+class Waiting(Struct, gc=False):
     """A batch that waits for the consumer."""
 
     flow: int

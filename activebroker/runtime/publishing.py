@@ -67,6 +67,7 @@ class PublishBuffer:
         self.stream = stream
         self.channel = channel
         self.supplier = supplier
+        self.wanted = 0  # rows that a batch may have, if that is more than usual: see `sizing`
         self._type = type
         self._fits = type.fits
         self._filled: Callable[[], None] = lambda: None
@@ -119,7 +120,7 @@ class PublishBuffer:
             if (
                 not isinstance(last, _Rows)
                 or last.type is not type_
-                or len(last.times) >= BATCH_ROWS
+                or BATCH_ROWS <= len(last.times) >= self.wanted
             ):
                 last = _Rows(type_, self._next_seq)
                 parts.append(last)
@@ -200,7 +201,7 @@ class PublishBuffer:
         # The size of single events is known when they are encoded; the next ones are expected to
         # be like these.
         likely = ROOM_BYTES * len(batch) // max(batch.nbytes, 1)
-        self._limit = max(1, min(ROOM_ROWS, likely))
+        self._limit = max(1, min(max(ROOM_ROWS, 2 * self.wanted), likely))
         return batch
 
     def put_back(self, batches: Sequence[Batch]) -> None:
@@ -305,13 +306,14 @@ class PublishBuffer:
 
     def _with_followers(self, first: Batch) -> list[Batch]:
         """A batch and those that wait after it, as far as they are small enough to go with it."""
-        batches, nbytes = [first], first.nbytes
+        batches, nbytes, rows = [first], first.nbytes, first.num_rows
         while self._parts:
             following = self._parts[0]
             if not isinstance(following, Batch) or following.type is not first.type:
                 break
             nbytes += following.nbytes
-            if nbytes > BATCH_BYTES:
+            rows += following.num_rows
+            if nbytes > (BATCH_BYTES if rows > self.wanted else ROOM_BYTES):
                 break
             batches.append(following)
             self._parts.popleft()

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
 from operator import length_hint
 
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded
-from activebroker.events import Batch, Event, EventType, Unreadable
+from activebroker.events import Batch, Event, EventType, Unreadable, concat
+from activebroker.events.taking import pieces
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.matching.judging import Objects
 from activebroker.protocol.specs import Since
@@ -40,7 +42,7 @@ class EventQueue:
         self.interest = interest  # what it wants of the channel
         self.type = type
         self.policy = policy
-        # The events of the batch in hand that nobody has taken yet. An iterator over a list: its
+        # The events of the piece in hand that nobody has taken yet. An iterator over a list: its
         # `next` is atomic.
         self.rows: Iterator[Event] = iter(())
         # Called with the rows that cannot be decoded in this process.
@@ -49,7 +51,7 @@ class EventQueue:
         self._consumed: Callable[[int, int], None] = lambda flow, nbytes: None
         self._ended = False
         self._error: ActiveBrokerError | None = None
-        self._batch: Batch | None = None
+        self._piece: Batch | None = None
         self._reset()
         self._unreported: dict[int, int] = {}
 
@@ -57,6 +59,7 @@ class EventQueue:
         self._lock = threading.Lock()  # held for moments, never while user code runs
         self._changed = Condition(self._lock)
         self._hand = threading.Lock()  # held to change the batch in hand
+        self.ahead: deque[Batch] = deque()  # the further pieces of that batch
         self._backlog = backlog_of(self.policy)
 
     @property
@@ -111,27 +114,34 @@ class EventQueue:
     # --- for the user's threads and coroutines ------------------------------------------------
 
     def fetch(self, rows: int | None = None) -> bool:
-        """Take a batch in hand, or its first `rows`, unless there are rows in hand. False if there
-        is nothing to take."""
+        """Fill `rows`, unless there are some: from the batch in hand, or else from the next batch,
+        of which so many `rows` are taken. False if there is nothing to take."""
         with self._hand:
             if length_hint(self.rows):
                 return True  # another thread was first
-            while (batch := self._take(rows)) is not None:
-                self._batch, events, unreadable = batch.read()
-                self.rows = iter(events)
+            while True:
+                if not self.ahead:
+                    if (batch := self._take(rows)) is None:
+                        return False
+                    self.ahead += pieces(batch)
+                self._piece, events, unreadable = self.ahead[0].read()
+                self.rows, piece = iter(events), self.ahead.popleft()
                 if unreadable:
-                    self.unreadable(batch, unreadable)
+                    self.unreadable(piece, unreadable)
                 if events:
                     return True
-            return False
 
     def batch(self, rows: int | None = None) -> Batch | None:
         """What is left of the batch in hand, or else the next batch; None if there is none."""
         with self._hand:
             if left := len(list(self.rows)):
-                assert self._batch is not None
-                return self._batch.slice(len(self._batch) - left, left)
-            return self._take(rows)
+                assert self._piece is not None
+                self.ahead.appendleft(self._piece.slice(len(self._piece) - left, left))
+            if not self.ahead:
+                return self._take(rows)
+            rest = concat(self.ahead)
+            self.ahead.clear()
+            return rest
 
     def wait(self, patience: float | None) -> bool:
         """Wait for a batch; False at the end of the channel.
@@ -139,7 +149,7 @@ class EventQueue:
         Raises DeadlineExceeded when nothing came for `patience` seconds (None: wait as long as the
         fabric lives), and the error that ended the stream.
         """
-        with self._changed:
+        with self._lock:
             came = self._changed.wait_for(self._has_changed, patience)
         return self._judge(came, patience)
 
@@ -157,7 +167,7 @@ class EventQueue:
     def idle(self) -> bool:
         """Whether there is nothing to take, and the stream has not ended."""
         with self._lock:
-            return not self._has_changed() and not length_hint(self.rows)
+            return not (self._has_changed() or self.ahead or length_hint(self.rows))
 
     def _has_changed(self) -> bool:
         return self._ended or len(self._backlog) > 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections import deque
 from collections.abc import Callable, Iterator
 
@@ -10,6 +11,7 @@ from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.effects import DrainSupplier, EndSupplier, Legacy
 from activebroker.node.inputs import BatchPublished, SupplierDrained
 from activebroker.runtime.publishing import PublishBuffer
+from activebroker.runtime.sizing import rows_wanted
 
 
 class Supplies:
@@ -48,7 +50,10 @@ class Supplies:
         if outlet is not None and buffer is not None:
             published = buffer.published
             while outlet.ready and (batch := buffer.take()) is not None:
+                began = time.monotonic()
                 yield BatchPublished(id, batch)
+                took = time.monotonic() - began
+                buffer.wanted = rows_wanted(buffer.wanted, batch.num_rows, *outlet.spread, took)
                 if buffer.taken > published:  # a publisher may never pause: all else has a turn
                     self.filled.append(id)
                     break

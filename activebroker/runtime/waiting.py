@@ -36,9 +36,10 @@ class Condition:
         self._lock.release()
 
     def notify_all(self) -> None:
-        threads, self._threads = self._threads, {}
-        for waiter in threads:
-            waiter.release()
+        if self._threads:
+            threads, self._threads = self._threads, {}
+            for waiter in threads:
+                waiter.release()
         if self._coroutines:
             waiting, self._coroutines = self._coroutines, {}
             for future, waker in waiting.items():

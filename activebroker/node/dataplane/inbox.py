@@ -97,8 +97,9 @@ class Inbox:
         """The flows of which something was given back since the last call."""
         if not self._consumed:
             return ()
-        consumed, self._consumed = self._consumed, {}
-        return consumed.values()
+        consumed = list(self._consumed.values())
+        self._consumed.clear()
+        return consumed
 
 
 def size_of(item: Item) -> int:

@@ -27,6 +27,7 @@ LOST = flatten(
 )
 
 Item = Chunk | StreamEnded | Mark | FlowEnded
+_COUNTED = Chunk, StreamEnded  # the items that have offsets
 
 
 @dataclass(slots=True)
@@ -215,12 +216,14 @@ class Inlet:
     def take_dropped(self) -> list[tuple[InFlow, int]]:
         """The items that were dropped since the last call, as (flow, bytes): repeated ones, and
         those after an error."""
-        dropped, self._dropped = self._dropped, []
+        dropped = self._dropped.copy()  # a new list here would grow old: a cost to the collector
+        self._dropped.clear()
         return dropped
 
     def take_broken(self) -> list[InFlow]:
         """The flows that were broken since the last call."""
-        broken, self._broken = self._broken, []
+        broken = self._broken.copy()
+        self._broken.clear()
         return broken
 
     def took(self, upto: Offsets) -> None:
@@ -348,7 +351,7 @@ class Inlet:
 
 def offsets_after(items: Iterable[Item]) -> Offsets:
     """How far items, in their order, take the streams."""
-    return {supplier_of(each): each.upto for each in items if isinstance(each, Chunk | StreamEnded)}
+    return {supplier_of(each): each.upto for each in items if isinstance(each, _COUNTED)}
 
 
 def supplier_of(item: Chunk | StreamEnded) -> str:

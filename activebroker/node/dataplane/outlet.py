@@ -65,6 +65,10 @@ class Outlet:
         self.subscribers = Subscribers()
         self.offsets: Offsets = {}
         self.emitted = Tally()
+        self.spread = (
+            0,
+            0,
+        )  # of the last batch: how many got some, and the bytes of the largest part
         self.begun = True  # False at a move's destination while the origin serves the subscribers
         self.ended = False
         self.error: Error | None = None  # why it ended, if its filter was stopped
@@ -269,12 +273,16 @@ class Outlet:
         if self.numbers:
             chunk = renumbered(chunk, advanced(self.offsets, supplier, chunk.upto[0], rows))
         self.offsets[supplier] = chunk.upto
+        parts = largest = 0
         for subscriber, part in self.subscribers.wanting(chunk):
             if part is None:
                 self._emit_since(subscriber, chunk)
             else:
                 self._put(subscriber, supplier, part)
-        self._finish()
+                parts, largest = parts + 1, max(largest, part.nbytes)
+        self.spread = parts, largest
+        if self._finishing:
+            self._finish()
 
     def end_stream(self, supplier: str, upto: Offset | None = None) -> None:
         """Tell all subscribers that a supplier's stream is complete. `upto`: the offset of that

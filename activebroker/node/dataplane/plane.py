@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from activebroker.node.context import Context
 from activebroker.node.dataplane.blocks import Blocks
@@ -16,7 +17,7 @@ from activebroker.protocol.messages import Body
 from derivation.protocol import Error
 
 
-class Arrival(NamedTuple):
+class Arrival(Struct, frozen=True, gc=False):
     """An item of a flow that ends at the node where it begins."""
 
     inlet: int

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 
 from activebroker.core.indexed import Indexed
 from activebroker.events import ANY
-from activebroker.matching import Audience, Chunk, Interest, Selection, doubted
+from activebroker.matching import EVERYTHING, Audience, Chunk, Interest, Selection, doubted
 from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
 from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets
 
@@ -58,6 +58,8 @@ class Subscriber:
 
     def acknowledge(self, upto: Offsets) -> None:
         self.acknowledged.update(upto)
+        if not self.retained:
+            return
         acknowledged, retained = self.acknowledged, self.retained
         self.retained = deque(
             each for each in retained if each[1] > acknowledged.get(each[0], NOWHERE)
@@ -150,6 +152,11 @@ class Subscribers(Indexed[str, Subscriber]):
     def wanting(self, chunk: Chunk) -> Iterable[tuple[Subscriber, Chunk | None]]:
         """The open subscribers that want some of a chunk, each with its part, in the order in which
         they came; and with None those that resume, and may have some of it already."""
+        if len(self.data) == 1:  # as at nearly each of thousands of derived channels
+            (only,) = self.data.values()
+            beside = only.flow is not None and only.flow.beside
+            if only.interest == EVERYTHING and not (only.closed or only.since or beside):
+                return ((only, chunk),)
         if len(self.data) <= FEW:
             return self._asked(chunk)
         supplier, untyped = chunk.batch.supplier, chunk.batch.type is ANY

@@ -1,0 +1,73 @@
+"""Many parts of one batch. A call of Arrow costs what hundreds of rows do, so short parts are
+made together, and then cut apart."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import accumulate, pairwise
+from operator import itemgetter
+
+import numpy as np
+import pyarrow as pa
+
+from activebroker.events.batch import Batch, int_column
+from activebroker.events.small_batch import Ints, SmallBatch, listed, row_sizes
+from activebroker.events.types import ANY
+
+Rows = Sequence[int] | Ints
+
+SEVERAL = 4  # selections that are worth being taken together
+SHORT = 64  # rows of a selection that is kept as lists
+LONG = 2048  # rows of one that is taken by itself
+TOGETHER = 1 << 30  # bytes that are taken at once, at the worst; a column holds twice as many
+PIECE = 128  # rows; their events are fewer objects than make the garbage collector run
+
+
+def pieces(batch: Batch) -> list[Batch]:
+    """A batch in parts whose events are best built one part after the other. Thousands of events
+    grow old together, and the garbage collector then takes four fifths of a consumer's time."""
+    if batch.num_rows <= 2 * PIECE:
+        return [batch]
+    if isinstance(batch, SmallBatch) or (lists := listed(batch)) is None:
+        step = 4 * PIECE  # each is decoded by itself
+    else:
+        batch, step = SmallBatch(batch.supplier, batch.type, list(map(tuple, lists))), PIECE
+    return [batch.slice(first, step) for first in range(0, batch.num_rows, step)]
+
+
+def take_each(batch: Batch, selections: Sequence[Rows]) -> list[Batch]:
+    """`batch.take` of each. No part keeps the memory of another one: its consumer may be slow."""
+    parts: dict[int, Batch] = {}
+    # The parts of an untyped batch have to share its objects.
+    if len(selections) >= SEVERAL and not isinstance(batch, SmallBatch) and batch.type is not ANY:
+        for take, longest in ((_as_lists, SHORT), (_as_columns, LONG)):
+            most = min(longest, len(batch) - 1)
+            some = {n: r for n, r in enumerate(selections) if len(r) <= most and n not in parts}
+            if len(some) >= SEVERAL:
+                parts.update(zip(some, take(batch, list(some.values())), strict=False))
+    return [parts[n] if n in parts else batch.take(rows) for n, rows in enumerate(selections)]
+
+
+def _as_lists(batch: Batch, selections: list[Rows]) -> Iterator[Batch]:
+    """Small batches, which share the values of their common rows; none if the type has none."""
+    rows, wanted = np.concatenate(selections), np.zeros(len(batch), np.bool_)
+    wanted[rows] = True
+    if batch.type.listed is None or (lists := listed(united := batch.filter(wanted))) is None:
+        return
+    places = np.cumsum(wanted).take(rows) - 1
+    # Tuples, since the garbage collector loses sight of these.
+    values = list(map(itemgetter(*places.tolist()), lists))
+    cuts = [0, *accumulate(map(len, selections))]
+    sizes = np.diff(np.append(0, np.cumsum(row_sizes(united).take(places))).take(cuts)).tolist()
+    for (first, end), nbytes in zip(pairwise(cuts), sizes, strict=True):
+        yield SmallBatch(batch.supplier, batch.type, tuple([v[first:end] for v in values]), nbytes)
+
+
+def _as_columns(batch: Batch, selections: list[Rows]) -> Iterator[Batch]:
+    step = max(1, min(TOGETHER // batch.nbytes, 64))
+    for at in range(0, len(selections), step):
+        some = selections[at : at + step]
+        columns = batch.columns.take(int_column(np.concatenate(some)))
+        for first, end in pairwise([0, *accumulate(map(len, some))]):
+            copy = pa.concat_batches([columns.slice(first, end - first)])
+            yield Batch(batch.supplier, batch.type, copy)
