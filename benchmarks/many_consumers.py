@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import math
 import os
 import pickle
 import queue
@@ -47,6 +48,7 @@ class Task(NamedTuple):
     events: int
     due: int
     in_batches: bool = True
+    symbols: int = SYMBOLS
 
 
 class Group(NamedTuple):
@@ -68,14 +70,21 @@ class Group(NamedTuple):
         return task.events / (max(ends) - begin)
 
 
+def tables(task: Task) -> list[pa.RecordBatch]:
+    """Batches in which the task's symbols take turns."""
+    table, rows = quote_table(ROWS), math.lcm(ROWS, task.symbols)
+    names = [f"SYM{row % task.symbols:05}" for row in range(rows)]
+    columns = (pa.array(names[first : first + ROWS]) for first in range(0, rows, ROWS))
+    at = table.schema.get_field_index("symbol")
+    return [table.set_column(at, "symbol", each) for each in columns] * (task.events // rows)
+
+
 def publish(pipe: Connection, batch: Callable[[Any], object], one: Callable[[Any], object]) -> None:
     while (task := pipe.recv()) is not None:
         if task == "hello":
             batch(quote_table(1).slice(0, 0))
             continue
-        items = (
-            [quote_table(ROWS)] * (task.events // ROWS) if task.in_batches else quotes(task.events)
-        )
+        items = tables(task) if task.in_batches else quotes(task.events)
         pipe.send(time.monotonic())
         for item in items:
             (batch if task.in_batches else one)(item)
@@ -127,9 +136,7 @@ def consume(pipe: Connection, address: str, key: str, wants: str | range) -> Non
         channel = fabric.channel("quotes", Quote)
         if isinstance(wants, range):
             for number in wants:
-                channel.derive(of(f"SYM{number % SYMBOLS:05}")).subscribe(
-                    lambda event: tally.add(1)
-                )
+                channel.derive(of(f"SYM{number:05}")).subscribe(lambda event: tally.add(1))
         else:
             wanted = channel if wants == "all" else channel.derive(lambda quote: quote.number < 10)
             threading.Thread(target=take, args=(wanted.subscribe(),), daemon=True).start()
@@ -200,10 +207,10 @@ def side_by_side(
 
 
 def by_symbol(channels: int, rounds: int) -> dict[str, float]:
-    """Each symbol has two channels at most. The cost is per event offered or delivered."""
+    """One channel wants each event, however many there are: the cost of an event and a delivery."""
     wants = [range(first, channels, PROCESSES) for first in range(PROCESSES)]
-    offered, found = 200_000, []
-    task = Task(offered, offered // SYMBOLS * len(wants[0]))
+    offered, found = 960_000, []
+    task = Task(offered, offered // PROCESSES, symbols=channels)
     with group(OURS, wants) as each:
         sides = [[psutil.Process(one.pid) for one in side] for side in ([each.source], each.sinks)]
 
@@ -212,7 +219,7 @@ def by_symbol(channels: int, rounds: int) -> dict[str, float]:
 
         for _ in range(rounds + 1):
             before, rate = used(), each.run(task)
-            work = (offered + task.due * PROCESSES) / 1e6
+            work = offered / 1e6
             found.append([rate, *((b - a) / work for a, b in zip(before, used(), strict=True))])
     names = "events offered a second", "µs at the supplier", "µs at the consumers"
     return dict(zip(names, map(median, zip(*found[1:], strict=True)), strict=True))
@@ -233,7 +240,9 @@ def main() -> None:
         "1 to 8, one by one": Task(10_000, 10_000, False),
     }
     rates = side_by_side(names, ["all"] * PROCESSES, tasks, options.rounds)
-    rates |= side_by_side(names, ["1 %"], {"1 % of batches": Task(10**6, 10**4)}, options.rounds)
+    rates |= side_by_side(
+        names, ["1 %"], {"1 % of batches": Task(3 * 10**6, 3 * 10**4)}, options.rounds
+    )
     rows = [(what, *(f"{rate:,.0f}" for rate in its.values())) for what, its in rates.items()]
     Figures("events offered a second", ("", *names), rows).show()
     costs = {count: by_symbol(count, options.rounds) for count in (8, 64, 256, 1_000)}

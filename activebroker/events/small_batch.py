@@ -111,7 +111,7 @@ class SmallBatch(Batch):
         return SmallBatch(self.supplier, self.type, part)
 
     def _contents(self) -> list[Any]:
-        return self._record.build(len(self), *self.lists[2:])
+        return self._record.build(self.num_rows, *self.lists[2:])
 
     def _events(self) -> list[Event]:
         header = repeat(self.type.name), repeat(self.supplier), self.lists[0], self.lists[1]

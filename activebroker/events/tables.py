@@ -29,13 +29,13 @@ def from_table(
     field, what was expected and what was given.
     """
     try:
-        if isinstance(rows, list | tuple):
+        if isinstance(rows, (list, tuple)):
             return _from_objects(type, list(rows), supplier, first_seq, time)
         record = type.codec
         if not isinstance(record, Record):
             raise Misfit.of("a list, since an untyped channel has no columns", rows)
         if isinstance(rows, pa.RecordBatch) and (fitting := record.fitting(rows)):
-            whole = Unnumbered(supplier, type, fitting, rows.num_rows, first_seq, time)
+            whole = Unnumbered(supplier, type, rows, fitting, rows.num_rows, first_seq, time)
             if is_bounded(whole):
                 return [whole]
         table = _table(record, rows)
@@ -44,9 +44,9 @@ def from_table(
             some = table if len(part) == len(table) else table.slice(part[0], len(part))
             columns = dict(zip(some.schema.names, map(_contiguous, some.columns), strict=True))
             seq = first_seq + (part[0] if part else 0)
-            return bounded(
-                Unnumbered(supplier, type, record.conform(columns), len(part), seq, time)
-            )
+            arrays = record.conform(columns)
+            content = pa.RecordBatch.from_arrays(arrays, schema=record.schema)
+            return bounded(Unnumbered(supplier, type, content, arrays, len(part), seq, time))
 
         return piecewise(range(len(table)), conform, _refuse)
     except Misfit as misfit:

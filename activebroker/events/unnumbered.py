@@ -17,7 +17,7 @@ from activebroker.events.types import EventType
 
 
 class Unnumbered(Batch):
-    """`content` has the columns of the type's fields; all rows have one `time`."""
+    """`content` has the columns of the type's fields, which are `arrays`; all rows have one `time`."""
 
     __slots__ = ("_first_seq", "content", "time")
 
@@ -25,12 +25,15 @@ class Unnumbered(Batch):
         self,
         supplier: str,
         type: EventType,
-        content: list[pa.Array],
+        content: pa.RecordBatch,
+        arrays: Sequence[pa.Array],
         rows: int,
         first_seq: int,
         time: int,
     ) -> None:
-        nbytes = rows * type.fixed_width + sum([size(content[at - 2]) for at in type.varying])
+        nbytes = rows * type.fixed_width
+        for at in type.varying:
+            nbytes += size(arrays[at - 2])
         Batch.__init__(self, supplier, type, None, rows, nbytes)
         self.content = content
         self.time = time
@@ -49,11 +52,18 @@ class Unnumbered(Batch):
 
 def numbered(tables: Sequence[Unnumbered]) -> Batch:
     """One batch of tables of one supplier and type, whose numbers follow on each other."""
-    first, counts = tables[0], list(map(len, tables))
+    first, counts = tables[0], [each.num_rows for each in tables]
+    # The long step first: the publisher takes the interpreter when Arrow or numpy first lets go.
+    content = _joined([each.content for each in tables])
     seqs = np.arange(first.first_seq, first.first_seq + sum(counts))
-    times = np.repeat([each.time for each in tables], counts)
-    parts = zip(*(each.content for each in tables), strict=True)
-    content = first.content if len(tables) == 1 else map(pa.concat_arrays, parts)
+    times = np.array([each.time for each in tables]).repeat(counts)
     arrays = [int_column(seqs), int_column(times), *content]
     columns = pa.RecordBatch.from_arrays(arrays, schema=first.type.batch_schema)
     return Batch(first.supplier, first.type, columns, nbytes=sum(t.nbytes for t in tables))
+
+
+def _joined(tables: list[pa.RecordBatch]) -> list[pa.Array]:
+    try:
+        return list((tables[0] if len(tables) == 1 else pa.concat_batches(tables)).columns)
+    except pa.ArrowInvalid:  # only some of their schemas say "not null"
+        return [pa.concat_arrays(each) for each in zip(*(t.columns for t in tables), strict=True)]

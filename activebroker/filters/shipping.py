@@ -36,6 +36,12 @@ from predicate_extract.shapes import shape_of
 
 _NO_FILE = "<dynamic-code>"  # what cloudpickle gives for the name of a file
 _NAMED = (type, FunctionType, Cached, TypeVar)  # what may be pickled as a name in a module
+# Every pickle of code names a dozen of these, and they never travel.
+_OF_CLOUDPICKLE = frozenset(
+    each
+    for each in vars(internals).values()
+    if isinstance(each, FunctionType) and each.__module__ == internals.__name__
+)
 _lock = threading.RLock()  # which modules travel by value is a setting of the whole process
 _shipped: WeakSet[type] = WeakSet()  # classes that other processes have defined
 
@@ -73,7 +79,11 @@ def _pickled(pickler: type[P], value: Any, also: Iterable[ModuleType] = ()) -> t
 def loads(data: bytes, copied: type | None = None) -> Any:
     """Unpickle what `dumps` made; subclasses of `copied` are made anew, but for those that a module
     of this process has defined. This runs code: verify first where it came from."""
-    return _Unpickler(io.BytesIO(data), copied).load()
+    unpickler = _Unpickler(io.BytesIO(data), copied)
+    try:
+        return unpickler.load()
+    finally:
+        unpickler.memo.clear()  # which leads back to it: hundreds of objects for the collector
 
 
 def _reduce_code(code: CodeType) -> tuple[Any, ...]:
@@ -108,6 +118,8 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             name = name.rpartition(".")[0]
 
     def reducer_override(self, value: Any) -> Any:
+        if isinstance(value, FunctionType) and value in _OF_CLOUDPICKLE:
+            return NotImplemented
         if isinstance(value, ModuleType):
             self._meet(value.__name__)
         elif isinstance(value, _NAMED) and (found := internals._lookup_module_and_qualname(value)):

@@ -23,6 +23,10 @@ class Chunk(Struct, gc=False):
     upto: tuple[int, int] = (0, 0)  # the offset after its last row, selected or not
     _buffers: list[Any] | None = None
     _rows: np.ndarray | None = None  # None: all rows up to `upto` are here
+    nbytes: int = 0  # of the batch
+
+    def __post_init__(self) -> None:
+        self.nbytes = self.batch.nbytes
 
     @property
     def rows(self) -> np.ndarray:
@@ -30,10 +34,6 @@ class Chunk(Struct, gc=False):
         if self._rows is None:
             self._rows = np.arange(self.upto[1] - self.batch.num_rows, self.upto[1])
         return self._rows
-
-    @property
-    def nbytes(self) -> int:
-        return self.batch.nbytes
 
     @property
     def buffers(self) -> list[Any]:
@@ -88,4 +88,6 @@ def taken(chunk: Chunk, rows: Sequence[int] | np.ndarray, batch: Batch, certain:
     """Some rows of a chunk, which are given in order and once each, and as a batch."""
     if len(rows) == chunk.batch.num_rows:
         return Chunk(chunk.batch, certain, chunk.upto, chunk._buffers, chunk._rows)
-    return Chunk(batch, certain, chunk.upto, None, chunk.rows[rows])
+    first = chunk.upto[1] - chunk.batch.num_rows
+    counts = np.add(rows, first) if chunk._rows is None else chunk._rows[rows]
+    return Chunk(batch, certain, chunk.upto, None, counts)

@@ -13,6 +13,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Any
 
 import pyarrow as pa
@@ -27,6 +28,7 @@ BATCH_BYTES = 1 << 20  # large tables are cut into about this, small ones joined
 ROOM_ROWS = 4 * BATCH_ROWS  # rows that may wait before `put` has to; it goes on at half of them
 ROOM_BYTES = 16 << 20  # and about how many bytes
 FIRST_ROWS = 64  # rows that may wait while their size is unknown
+_ROWS = attrgetter("num_rows")
 
 
 @dataclass(slots=True)
@@ -151,10 +153,10 @@ class PublishBuffer:
 
         Raises as `put` does.
         """
-        batches = [batch for batch in batches if len(batch)]
+        batches = [batch for batch in batches if batch.num_rows]
         if not batches:
             return 0
-        count = sum(map(len, batches))
+        count = sum(map(_ROWS, batches))
         with self._lock:
             if self._closed is not None or self._refused or self._rows >= self._limit:
                 self._wait_for_room(patience)
@@ -189,7 +191,7 @@ class PublishBuffer:
                     return None
                 part = self._parts.popleft()
                 batches = self._with_followers(part) if isinstance(part, Batch) else []
-                rows = sum(map(len, batches)) or len(part)
+                rows = sum(map(_ROWS, batches)) or len(part)
                 self._rows -= rows
                 self._taken += rows
                 self._taken_at = time.monotonic()
@@ -200,7 +202,7 @@ class PublishBuffer:
                 break
         # The size of single events is known when they are encoded; the next ones are expected to
         # be like these.
-        likely = ROOM_BYTES * len(batch) // max(batch.nbytes, 1)
+        likely = ROOM_BYTES * batch.num_rows // max(batch.nbytes, 1)
         self._limit = max(1, min(max(ROOM_ROWS, 2 * self.wanted), likely))
         return batch
 
@@ -374,10 +376,9 @@ def _joined(batches: list[Batch]) -> Batch:
 
 def _cut(batch: Batch) -> list[Batch]:
     """The batch in parts of about `BATCH_BYTES`."""
-    parts = max(1, round(batch.nbytes / BATCH_BYTES))
-    step = -(-batch.num_rows // parts)
-    if parts == 1:
+    if (parts := round(batch.nbytes / BATCH_BYTES)) <= 1:
         return [batch]
+    step = -(-batch.num_rows // parts)
     return [batch.slice(start, step) for start in range(0, batch.num_rows, step)]
 
 

@@ -479,8 +479,8 @@ class Runtime:
 
     def _perform(self, effect: Effect) -> None:
         match effect:
-            case Transmit(peer, address, frames):
-                self.transport.transmit(peer, address, frames)
+            case Transmit():
+                self.transport.transmit(effect.peer, effect.address, effect.frames)
             case Deliver():
                 self._subscriptions.deliver(effect)
             case LoadStage(stage):

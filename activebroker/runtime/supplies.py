@@ -48,12 +48,13 @@ class Supplies:
         before the next is asked for."""
         buffer = self.buffers.get(id)
         if outlet is not None and buffer is not None:
-            published = buffer.published
+            published, began = buffer.published, time.monotonic()
             while outlet.ready and (batch := buffer.take()) is not None:
-                began = time.monotonic()
                 yield BatchPublished(id, batch)
-                took = time.monotonic() - began
-                buffer.wanted = rows_wanted(buffer.wanted, batch.num_rows, *outlet.spread, took)
+                now = time.monotonic()
+                wanted = rows_wanted(buffer.wanted, batch, *outlet.spread, now - began)
+                # A thin link, or a slow consumer, gains nothing by larger batches.
+                buffer.wanted, began = wanted if outlet.ready else 0, now
                 if buffer.taken > published:  # a publisher may never pause: all else has a turn
                     self.filled.append(id)
                     break

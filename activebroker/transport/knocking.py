@@ -46,12 +46,11 @@ class Doors:
 
     def ready(self, descriptor: int) -> bool:
         """Take the answer at a watched socket; False if it is none of these."""
-        tried = next((each for each in self._tries if each.fileno() == descriptor), None)
-        if tried is None:
-            return False
-        peer = self._tries[tried]
-        self._answered(peer, tried.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
-        return True
+        for tried, peer in self._tries.items():
+            if tried.fileno() == descriptor:
+                self._answered(peer, tried.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
+                return True
+        return False
 
     def absent(self) -> list[str]:
         """The peers at whose doors nobody was, since this was asked before."""

@@ -111,15 +111,16 @@ class Wire:
 
 def laid_out(parts: Sequence[Any]) -> list[memoryview]:
     """A message as it goes, in views of its parts; in one, where copying them costs less."""
-    views = [memoryview(part).cast("B") for part in parts]
-    sizes = [len(view) for view in views]
-    message = [memoryview(struct.pack(f"={len(sizes) + 1}Q", len(sizes), *sizes))]
-    for view, size in zip(views, sizes, strict=True):
-        if size:
-            message.append(view)
-        if size % STEP:
-            message.append(memoryview(PADDING)[size % STEP :])
-    return [memoryview(b"".join(message))] if sum(sizes) < JOINED else message
+    message: list[Any] = [b""]
+    sizes = []
+    for part in parts:
+        view = part if type(part) is bytes else memoryview(part).cast("B")
+        sizes.append(size := len(view))
+        message += view, PADDING[: -size % STEP]
+    message[0] = struct.pack(f"={len(sizes) + 1}Q", len(sizes), *sizes)
+    if sum(sizes) < JOINED:
+        return [memoryview(b"".join(message))]
+    return [memoryview(each) for each in message if each]
 
 
 def parts_of(message: memoryview) -> list[memoryview]:

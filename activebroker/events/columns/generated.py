@@ -60,7 +60,12 @@ def getter(fields: list[str]) -> Callable[[list[Any]], list[list[Any]]]:
     """A function that turns objects into one list of values a field."""
     columns = ", ".join(f"[o.{name} for o in objects]" for name in fields)
     get: Callable[[list[Any]], list[list[Any]]] = _Namespace().define(
-        [f"generated = lambda objects: [{columns}]"]
+        [
+            "def generated(objects):",
+            f"    if len(objects) != 1: return [{columns}]",
+            "    o, = objects",
+            f"    return [{', '.join(f'[o.{name}]' for name in fields)}]",
+        ]
     )
     return get
 

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from functools import cached_property
 from itertools import compress
+from operator import attrgetter
 from typing import Any
 
 import pyarrow as pa
@@ -16,6 +17,7 @@ from activebroker.events.columns.generated import builder, getter, record_tester
 from activebroker.events.columns.kinds import Kind, Misfit, shown, sketch
 
 _MISSING = object()
+_NULLS = attrgetter("null_count")
 
 
 class Record:
@@ -91,8 +93,7 @@ class Record:
         if table.schema not in self._schemas:
             return None
         columns: list[pa.Array] = table.columns
-        lacking = any(each.null_count for each in compress(columns, self._required))
-        return None if lacking else columns
+        return None if any(map(_NULLS, compress(columns, self._required))) else columns
 
     def conform(self, columns: Mapping[str, pa.Array]) -> list[pa.Array]:
         """Bring columns from elsewhere into this record's order and types; raise `Misfit`."""

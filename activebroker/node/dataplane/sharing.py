@@ -4,9 +4,9 @@ bitmap for each selection."""
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 import numpy as np
+from msgspec import Struct
 
 from activebroker.core.errors import ProtocolError
 from activebroker.events import Batch, concat
@@ -16,8 +16,7 @@ from activebroker.protocol.flows import Events, Share
 To = tuple[int, int]  # a flow and its inlet
 
 
-@dataclass(slots=True)
-class Shipment:
+class Shipment(Struct):
     """Selections from one batch of an outlet, for flows to one node."""
 
     batch: object  # tells that batch from others
@@ -41,6 +40,8 @@ class Shipment:
         chunks = [chunk for chunk, _ in selections]
         offsets = [each.batch.seqs if self.by_seq else each.rows for each in chunks]
         given = np.concatenate(offsets)
+        if np.diff(np.sort(given)).all():  # no row is in two of them
+            return None
         rows, firsts = np.unique(given, return_index=True)
         saved = sum(each.nbytes for each in chunks) * (1 - len(rows) / len(given))
         if saved <= len(chunks) * len(rows) / 8:
