@@ -217,18 +217,16 @@ def rows_of(figures: dict[str, Any]) -> list[tuple[str, str, str, str, str, bool
     for name, figure in figures.items():
         ours, theirs = figure["ours"], figure["by hand"]
         if name == "paced":
-            p50 = ours["p50_us"]
-            shown = [f"{each['p50_us']:.0f} / {each['p99_us']:.0f} µs" for each in (ours, theirs)]
-            what, ratio = f"latency at {RATE:,}/s, p50 / p99", p50 / theirs["p50_us"]
-            rows.append((what, *shown, f"{ratio:.2f}", "p50 ≤ 300 µs", p50 <= 300))
+            for which in ("p50", "p99"):
+                ratio = ours[f"{which}_us"] / theirs[f"{which}_us"]
+                shown = [f"{each[f'{which}_us']:.0f} µs" for each in (ours, theirs)]
+                what = f"latency at {RATE:,}/s, {which}"
+                rows.append((what, *shown, f"{ratio:.2f}", "≤ 2", ratio <= 2))
             continue
-        rate, ratio = ours["events_per_second"], ours["events_per_second"]
-        ratio /= theirs["events_per_second"]
+        ratio = ours["events_per_second"] / theirs["events_per_second"]
         shown = [f"{each['events_per_second']:,.0f} events/s" for each in (ours, theirs)]
-        single = name == "one by one"
-        target = "≥ 150,000 events/s" if single else "ratio ≥ 0.5"
-        met = rate >= 150_000 if single else ratio >= 0.5
-        rows.append((name, *shown, f"{ratio:.2f}", target, met))
+        least = 1.5 if name == "one by one" else 0.8
+        rows.append((name, *shown, f"{ratio:.2f}", f"≥ {least}", ratio >= least))
     return rows
 
 

@@ -4,20 +4,23 @@
     FILE]
 
 One channel wants each event. Either that is always the *same* one, so that the others are idle, or
-the events are *spread* over all. `derive_each` is the same number of filters in one channel.
+the events are *spread* over all. Coroutines take the batches of the channels, or *callbacks* get
+their events as objects. `derive_each` is the same number of filters in one channel.
 """
 
 from __future__ import annotations
 
 import argparse
+import asyncio
+import gc
 import json
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
-from typing import Any
+from statistics import median
 
 import pyarrow as pa
 from report import FIGURES, plotting
@@ -26,7 +29,9 @@ from tables import Figures
 
 import activebroker as ab
 
-SECONDS = 2.0  # of publishing, for each figure
+SECONDS = 0.7  # of a round at least
+ROUNDS = 3
+WAYS = "derive", "callbacks", "derive_each"
 PATIENCE = 600.0
 
 
@@ -41,7 +46,7 @@ def named(name: str) -> Callable[[Quote], bool]:
 
 
 class Count:
-    """Of the events that have come, to callbacks and in the batches of one subscription."""
+    """Of the events that have come, to callbacks and in batches."""
 
     def __init__(self) -> None:
         self._called: list[None] = []  # appending needs no lock
@@ -54,9 +59,12 @@ class Count:
     def one(self, event: ab.Event) -> None:
         self._called.append(None)
 
-    def batches(self, batches: Iterable[Any]) -> None:
-        for batch in batches:
-            self._in_batches += len(batch)
+    async def batches(self, subscriptions: list[ab.Subscription]) -> None:
+        async def take(subscription: ab.Subscription) -> None:
+            async for batch in subscription.batches():
+                self._in_batches += len(batch)
+
+        await asyncio.gather(*map(take, subscriptions))
 
     def wait(self, events: int) -> None:
         end = time.monotonic() + PATIENCE
@@ -66,40 +74,44 @@ class Count:
 
 
 def rate(source: ab.Supplier, count: Count, names: list[str], in_batches: bool) -> float:
-    """Events a second until all have come, of rounds that double as long as they are short."""
-    draw = Random(1)
-    quotes = [Quote(draw.choice(names), 1.0) for _ in range(10_000)]
-    tables = [pa.RecordBatch.from_pylist(list(map(vars, quotes[n::10]))) for n in range(10)]
-    thousands = 1
-    while True:  # the first round builds the index, and does not count
+    """Events a second until all have come: the median of rounds with 100 events a name or more."""
+    quotes = [Quote(name, 1.0) for name in names] * -(-10_000 // len(names))
+    Random(1).shuffle(quotes)
+    lists = [quotes[first : first + 1000] for first in range(0, len(quotes) - 999, 1000)]
+    tables = [pa.RecordBatch.from_pylist(list(map(vars, each))) for each in lists]
+    thousands, rates = max(1, len(names) // 10), []
+    while len(rates) < ROUNDS:
         due, begin = count.events + thousands * 1000, time.perf_counter()
         for number in range(thousands):
             if in_batches:
-                source.publish_batch(tables[number % 10])
+                source.publish_batch(tables[number % len(lists)])
             else:
-                for quote in quotes[number % 10 :: 10]:
+                for quote in lists[number % len(lists)]:
                     source.publish(quote)
         count.wait(due)
         assert count.events == due, "an event has come twice"
-        if (took := time.perf_counter() - begin) > SECONDS / 2 and thousands > 1:
-            return thousands * 1000 / took
-        thousands *= 2
+        took = time.perf_counter() - begin
+        rates.append(thousands * 1000 / took)
+        if took < SECONDS:
+            thousands, rates = 3 * thousands, []
+    return median(rates)
 
 
-def measure(size: int, each: bool) -> dict[str, float]:
+def measure(size: int, way: str) -> dict[str, float]:
     names, count = [f"S{number}" for number in range(size)], Count()
+    gc.collect()  # the fabric before
     with ab.Fabric() as fabric:
         quotes = fabric.channel("quotes", Quote)
         source = quotes.supplier("source")
+        callback = count.one if way == "callbacks" else None
         begin = time.perf_counter()
-        if each:
-            first = quotes.derive_each({name: named(name) for name in names}).subscribe()
+        if way == "derive_each":
+            taking = [quotes.derive_each({name: named(name) for name in names}).subscribe()]
         else:
-            first = quotes.derive(named(names[0])).subscribe()
-            for name in names[1:]:
-                quotes.derive(named(name)).subscribe(count.one)
+            taking = [quotes.derive(named(name)).subscribe(callback) for name in names]
         figures = {"ms each": (time.perf_counter() - begin) / size * 1e3}
-        reader = threading.Thread(target=count.batches, args=(first.batches(),))
+        reading = count.batches([] if callback else taking)
+        reader = threading.Thread(target=asyncio.run, args=(reading,))
         reader.start()
         for how, wanted in (("same", names[:1]), ("spread", names)):
             figures[f"{how}, batches"] = rate(source, count, wanted, True)
@@ -113,13 +125,13 @@ def measure(size: int, each: bool) -> dict[str, float]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--sizes", type=int, nargs="+", default=[10, 100, 1_000, 10_000])
-    parser.add_argument("--ways", nargs="+", default=["derive", "derive_each"])
+    parser.add_argument("--ways", nargs="+", choices=WAYS, default=WAYS)
     parser.add_argument("--json", type=Path)
     parser.add_argument("--plot", type=Path, default=FIGURES / "many-channels.svg")
     options = parser.parse_args()
-    measure(2, False)  # imports
+    measure(2, "derive")  # imports
     asked = [(way, size) for way in options.ways for size in options.sizes]
-    found = {key: measure(key[1], key[0] != "derive") for key in track(asked, transient=True)}
+    found = {key: measure(key[1], key[0]) for key in track(asked, transient=True)}
     rows = [
         (way, f"{size:,}", *(f"{x:,.2f}" if "ms" in name else f"{x:,.0f}" for name, x in f.items()))
         for (way, size), f in found.items()
@@ -131,7 +143,7 @@ def main() -> None:
         )
     with plotting(options.plot) as axes:
         for way in options.ways if axes else ():
-            for what in ("same, batches", "spread, batches", "same, one by one"):
+            for what in ("same, batches", "spread, batches"):
                 rates = [found[way, size][what] for size in options.sizes]
                 axes.loglog(options.sizes, rates, marker="o", label=f"{way}: {what}")
             axes.set(xlabel="filters", ylabel="events/s")
