@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import accumulate, pairwise
 from operator import itemgetter
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -50,13 +51,21 @@ def take_each(batch: Batch, selections: Sequence[Rows]) -> list[Batch]:
 
 def _as_lists(batch: Batch, selections: list[Rows]) -> Iterator[Batch]:
     """Small batches, which share the values of their common rows; none if the type has none."""
-    rows, wanted = np.concatenate(selections), np.zeros(len(batch), np.bool_)
-    wanted[rows] = True
-    if batch.type.listed is None or (lists := listed(united := batch.filter(wanted))) is None:
+    if batch.type.listed is None:
         return
-    places = np.cumsum(wanted).take(rows) - 1
+    rows = np.concatenate(selections)
+    # Each row is decoded once, in the order of the parts: so the values of a part lie together.
+    places = np.empty(len(batch), np.int64)
+    places[rows] = np.arange(len(rows))
+    once = rows.compress(places.take(rows) == np.arange(len(rows)))
+    places[once] = np.arange(len(once))
+    places = places.take(rows)
+    united = Batch(batch.supplier, batch.type, batch.columns.take(int_column(once)))
+    if (lists := listed(united)) is None:
+        return
     # Tuples, since the garbage collector loses sight of these.
-    values = list(map(itemgetter(*places.tolist()), lists))
+    pick: Any = tuple if len(once) == len(rows) else itemgetter(*places.tolist())
+    values = list(map(pick, lists))
     cuts = [0, *accumulate(map(len, selections))]
     sizes = np.diff(np.append(0, np.cumsum(row_sizes(united).take(places))).take(cuts)).tolist()
     for (first, end), nbytes in zip(pairwise(cuts), sizes, strict=True):

@@ -17,7 +17,7 @@ from activebroker.events.types import EventType
 
 
 class Unnumbered(Batch):
-    """`content` has the columns of the type's fields, which are `arrays`; all rows have one `time`."""
+    """`content` has the type's fields, and `arrays` are its columns; all rows have one `time`."""
 
     __slots__ = ("_first_seq", "content", "time")
 

@@ -23,7 +23,7 @@ from activebroker.events import Batch, EventType, concat, encode, from_table
 from activebroker.events.unnumbered import Unnumbered, numbered
 from activebroker.runtime.waiting import Condition
 
-BATCH_ROWS = 8192  # single events that become one batch at most
+BATCH_ROWS = 8192  # single events that become one batch, unless more are `wanted`
 BATCH_BYTES = 1 << 20  # large tables are cut into about this, small ones joined up to this
 ROOM_ROWS = 4 * BATCH_ROWS  # rows that may wait before `put` has to; it goes on at half of them
 ROOM_BYTES = 16 << 20  # and about how many bytes
@@ -69,7 +69,7 @@ class PublishBuffer:
         self.stream = stream
         self.channel = channel
         self.supplier = supplier
-        self.wanted = 0  # rows that a batch may have, if that is more than usual: see `sizing`
+        self.wanted = 0  # rows that a batch may have, as `sizing` has found
         self._type = type
         self._fits = type.fits
         self._filled: Callable[[], None] = lambda: None
@@ -79,6 +79,7 @@ class PublishBuffer:
         self._parts: deque[_Rows | Batch] = deque()
         self._rows = 0
         self._limit = FIRST_ROWS  # rows that may wait; fewer if rows are large
+        self._fitting = FIRST_ROWS  # rows that make `ROOM_BYTES`
         self._first_seq = self._next_seq = first_seq
         self._taken = first_seq
         self._taken_at = 0.0  # by the monotonic clock
@@ -122,7 +123,7 @@ class PublishBuffer:
             if (
                 not isinstance(last, _Rows)
                 or last.type is not type_
-                or BATCH_ROWS <= len(last.times) >= self.wanted
+                or (len(last.times) >= BATCH_ROWS and len(last.times) >= self.wanted)
             ):
                 last = _Rows(type_, self._next_seq)
                 parts.append(last)
@@ -156,7 +157,7 @@ class PublishBuffer:
         batches = [batch for batch in batches if batch.num_rows]
         if not batches:
             return 0
-        count = sum(map(_ROWS, batches))
+        count: int = sum(map(_ROWS, batches))
         with self._lock:
             if self._closed is not None or self._refused or self._rows >= self._limit:
                 self._wait_for_room(patience)
@@ -202,9 +203,14 @@ class PublishBuffer:
                 break
         # The size of single events is known when they are encoded; the next ones are expected to
         # be like these.
-        likely = ROOM_BYTES * batch.num_rows // max(batch.nbytes, 1)
-        self._limit = max(1, min(max(ROOM_ROWS, 2 * self.wanted), likely))
+        self._fitting = max(1, ROOM_BYTES * batch.num_rows // max(batch.nbytes, 1))
+        self.want(self.wanted)
         return batch
+
+    def want(self, rows: int) -> None:
+        """Let a batch have so many rows, if that is more than usual, and two of them wait."""
+        self.wanted = rows
+        self._limit = min(max(ROOM_ROWS, 2 * rows), self._fitting)
 
     def put_back(self, batches: Sequence[Batch]) -> None:
         """Put back events that the node has taken, for another node to take."""

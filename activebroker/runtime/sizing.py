@@ -9,9 +9,10 @@ from __future__ import annotations
 
 from activebroker.events import Batch
 from activebroker.node.dataplane.subscribers import WINDOW
+from activebroker.runtime.publishing import BATCH_BYTES, BATCH_ROWS, ROOM_BYTES
 
-PART_SECONDS = 500e-6  # that a batch may take for each subscriber: several times the fixed cost
-SHORTEST, LONGEST = 0.008, 2.0  # seconds that it may take in all; its node does nothing else then
+PART_SECONDS = 150e-6  # about the fixed time for a subscriber, on a slow machine
+SHORTEST, LONGEST = 0.008, 1.0  # seconds for the rows of a batch; its node does nothing else then
 MANY = 16  # subscribers; a batch for fewer stays within the credit of one, which may want it all
 
 
@@ -19,10 +20,16 @@ def rows_wanted(before: int, batch: Batch, parts: int, largest: int, seconds: fl
     """The rows that the next batch may have, even if that is more than usual.
 
     `before` is the last answer. Since then the `batch` has taken the node `seconds`, and has gone
-    to `parts` subscribers, of which none got more than `largest` bytes.
+    to `parts` subscribers, of which none got more than `largest` rows. No subscriber's part is to
+    grow beyond a usual batch: it may be on a thin link, or keep only so many events.
     """
-    allowed = min(max(parts * PART_SECONDS, SHORTEST), LONGEST)
-    # n times the rows take n times as long at most. A small batch proves no more than that.
-    in_time = int(batch.num_rows * allowed / max(seconds, 1e-6))
-    in_credit = batch.num_rows * WINDOW // max(2 * largest, batch.nbytes if parts < MANY else 1)
-    return min(in_time if seconds > allowed else max(before, in_time), in_credit)
+    fixed = parts * PART_SECONDS
+    allowed = min(max(3 * fixed, SHORTEST), LONGEST)
+    for_rows = max(seconds - fixed, seconds / 3, 1e-6)
+    rows = batch.num_rows
+    in_time = int(rows * allowed / for_rows)
+    if for_rows <= allowed:  # a small batch that was in time does not speak against larger ones
+        in_time = max(before, in_time)
+    usual = min(BATCH_ROWS, rows * BATCH_BYTES // batch.nbytes)
+    most = rows * (WINDOW if parts < MANY else ROOM_BYTES) // batch.nbytes
+    return min(in_time, most, rows * usual // largest if largest else most)

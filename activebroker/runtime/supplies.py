@@ -54,7 +54,8 @@ class Supplies:
                 now = time.monotonic()
                 wanted = rows_wanted(buffer.wanted, batch, *outlet.spread, now - began)
                 # A thin link, or a slow consumer, gains nothing by larger batches.
-                buffer.wanted, began = wanted if outlet.ready else 0, now
+                buffer.want(wanted if outlet.ready else 0)
+                began = now
                 if buffer.taken > published:  # a publisher may never pause: all else has a turn
                     self.filled.append(id)
                     break

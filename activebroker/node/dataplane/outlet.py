@@ -65,10 +65,7 @@ class Outlet:
         self.subscribers = Subscribers()
         self.offsets: Offsets = {}
         self.emitted = Tally()
-        self.spread = (
-            0,
-            0,
-        )  # of the last batch: how many got some, and the bytes of the largest part
+        self.spread = 0, 0  # of the last batch: how many got some of it, and the most rows of one
         self.begun = True  # False at a move's destination while the origin serves the subscribers
         self.ended = False
         self.error: Error | None = None  # why it ended, if its filter was stopped
@@ -279,7 +276,7 @@ class Outlet:
                 self._emit_since(subscriber, chunk)
             else:
                 self._put(subscriber, supplier, part)
-                parts, largest = parts + 1, max(largest, part.nbytes)
+                parts, largest = parts + 1, max(largest, part.batch.num_rows)
         self.spread = parts, largest
         if self._finishing:
             self._finish()

@@ -168,11 +168,11 @@ class Subscribers(Indexed[str, Subscriber]):
         names = [*parts, *(each.name for each in self.under(supplier) if each.name not in parts)]
         found = [self.data[name] for name in names]
         found.sort(key=lambda each: each.rank)
-        return [
+        return (
             (each, None if supplier in each.since else parts[each.name])
             for each in found
             if not each.closed and (each.name in parts or supplier in each.since)
-        ]
+        )
 
     def _asked(self, chunk: Chunk) -> Iterable[tuple[Subscriber, Chunk | None]]:
         selection = Selection(chunk)

@@ -84,6 +84,22 @@ def test_selections_taken_together_are_those_taken_one_by_one(contents, sets):
             assert copy.nbytes == batch.take(rows).nbytes
 
 
+@pytest.mark.parametrize("rows", [1, SHORT, SHORT + 1])
+@pytest.mark.parametrize("nested", [False, True])
+def test_parts_without_a_common_row_have_no_common_memory(rows, nested):
+    contents = [
+        Listed([n] * (n % 3))
+        if nested
+        else Mixed(n, 0.5, "é" * (n % 3), True, b"", None, None, None)
+        for n in range(70 * rows)
+    ]
+    batch = encode(EventType.of(type(contents[0])), contents, "S", 0, 0)
+    selections = [np.arange(first, len(batch), 70) for first in range(70)]
+    for its, part in zip(selections, take_each(batch, selections), strict=True):
+        assert (part, part.nbytes) == (batch.take(its), batch.take(its).nbytes)
+        assert part.columns.get_total_buffer_size() < 2 * part.nbytes + 100
+
+
 def test_what_cannot_be_lists_is_taken_by_arrow():
     columns = encode(
         MIXED, [Mixed(1, 0.5, "", True, b"", None, None, None)] * FEW, "S", 0, 0

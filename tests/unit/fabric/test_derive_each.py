@@ -13,6 +13,7 @@ from typing import Any
 
 import detections
 import numpy as np
+import pyarrow as pa
 import pytest
 
 import activebroker as ab
@@ -136,6 +137,36 @@ def test_they_go_on_when_their_broker_is_killed(brokers: Any, joined: ab.Fabric)
         assert [(e.seq, e.content) for _, e in zip(matches, events, strict=False)] == matches
         channel.close()
         assert list(events) == []
+    until(lambda: brokers.pid("dallas") != pid, "dallas is back")
+
+
+@pytest.mark.slow
+def test_grown_batches_outlive_a_broker(
+    brokers: Any, joined: ab.Fabric, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Channels want 1 to 2,048 of each 4,095 events: parts of all forms are retained, and sent
+    again."""
+    monkeypatch.setattr("activebroker.runtime.supplies.rows_wanted", lambda *_: 100_000)
+    names = np.tile([f"S{number.bit_length()}" for number in range(1, 4096)], 20)
+    table = pa.record_batch({"name": names, "price": np.ones(len(names))})
+    channel = joined.channel("quotes in grown batches", Quote)
+    seqs: dict[str, list[int]] = {f"S{number}": [] for number in range(1, 13)}
+    subscriptions = [
+        channel.derive(named(name), at="dallas").subscribe(lambda e, its=its: its.append(e.seq))
+        for name, its in seqs.items()
+    ]
+    with channel.supplier() as source:
+        for number, rows in enumerate((4095, len(names), 4095, len(names))):
+            source.publish_batch(table.slice(0, rows))
+            source.flush()
+            if number == 1:
+                os.kill(pid := brokers.pid("dallas"), signal.SIGKILL)
+        until(lambda: sum(map(len, seqs.values())) >= source.published, "all events have come")
+        channel.close()
+    for each in subscriptions:
+        each.join(60)
+    published = np.resize(names, source.published)
+    assert seqs == {name: np.flatnonzero(published == name).tolist() for name in seqs}
     until(lambda: brokers.pid("dallas") != pid, "dallas is back")
 
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from operator import length_hint
 
 import pytest
 
 from activebroker.core.errors import Closed, SlowConsumer, Unreachable
-from activebroker.events import EventType, TypeRegistry, encode
+from activebroker.events import Batch, EventType, TypeRegistry, encode
+from activebroker.events.taking import PIECE
 from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.effects import Deliver, DrainSupplier, EndSupplier, Reply, SwitchSubscription
 from activebroker.node.inputs import BatchPublished, SupplierDrained
@@ -133,3 +135,47 @@ def test_a_consumer_is_cut_off_if_events_have_waited_for_too_long(
         assert queue.batch().contents() == [Tick(1)]
         with pytest.raises(SlowConsumer):
             queue.wait(1.0)
+
+
+@dataclass(frozen=True)
+class Ticks:
+    """It cannot be kept as lists."""
+
+    numbers: list[int]
+
+
+@dataclass(frozen=True)
+class Picky:
+    number: int
+
+    def __post_init__(self) -> None:
+        if self.number % 400 == 200:
+            raise ValueError("not here")
+
+
+def filled(batch: Batch) -> EventQueue:
+    queue = EventQueue("ticks", batch.type, SlowPolicy())
+    queue.put(1, batch, batch.nbytes)
+    return queue
+
+
+@pytest.mark.parametrize("taken", [1, PIECE, PIECE + 1, 4 * PIECE, 999])
+@pytest.mark.parametrize("make", [Tick, lambda number: Ticks([number])], ids=["flat", "nested"])
+def test_events_are_built_in_pieces_and_the_rest_is_one_batch(make, taken: int) -> None:
+    batch = encode(EventType.of(type(make(0))), list(map(make, range(1000))), "A", 0, 0)
+    queue, events = filled(batch), []
+    while len(events) < taken:
+        assert queue.fetch() and length_hint(queue.rows) <= 4 * PIECE
+        events.append(next(queue.rows))
+    assert events == batch.events()[:taken] and not queue.idle
+    assert queue.batch() == batch.slice(taken, 1000)
+    assert queue.idle and not queue.fetch()
+
+
+def test_an_event_that_cannot_be_built_costs_its_piece_nothing() -> None:
+    ticks = encode(TICK, list(map(Tick, range(1000))), "A", 0, 0)
+    queue, seqs, lost = filled(ticks.as_type(EventType.of(Picky))), [], []
+    queue.unreadable = lambda batch, rows: lost.extend(row.seq for row in rows)
+    while queue.fetch():
+        seqs += (event.seq for event in queue.rows)
+    assert lost == [200, 600] and seqs == [seq for seq in range(1000) if seq not in lost]
