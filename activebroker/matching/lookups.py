@@ -37,6 +37,7 @@ class Lookup(Generic[V]):
 
     def __init__(self) -> None:
         self.filed: dict[Any, V] = {}
+        self.below: list[Any] | None = None  # in a tree: what `below` has found since a change
 
     def places(self, keys: tuple[Any, ...]) -> tuple[Any, ...]:
         """The keys under which a step with these keys is filed."""

@@ -82,6 +82,7 @@ class Node(Generic[K]):
         self._changed_below(lookup)
 
     def _changed_below(self, lookup: Lookup[Node[K]]) -> None:
+        lookup.below = None
         if len(lookup.filed) <= WRITTEN_OUT:
             self.probes = Probes(self._forks.values()) if self._forks else None
 
@@ -150,7 +151,7 @@ class _Writer(Generic[K]):
             return
         first, value = source.named(probe.term)
         looking_up = f"nodes += {bind(lookup)}.find({value})"
-        yield f"if type({first}) not in {bind(lookup.types)}: {looking_up}"
+        yield f"if not {source.has_type(first, value, lookup.types)}: {looking_up}"
         if written_out := _written_out(lookup):
             yield "else:"
             for key, node in written_out:
@@ -200,6 +201,8 @@ def _indented(lines: Iterator[str]) -> Iterator[str]:
 
 def below(lookup: Lookup[Node[K]]) -> list[K]:
     """All that is filed below a probe."""
+    if lookup.below is not None:
+        return lookup.below
     keys: list[K] = []
     nodes = list(lookup.filed.values())
     for node in nodes:
@@ -207,7 +210,8 @@ def below(lookup: Lookup[Node[K]]) -> list[K]:
         keys += node.maybe
         for _, each in node.probes.forks if node.probes else ():
             nodes += each.filed.values()
-    return keys
+    lookup.below = list(dict.fromkeys(keys))
+    return lookup.below
 
 
 function_of: Callable[[Term], Callable[..., Any]] = lru_cache(maxsize=1 << 14)(compiled)

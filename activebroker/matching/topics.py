@@ -9,14 +9,14 @@ from typing import TypeVar
 from activebroker.matching.nodes import Node, function_of
 from activebroker.matching.witnesses import How
 from predicate_extract import And, Compare, Const, Predicate, Term
-from predicate_extract.backends.compiled import Source
+from predicate_extract.backends.compiled import HASHED, Source
 
 K = TypeVar("K", bound=Hashable)
 Find = Callable[..., Mapping[K, bool | None]]
 
 _LINES = """\
 try:
- if type(topic := {term}) in HASHED:
+ if {hashed}:
   if (found := {decided}.get(topic)) is not None: return found
   if (asked := {open}.get(topic)) is not None: return asked[1] if asked[0](c, h) else {nothing}
   if topic not in {filed}: return {nothing}
@@ -47,7 +47,8 @@ def by_topic(root: Node[K], predicates: Mapping[K, Predicate], walk: Find[K]) ->
     source = Source([probe.term])
     bound = {"decided": decided, "open": open, "filed": lookup.filed, "learn": learn, "walk": walk}
     names = {name: source.bind(value) for name, value in bound.items()}
-    lines = _LINES.format(term=source.value(probe.term), nothing=source.bind({}), **names)
+    hashed = source.has_type(f"topic := {source.value(probe.term)}", "topic", HASHED)
+    lines = _LINES.format(hashed=hashed, nothing=source.bind({}), **names)
     return source.function(lines.splitlines(), hot=True)
 
 

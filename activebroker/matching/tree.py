@@ -75,9 +75,12 @@ class Tree(Generic[K]):
                 node.probes.visit(content, header, found, nodes, maybe)
         if maybe:
             self._evaluate(maybe, content, header, found)
-        if known:
-            found.update(known)
-        return found
+        if not (known and found):
+            return known or found
+        both = known.copy()  # it is the larger one, mostly; and its answers count
+        for key, answer in found.items():
+            both.setdefault(key, answer)
+        return both
 
     def _changed(self) -> None:
         vars(self).pop("find", None)

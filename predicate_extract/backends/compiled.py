@@ -79,7 +79,6 @@ _RUN = {name: f"FUNCTIONS[{name!r}].run" for name in FUNCTIONS}
 _GLOBALS = {
     "FUNCTIONS": FUNCTIONS,
     "KEYS": KEYS,
-    "HASHED": HASHED,
     "PLAIN": PLAIN,
     "NUMERALS": frozenset((int, float, str)),
     "CONTAINERS": frozenset((str, list, tuple, dict)),
@@ -243,6 +242,12 @@ class Source:
         name = self._known[term] = f"v{self._variables}"
         return f"({name} := {expression})", name
 
+    def has_type(self, first: str, name: str, types: frozenset[type], likely: type = str) -> str:
+        """Whether what is `named` has one of some types. To ask for a single one is quicker."""
+        if likely not in types or likely not in (str, int, dict):
+            return f"(type({first}) in {self._share(types)})"
+        return f"(type({first}) is {likely.__name__} or type({name}) in {self._share(types)})"
+
     def _computed(self, term: Term) -> str:
         if term in self._apart:
             return f"{self.bind(compiled(term, self._skipped))}(c, h)"
@@ -266,7 +271,7 @@ class Source:
             inline = "is str", "{0}.replace({rest})"
         if inline is None or not _fits(term):
             return f"{run}({', '.join(map(self.value, term.args))})"
-        if term.function in _OF_TEXT and _is_text(term.args[0]):
+        if _surely_fits(term):
             text, *rest = map(self.value, term.args)
             return f"({inline[1].format(text, rest=', '.join(rest))})"
         first, name = self.named(term.args[0])
@@ -289,7 +294,8 @@ class Source:
             return "(True)"
         given = (self._share(each.value) for each in names)
         slow = f"{_RUN['isinstance']}({', '.join([name, *given])})"
-        return f"(type({first}) in {self._share(classes)} or type({name}) not in PLAIN and {slow})"
+        quick = self.has_type(first, name, classes, dict)
+        return f"({quick} or type({name}) not in PLAIN and {slow})"
 
     def _read(self, field: Field) -> str:
         if field in _HEADER:
@@ -316,7 +322,8 @@ class Source:
             return f"{slow}({self.value(among.item)})"
         first, name = self.named(among.item)
         keys = self.bind(frozenset(values))
-        return f"({name} in {keys} if type({first}) in HASHED else {slow}({name}))"
+        fits = self.has_type(first, name, HASHED, type(values[0]) if values else str)
+        return f"({name} in {keys} if {fits} else {slow}({name}))"
 
     def _joined(self, word: str, parts: Sequence[Predicate]) -> str:
         if not parts:
@@ -390,9 +397,13 @@ def _is_str(term: Term) -> TypeGuard[Const]:
     return isinstance(term, Const) and type(term.value) is str
 
 
-def _is_text(term: Term) -> bool:
-    """Whether each value of a term is a `str` or `bytes`, and of no subclass."""
-    return isinstance(term, Call) and term.function in _MAKE_TEXT
+def _surely_fits(call: Call) -> bool:
+    """Whether the first argument is made by a function whose results all suit the inline form: a
+    `str` or `bytes` of no subclass, or a list."""
+    made_by = call.args[0].function if isinstance(call.args[0], Call) else ""
+    if made_by == "split":
+        return call.function in ("item", "len")
+    return made_by in _MAKE_TEXT and call.function in _OF_TEXT
 
 
 def _shortens(args: tuple[Term, ...]) -> bool:

@@ -231,8 +231,8 @@ PLANTED: dict[str, tuple[Any, Any, str, Any]] = {
     "the topic decides": (wrong_by_topic, topics, "_after", lambda *_: And(())),
     "the answer for a topic stays": (wrong_by_topic, tree.Tree, "_changed", lambda self: None),
     "any value is a topic": (
-        *(wrong_by_topic, topics, "_LINES"),
-        topics._LINES.replace(" in HASHED", ""),
+        *(wrong_by_topic, topics, "HASHED"),
+        topics.HASHED | {Loose},
     ),
 }
 LATE = {"a test that is left out decides": 62}  # the first seeds that find them
