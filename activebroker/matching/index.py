@@ -11,7 +11,7 @@ import numpy as np
 from activebroker.events import Batch
 from activebroker.matching.judging import CONTENT, Columns, Objects, has_objects
 from activebroker.matching.runs import Ints
-from activebroker.matching.table import Table
+from activebroker.matching.table import Matches, Table
 from activebroker.matching.tree import Tree
 from predicate_extract import Always, Predicate
 
@@ -98,14 +98,25 @@ class Index(Generic[K]):
     def select(self, batch: Batch, shared: bool = False) -> dict[K, Selected]:
         """What each predicate selects of a batch, if anything: the rows for which it is true or
         raises. `shared`: look at the objects of `batch.shared()`."""
-        found = dict.fromkeys(self.always, Selected(range(len(batch)), True))
-        if not self._predicates:
-            return found
-        if has_objects(batch, self._needs_content):
+        if (matches := self.matches(batch)) is not None:
+            return self.selected(batch, matches)
+        found = self._of_always(batch)
+        if self._predicates:
             found.update(self._of_objects(Objects(batch, shared)))
-        else:
-            found.update(self._of_columns(batch))
         return found
+
+    def matches(self, batch: Batch) -> Matches | None:
+        """The first half of `select`: what the `table` finds. None if no columns are asked."""
+        if not self._predicates or has_objects(batch, self._needs_content):
+            return None
+        return self.table.match(Columns(batch))
+
+    def selected(self, batch: Batch, matches: Matches) -> dict[K, Selected]:
+        """The second half, which costs time for each predicate that is among the matches."""
+        return self._of_always(batch) | dict(self._of_columns(batch, matches))
+
+    def _of_always(self, batch: Batch) -> dict[K, Selected]:
+        return dict.fromkeys(self.always, Selected(range(len(batch)), True))
 
     def _plant(self, tree: Tree[K], key: K, predicate: Predicate) -> None:
         tree.add(key, predicate)
@@ -129,9 +140,9 @@ class Index(Generic[K]):
             raised.add(key)
         return ((key, Selected(each, key not in raised)) for key, each in rows.items())
 
-    def _of_columns(self, batch: Batch) -> Iterator[tuple[K, Selected]]:
+    def _of_columns(self, batch: Batch, matches: Matches) -> Iterator[tuple[K, Selected]]:
         table = self.table
-        true, maybe, unknown = table.match(Columns(batch))
+        true, maybe, unknown = matches
         rows = _by_predicate(np.concatenate([true, maybe]))
         rows.update(dict.fromkeys(unknown, np.arange(len(batch))))
         doubtful = {*np.unique(maybe >> 32).tolist(), *unknown}
@@ -144,12 +155,17 @@ class Index(Generic[K]):
                 yield key, Selected(its, certain)
 
 
+def each_once(pairs: Ints) -> Ints:
+    """Sorted; there is one at least. `np.unique` takes several times as long."""
+    pairs = np.sort(pairs)
+    return pairs.compress(np.append(True, pairs[1:] != pairs[:-1]))
+
+
 def _by_predicate(pairs: Ints) -> dict[int, Ints]:
     """The rows of each predicate, in order and once each."""
     if not len(pairs):
         return {}
-    pairs.sort()
-    pairs = pairs[np.append(True, pairs[1:] != pairs[:-1])]
+    pairs = each_once(pairs)
     numbers, rows = pairs >> 32, pairs & 0xFFFFFFFF
     firsts = np.flatnonzero(np.append(True, numbers[1:] != numbers[:-1]))
     spans = pairwise([*firsts.tolist(), len(rows)])

@@ -3,7 +3,7 @@ whose predicate is exact sees none."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import replace
 from functools import cached_property
 from typing import Any
@@ -19,7 +19,8 @@ from activebroker.filters.definitions import is_live
 from activebroker.filters.each import Each
 from activebroker.filters.filter import refuse_unrun, truth
 from activebroker.filters.runner import check_itself
-from activebroker.matching.index import Index
+from activebroker.matching.index import Index, Selected, each_once
+from activebroker.matching.runs import Bools, Ints
 from predicate_extract import TRUE, Predicate, PredicateFormatError
 
 
@@ -62,7 +63,8 @@ class EachRunner(FilterRunner):
         if batch.type is ANY:  # what cannot be read is told once, not for each filter
             batch, _ = self._read(batch, result)
         numbers, rows, asked = [], [], {}
-        for number, (its, certain) in self._index.select(batch, shared=True).items():
+        decided, others = self._select(batch)
+        for number, (its, certain) in others.items():
             if certain and self._exact[number]:
                 numbers.append(number)
                 rows.append(its)
@@ -75,7 +77,28 @@ class EachRunner(FilterRunner):
                 numbers.append(number)
                 rows.append(its)
         if numbers:
-            result.batches.append(self._matches(batch, numbers, rows))
+            more = np.concatenate(rows) << 32 | np.repeat(numbers, list(map(len, rows)))
+            decided = np.concatenate([decided, more])
+        if len(decided):
+            result.batches.append(self._matches(batch, each_once(decided)))
+
+    @cached_property
+    def _filed(self) -> tuple[Ints, Bools]:
+        """By the numbers of the index's table: the member, and whether it is exact."""
+        members = np.array(self._index.table.keys, np.int64)
+        return members, np.array(self._exact).take(members)
+
+    def _select(self, batch: Batch) -> tuple[Ints, dict[int, Selected]]:
+        """The pairs `row << 32 | member` of the filters for which look-ups on columns decide, and
+        what the others select."""
+        if (found := self._index.matches(batch)) is None:
+            return np.empty(0, np.int64), self._index.select(batch, shared=True)
+        members, exact = self._filed
+        decides = exact.copy()
+        decides[found.maybe >> 32] = decides[found.unknown] = False
+        sure = decides.take(found.true >> 32)
+        pairs, rest = found.true.compress(sure), found._replace(true=found.true.compress(~sure))
+        return pairs << 32 | members.take(pairs >> 32), self._index.selected(batch, rest)
 
     def _events(self, batch: Batch, asked: Iterable[Any], result: RunResult) -> dict[int, Event]:
         """The events of the rows that a filter has to see, as far as they can be built."""
@@ -111,8 +134,7 @@ class EachRunner(FilterRunner):
                 result.failures.append(Failure.of(error, *about, sketch(event.content)))
         return forwarded
 
-    def _matches(self, batch: Batch, numbers: list[int], rows: Sequence[Any]) -> Batch:
-        pairs = np.sort(np.concatenate(rows) << 32 | np.repeat(numbers, list(map(len, rows))))
+    def _matches(self, batch: Batch, pairs: Ints) -> Batch:
         forwarded, firsts = np.unique(pairs >> 32, return_index=True)
         names = self._names.take(int_column(pairs & 0xFFFFFFFF))
         return matches_of(batch.take(forwarded), names, np.append(firsts, len(pairs)))

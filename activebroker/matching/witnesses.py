@@ -61,6 +61,7 @@ class How(Enum):
 
 
 GUARDS = frozenset((How.PLAIN, How.NUMBER, How.TEXT))
+_RANGE = How.RANGE  # before Python 3.12 a member is slow to look up
 YES = (True,)  # the keys of a test, and of a guard
 _TEXTS = {"startswith": How.PREFIX, "endswith": How.SUFFIX, "contains": How.PART}
 
@@ -174,7 +175,7 @@ def _path(branch: list[Step]) -> Path:
             decides = False
             break
         places *= len(keys)
-        if probe.how is How.RANGE and steps and steps[-1][0] == probe:
+        if probe.how is _RANGE and steps and steps[-1][0] == probe:
             one: Any = keys[0]
             other: Any = steps.pop()[1][0]
             keys = ((max(one[0], other[0]), min(one[1], other[1])),)
@@ -213,7 +214,7 @@ def _comparison(op: str, term: Term, const: Const) -> Step | None:
     end = float(value)
     if op in ("<", ">"):
         end = math.nextafter(end, -math.inf if op == "<" else math.inf)
-    return Probe(How.RANGE, term), ((-math.inf, end) if op[0] == "<" else (end, math.inf),)
+    return Probe(_RANGE, term), ((-math.inf, end) if op[0] == "<" else (end, math.inf),)
 
 
 def _no_witness(condition: Predicate) -> list[Step]:

@@ -170,6 +170,23 @@ def test_grown_batches_outlive_a_broker(
     until(lambda: brokers.pid("dallas") != pid, "dallas is back")
 
 
+def test_a_look_up_decides_only_for_exact_filters_that_raise_on_no_row(fabric: ab.Fabric) -> None:
+    def either(name: str, low: int) -> Callable[[Quote], bool]:
+        return lambda quote: quote.price > low or quote.name == name
+
+    def odd(name: str) -> Callable[[Quote], bool]:
+        return lambda quote: quote.name == name and repr(quote).count("1") % 2 == 1
+
+    filters = {"all": lambda quote: True} | {f"odd {n}": odd(f"S{n}") for n in range(10)}
+    filters |= {f"either {n}": either(f"S{n}", 60 + n) for n in range(10)}
+    for first in (0, 6):  # with a price that is None, and without
+        channel = fabric.channel(f"quotes {first}", Quote)
+        with channel.derive_each(filters).subscribe() as events, channel.supplier() as source:
+            source.publish_batch(quotes(first, 100))
+            channel.close()
+            assert [(e.seq, e.content) for e in events] == expected(filters, quotes(first, 100))[0]
+
+
 def test_exact_filters_are_not_run_and_a_few_predicates_go_upstream(fabric: ab.Fabric) -> None:
     channel = fabric.channel("quotes", Quote)
     each = channel.derive_each({name: named(name) for name in ("S1", "S2")}, at="atlanta")
