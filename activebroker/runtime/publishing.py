@@ -70,6 +70,7 @@ class PublishBuffer:
         self.channel = channel
         self.supplier = supplier
         self.wanted = 0  # rows that a batch may have, as `sizing` has found
+        self._wanted_bytes = 0  # of such rows: those of the next tables may be wider
         self._type = type
         self._fits = type.fits
         self._filled: Callable[[], None] = lambda: None
@@ -204,13 +205,17 @@ class PublishBuffer:
         # The size of single events is known when they are encoded; the next ones are expected to
         # be like these.
         self._fitting = max(1, ROOM_BYTES * batch.num_rows // max(batch.nbytes, 1))
-        self.want(self.wanted)
+        self._make_room()
         return batch
 
     def want(self, rows: int) -> None:
         """Let a batch have so many rows, if that is more than usual, and two of them wait."""
         self.wanted = rows
-        self._limit = min(max(ROOM_ROWS, 2 * rows), self._fitting)
+        self._wanted_bytes = ROOM_BYTES * rows // self._fitting
+        self._make_room()
+
+    def _make_room(self) -> None:
+        self._limit = min(max(ROOM_ROWS, 2 * self.wanted), self._fitting)
 
     def put_back(self, batches: Sequence[Batch]) -> None:
         """Put back events that the node has taken, for another node to take."""
@@ -314,14 +319,13 @@ class PublishBuffer:
 
     def _with_followers(self, first: Batch) -> list[Batch]:
         """A batch and those that wait after it, as far as they are small enough to go with it."""
-        batches, nbytes, rows = [first], first.nbytes, first.num_rows
+        batches, nbytes = [first], first.nbytes
         while self._parts:
             following = self._parts[0]
             if not isinstance(following, Batch) or following.type is not first.type:
                 break
             nbytes += following.nbytes
-            rows += following.num_rows
-            if nbytes > (BATCH_BYTES if rows > self.wanted else ROOM_BYTES):
+            if nbytes > max(BATCH_BYTES, self._wanted_bytes):
                 break
             batches.append(following)
             self._parts.popleft()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 
 import pyarrow as pa
 import pytest
@@ -104,3 +104,13 @@ def test_they_are_as_usual_once_the_outlet_has_to_wait(
     for _ in taking.take(1, outlet):
         outlet.awaited = {} if ready else {"a subscriber": None}
     assert buffer.wanted == (500 if ready else 0)
+
+
+def test_rows_that_become_wider_do_not_make_a_batch_larger() -> None:
+    buffer = PublishBuffer("blobs", "A", EventType.of(make_dataclass("Blob", [("data", bytes)])))
+    buffer.put_table(pa.record_batch({"data": [b""]}), 0)
+    buffer.take()
+    buffer.want(BATCH_ROWS)
+    for _ in range(30):
+        buffer.put_table(pa.record_batch({"data": [bytes(100_000)]}), 0)
+    assert max(batch.nbytes for batch in iter(buffer.take, None)) <= BATCH_BYTES
