@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from functools import lru_cache
 from typing import Any
 
 import numpy as np
@@ -362,10 +363,16 @@ def _prepare(column: Column) -> _Values:
     return _Values(type, kind, array, valid, column.reached, member_of)
 
 
+@lru_cache(maxsize=64)
+def _word(type: pa.DataType) -> Any:
+    # Not `to_pandas_dtype`, for which older releases of Arrow need pandas.
+    return _WORDS.get(type.id) or pa.array([], type).to_numpy().dtype
+
+
 def _to_numpy(array: Any, type: pa.DataType) -> npt.NDArray[Any]:
     if pa.types.is_boolean(type):
         return _bools(array).view(np.int8)
-    word = _WORDS.get(type.id) or type.to_pandas_dtype()
+    word = _word(type)
     if not len(array):
         return np.empty(0, word)
     # A null's slot holds some value, which is as good as any other.

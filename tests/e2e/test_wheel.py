@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
+import tomllib
 import zipfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -137,6 +139,34 @@ def test_the_core_alone(wheel: Path, tmp_path: Path) -> None:
     for extra in USES:
         assert f"uv pip install 'PATH[{extra}]'" in said
     assert said.count("ended with 2") == 3 and said.count("ended with 0") == 1
+
+
+NUMBERS = """
+from typing import Annotated
+import numpy as np, pyarrow as pa
+from activebroker.events import EventType, TypeRegistry, describe
+from predicate_extract import Predicate
+from predicate_extract.backends.columns import mask
+
+for name in ("int8", "int64", "uint32", "float32", "float64"):
+    batch = pa.record_batch({"a": np.arange(3, dtype=name)})
+    assert mask(Predicate.parse("a > 1"), batch).true.tolist() == [False, False, True]
+
+    @dataclass
+    class Frame:
+        pixels: Annotated[np.ndarray, ab.Shape(2, dtype=name)]
+
+    TypeRegistry().resolve(describe(EventType.of(Frame)))
+"""
+
+
+@pytest.mark.slow
+def test_the_core_with_the_oldest_releases_that_it_allows(wheel: Path, tmp_path: Path) -> None:
+    """Arrow has needed pandas for what it does without it now."""
+    needed = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+    fresh = Environment(tmp_path, wheel)
+    fresh.run(f"{PIP[0]} --resolution lowest-direct {shlex.join(needed)}")
+    fresh.python(EXAMPLE + NUMBERS)
 
 
 def test_the_licence_is_in_the_wheel(wheel: Path) -> None:

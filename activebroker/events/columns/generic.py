@@ -26,6 +26,7 @@ _SIMPLE: dict[pa.DataType, Any] = {
     pa.binary(): bytes,
     pa.date32(): date,
 }
+_FLOATS = {"halffloat": "float16", "float": "float32", "double": "float64"}  # as numpy names them
 
 
 def make_class(name: str, fields: Sequence[pa.Field], base: type | None = None) -> type:
@@ -53,7 +54,7 @@ def annotation_of(field: pa.Field) -> Any:
         annotation = _enum(metadata[b"activebroker.name"].decode(), members)
     elif kind == "array":
         dims = json.loads(metadata[b"activebroker.shape"])
-        dtype = np.dtype(field.type.value_type.to_pandas_dtype()).name
+        dtype = _FLOATS.get(item := str(field.type.value_type), item)
         annotation = Annotated[np.ndarray, Shape(*dims, dtype=dtype)]
     elif kind == "struct":
         annotation = make_class(metadata[b"activebroker.name"].decode(), list(field.type))
