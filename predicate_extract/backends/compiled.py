@@ -242,7 +242,7 @@ class Source:
         name = self._known[term] = f"v{self._variables}"
         return f"({name} := {expression})", name
 
-    def has_type(self, first: str, name: str, types: frozenset[type], likely: type = str) -> str:
+    def has_type(self, first: str, name: str, types: frozenset[Any], likely: type = str) -> str:
         """Whether what is `named` has one of some types. To ask for a single one is quicker."""
         if likely not in types or likely not in (str, int, dict):
             return f"(type({first}) in {self._share(types)})"
