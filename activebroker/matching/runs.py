@@ -172,7 +172,9 @@ def _spread(rows: Ints, firsts: Ints, counts: Ints) -> tuple[Ints, Ints]:
     if counts.max(initial=0) <= 1:
         return _where(counts > 0, rows, firsts)
     ends = np.cumsum(counts)
-    # `repeat` branches for each row, and is several times as slow as this.
+    if ends[-1] > FEW * len(rows):
+        return rows.repeat(counts), np.repeat(firsts - ends + counts, counts) + np.arange(ends[-1])
+    # For ranges of about one number, `repeat` takes nearly twice as long as this.
     owners = np.cumsum(np.bincount(ends)[:-1])
     numbers = (firsts - ends + counts).take(owners)
     numbers += np.arange(len(owners))
