@@ -436,12 +436,8 @@ class Runtime:
             return
         for queue in list(self._subscriptions.queues.values()):
             queue.end(self._why_ended())
-        try:
-            acknowledged = self._node.acknowledged()
-        except Exception:
-            if self.failure is None:
-                raise
-            acknowledged = {}  # the node may have failed in the middle of anything
+        # A node that has failed may have counted a batch, and not passed it on.
+        acknowledged = self._node.acknowledged() if self.failure is None else {}
         self._supplies.fail(self._why_ended, acknowledged)
 
     def _why_ended(self) -> ActiveBrokerError:

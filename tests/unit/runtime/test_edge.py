@@ -22,6 +22,10 @@ from activebroker.core.errors import (
     Unreachable,
 )
 from activebroker.node.dataplane.failing import instead
+from activebroker.node.dataplane.inlets import Inlets
+from activebroker.node.dataplane.outlet import Outlet
+from activebroker.node.dataplane.stage import Stage
+from activebroker.node.dataplane.subscribers import Subscribers
 from activebroker.node.effects import (
     AppendLog,
     CancelTimer,
@@ -167,6 +171,24 @@ def test_a_fault_of_its_own_ends_the_node_and_everybody_hears_it(
         fabric.close()
     assert time.monotonic() - began < 5
     assert not node._thread.is_alive()
+
+
+@pytest.mark.parametrize(
+    ("owner", "step"),
+    [(Outlet, "emit"), (Subscribers, "wanting"), (Inlets, "arrived"), (Stage, "_pass_on")],
+)
+def test_a_supplier_hears_that_the_node_has_failed_with_its_last_events(
+    owner: type, step: str, fabric: ab.Fabric, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    channel = fabric.channel("ticks", Tick)
+    subscription = channel.derive(lambda tick: tick.n > 0).subscribe()
+    supplier = channel.supplier("A")
+    monkeypatch.setattr(owner, step, raising)
+    supplier.publish_batch([Tick(n) for n in range(20)])
+    with pytest.raises(Unreachable, match=r"planted.*the last 20 events were not acknowledged"):
+        supplier.close()
+    with pytest.raises(Unreachable, match="planted"):
+        list(subscription)
 
 
 @pytest.mark.parametrize(
