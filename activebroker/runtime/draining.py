@@ -1,8 +1,5 @@
-"""Whether the peers of a node have taken over all that it has sent.
-
-These functions read the node from another thread: each value by itself is consistent, all together
-may not be.
-"""
+"""Whether the peers of a node have taken over all that it has sent. Other threads than the node's
+ask that."""
 
 from __future__ import annotations
 
@@ -11,7 +8,7 @@ from activebroker.runtime.supplies import Supplies
 
 
 def progress(node: Node, supplies: Supplies) -> int:
-    """A number that grows when something that was sent is taken over."""
+    """A number that grows when something that was sent is taken over. The node may be at work."""
     return (
         sum(buffer.taken for buffer in list(supplies.buffers.values()))
         + sum(stage.taken_events for stage in list(node.plane.stages.values()))
@@ -20,13 +17,13 @@ def progress(node: Node, supplies: Supplies) -> int:
 
 
 def drained(node: Node, supplies: Supplies) -> bool:
-    """Whether no event waits in a buffer, a stage, an outlet or a link."""
+    """Whether no event waits in a buffer, a stage, an outlet or a link. The node has to rest."""
     return (
         all(buffer.empty for buffer in list(supplies.buffers.values()))
-        and not any(stage.busy for stage in list(node.plane.stages.values()))
+        and not any(stage.busy for stage in node.plane.stages.values())
         and all(
             outlet.ready and not (outlet.supplier and outlet.unacknowledged)
-            for outlet in list(node.plane.outlets.values())
+            for outlet in node.plane.outlets.values()
         )
-        and all(link.unacknowledged == 0 for link in list(node.peers.links.values()))
+        and all(link.unacknowledged == 0 for link in node.peers.links.values())
     )

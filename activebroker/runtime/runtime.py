@@ -93,12 +93,13 @@ from activebroker.runtime.subscriptions import Subscriptions
 from activebroker.runtime.supplies import Supplies
 from activebroker.runtime.timers import Timers
 from activebroker.runtime.workers import Workers
-from activebroker.transport import Claim, Complaints, Told, Transport
+from activebroker.transport import Arrival, Claim, Complaints, Told, Transport
 
 log = logging.getLogger(__name__)
 
 CLAIM = 5.0  # seconds that the directory may take to say whether a name is free
 GRACE = 1.0  # seconds beyond a caller's patience, in which the node reports that it has run out
+LOOK = 0.05  # seconds that another thread waits for a pause in the node's work
 FORGOTTEN = 60.0  # seconds after which an answer is not awaited any more
 FORKED = (
     "This fabric was made before the process forked, and lives in the parent only. Make your own "
@@ -166,6 +167,7 @@ class Runtime:
         self._on_failures = on_failures
         self._inbox: deque[Input] = deque()
         self._asleep = False  # in `receive`, and not woken yet
+        self._at_work = threading.Lock()  # held while the node changes
         self._stopping = False
         self._disowned = False
         self._ended: ActiveBrokerError | None = None  # what every call gets from then on
@@ -310,20 +312,20 @@ class Runtime:
         False once they took nothing for `patience` seconds, at the monotonic time `until`, or when
         the node has ended.
         """
-        last, since = -1, 0.0
-        # Looks that found nothing. It takes two, since one look may miss what changes its place.
-        looks = 0
-        while (looks := looks + 1 if self._drained() else 0) < 2:
+        last, since = -1, time.monotonic()
+        while True:
+            if self._at_work.acquire(timeout=LOOK):
+                try:
+                    if not self._inbox and drained(self._node, self._supplies):
+                        return True
+                finally:
+                    self._at_work.release()
             now = time.monotonic()
             if (reached := progress(self._node, self._supplies)) != last:
                 last, since = reached, now
             if self._ended is not None or now - since > patience or now > until:
                 return False
             time.sleep(0.005)
-        return True
-
-    def _drained(self) -> bool:
-        return not self._inbox and drained(self._node, self._supplies)
 
     def wait_complete(self, patience: float) -> bool:
         """Wait until the subscribers of the node before are back; False if they are not."""
@@ -386,28 +388,33 @@ class Runtime:
             busy = self._inbox or self._supplies.filled or self._stopping
             arrivals = self.transport.receive(0.0 if busy else self._patience())
             self._asleep = False
-            for peer in self.transport.heard():
-                self._handle(PeerHeard(peer))
-            for peer in self.transport.ended():
-                self._handle(PeerEnded(peer))
-            for peer in self.transport.absent():
-                self._handle(PeerAbsent(peer))
-            for source, head, buffers in arrivals:
-                self._take(source, FrameArrived(head, buffers, source))
-            for peer in self.transport.hung_up():  # after its last frames
-                self._handle(PeerHungUp(peer))
-            # What a thread has published comes before what it asks for next.
-            asked = len(self._inbox)
-            for _ in range(len(self._supplies.filled)):
-                self._publish(self._supplies.filled.popleft())
-            for _ in range(asked):
-                self._handle(self._inbox.popleft())
-            for key in self._timers.due():
-                if isinstance(key, str):
-                    self._handle(TimerFired(key, time.thread_time()))
-                elif (queue := self._subscriptions.cut_off(key)) is not None:
-                    self._handle(InletClosed(key))
-                    self.tell(Unsubscribe(queue.channel, key))
+            with self._at_work:
+                self._turn(arrivals)
+
+    def _turn(self, arrivals: list[Arrival]) -> None:
+        """Give the node all that has happened."""
+        for peer in self.transport.heard():
+            self._handle(PeerHeard(peer))
+        for peer in self.transport.ended():
+            self._handle(PeerEnded(peer))
+        for peer in self.transport.absent():
+            self._handle(PeerAbsent(peer))
+        for source, head, buffers in arrivals:
+            self._take(source, FrameArrived(head, buffers, source))
+        for peer in self.transport.hung_up():  # after its last frames
+            self._handle(PeerHungUp(peer))
+        # What a thread has published comes before what it asks for next.
+        asked = len(self._inbox)
+        for _ in range(len(self._supplies.filled)):
+            self._publish(self._supplies.filled.popleft())
+        for _ in range(asked):
+            self._handle(self._inbox.popleft())
+        for key in self._timers.due():
+            if isinstance(key, str):
+                self._handle(TimerFired(key, time.thread_time()))
+            elif (queue := self._subscriptions.cut_off(key)) is not None:
+                self._handle(InletClosed(key))
+                self.tell(Unsubscribe(queue.channel, key))
 
     def _end_users(self) -> None:
         """The node has ended: end all calls, streams and buffers that wait for it."""

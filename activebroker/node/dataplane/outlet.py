@@ -86,11 +86,10 @@ class Outlet:
     def ready(self) -> bool:
         """Whether no flow waits for credit, not too much is retained, and no subscriber is
         awaited."""
-        # Other threads ask, too: the tables may change meanwhile.
         return not (
             self.awaited
-            or (self._stalled and any(map(self._is_stalled, list(self._stalled))))
-            or (self._full and any(map(self._is_full, list(self._full))))
+            or (self._stalled and any(map(self._is_stalled, self._stalled)))
+            or (self._full and any(map(self._is_full, self._full)))
         )
 
     @property

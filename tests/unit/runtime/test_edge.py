@@ -191,6 +191,22 @@ def test_a_supplier_hears_that_the_node_has_failed_with_its_last_events(
         list(subscription)
 
 
+def test_closing_does_not_look_at_a_node_in_the_middle_of_an_input(
+    fabric: ab.Fabric, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its tables change then, and an event may be at none of its places."""
+    node, supplier = fabric._membership._runtime, fabric.channel("ticks", Tick).supplier("A")
+    inside, go_on = threading.Event(), threading.Event()
+    monkeypatch.setattr(Outlet, "emit", lambda *_: (inside.set(), go_on.wait(PATIENCE)))
+    supplier.publish(Tick(0))
+    assert inside.wait(PATIENCE)
+    try:
+        assert not node.wait_drained(0.01)
+    finally:
+        go_on.set()
+    assert node.wait_drained(PATIENCE)
+
+
 @pytest.mark.parametrize(
     ("owner", "part"), [(Runtime, "_end_users"), (Workers, "close"), (LocalTransport, "close")]
 )
