@@ -168,6 +168,7 @@ class Runtime:
         self._inbox: deque[Input] = deque()
         self._asleep = False  # in `receive`, and not woken yet
         self._at_work = threading.Lock()  # held while the node changes
+        self._torn = False  # it was left in the middle of a change
         self._stopping = False
         self._disowned = False
         self._ended: ActiveBrokerError | None = None  # what every call gets from then on
@@ -389,7 +390,9 @@ class Runtime:
             arrivals = self.transport.receive(0.0 if busy else self._patience())
             self._asleep = False
             with self._at_work:
+                self._torn = True
                 self._turn(arrivals)
+                self._torn = False
 
     def _turn(self, arrivals: list[Arrival]) -> None:
         """Give the node all that has happened."""
@@ -443,8 +446,8 @@ class Runtime:
             return
         for queue in list(self._subscriptions.queues.values()):
             queue.end(self._why_ended())
-        # A node that has failed may have counted a batch, and not passed it on.
-        acknowledged = self._node.acknowledged() if self.failure is None else {}
+        # A torn node may have counted a batch, and not passed it on.
+        acknowledged = {} if self._torn else self._node.acknowledged()
         self._supplies.fail(self._why_ended, acknowledged)
 
     def _why_ended(self) -> ActiveBrokerError:
