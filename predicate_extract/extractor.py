@@ -50,7 +50,8 @@ class Extractor:
         self, schema: pa.Schema | None = None, content: type | None = None, header: bool = False
     ) -> None:
         self._schema, self._content, self._header = schema, content, header
-        self._met: dict[Hashable, list[FunctionType]] = {}  # which keeps their shapes valid
+        # The first function of a shape, which keeps that valid, and how many there were.
+        self._met: dict[Hashable, tuple[FunctionType, int]] = {}
         self._templates: dict[Hashable, _Template] = {}
 
     def extract(self, function: FunctionType) -> Extraction:
@@ -59,9 +60,9 @@ class Extractor:
         if (template := self._templates.get(shape)) is not None:
             return template.filled(constants)
         found = self._extract(function, self._schema)
-        met = self._met.setdefault(shape, [])
-        met.append(function)
-        if len(met) == WORTH and constants and found.raises:
+        first, count = self._met.get(shape, (function, 0))
+        self._met[shape] = first, count + 1
+        if count + 1 == WORTH and constants and found.raises:
             holes = [Field((f"${number}",)) for number in range(len(constants))]
             general = self._extract(
                 with_constants(function, map(Hole, holes)), self._schema_with(holes, constants)

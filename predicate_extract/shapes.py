@@ -6,10 +6,13 @@ from __future__ import annotations
 import math
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass
+from opcode import opmap
 from types import CellType, FunctionType
 from typing import Any
 
 from predicate_extract.algebra.terms import Field
+
+_OUTWARD = frozenset(opmap[name] for name in ("LOAD_GLOBAL", "IMPORT_NAME", "MAKE_FUNCTION"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +40,18 @@ def shape_of(function: FunctionType) -> tuple[Hashable, list[Any]]:
     kinds = [type(each) if _is_constant(each) else id(each) for each in values]
     shape = id(function.__code__), id(function.__globals__), function.__qualname__, *kinds
     return shape, list(filter(_is_constant, values))
+
+
+def is_closed(function: FunctionType) -> bool:
+    """Whether a function surely knows nothing but its arguments and its constants.
+
+    >>> is_closed(lambda x, n=1: x.size > n), is_closed(lambda x: len(x) > 1)
+    (True, False)
+    """
+    shape, constants = shape_of(function)
+    values = len(function.__closure__ or ()) + len(function.__defaults__ or ())
+    opcodes = function.__code__.co_code[::2]
+    return shape is not function and len(constants) == values and _OUTWARD.isdisjoint(opcodes)
 
 
 def with_constants(function: FunctionType, constants: Iterable[object]) -> FunctionType:

@@ -28,6 +28,7 @@ from activebroker.fabric.since import Since, condition, place
 from activebroker.fabric.subscription import Subscription
 from activebroker.fabric.supplier import Supplier
 from activebroker.filters import FIFOFilter, FilterSpec, analyse, pack
+from activebroker.filters.analysis import analyse_next
 from activebroker.filters.each import Each, pack_each
 from activebroker.filters.filter import Everything
 from activebroker.filters.shared import News, Replicas, shared_objects
@@ -287,7 +288,7 @@ class Channel(Bound):
         membership = self._membership
         spec = FilterSpec.of(filter)
         input_type = spec.input_type(self.type)
-        extraction = analyse(spec, input_type)
+        extraction = analyse_next(spec, input_type)
         envelope = pack(spec, input_type, extraction, key=membership.signing_key)
         # So that events come as instances of this class, wherever the filter runs.
         membership.register(spec.output_type(input_type))

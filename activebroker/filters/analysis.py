@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 from contextlib import suppress
+from functools import lru_cache
 from types import FunctionType
+from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
@@ -15,7 +17,10 @@ from activebroker.filters.definitions import subtypes
 from activebroker.filters.filter import FunctionFilter
 from activebroker.filters.payload import FilterSpec
 from predicate_extract import Extraction, Predicate
-from predicate_extract.shapes import shape_of
+from predicate_extract.shapes import is_closed, shape_of
+
+if TYPE_CHECKING:
+    from predicate_extract.extractor import Extractor
 
 
 def analyse(spec: FilterSpec, input_type: EventType, header: bool = True) -> Extraction:
@@ -50,14 +55,36 @@ def extraction_of(
     )
 
 
+def analyse_next(spec: FilterSpec, input_type: EventType) -> Extraction:
+    """`analyse`, for filters that come one after the other. Anything may change in between, so a
+    shape is remembered only if its functions know nothing but constants and plain fields."""
+    function = spec.args[0] if spec.cls is FunctionFilter else None
+    if not (isinstance(function, FunctionType) and is_closed(function)):
+        return analyse(spec, input_type)
+    if input_type is not ANY and not (
+        input_type.listed and set(function.__code__.co_names) <= set(input_type.field_names)
+    ):
+        return analyse(spec, input_type)
+    return _remembered(input_type, input_type.cls, shape_of(function)[0]).extract(function)
+
+
+@lru_cache(maxsize=64)
+def _remembered(input_type: EventType, *told_apart_by: Hashable) -> Extractor:
+    return _extractor(input_type)
+
+
+def _extractor(input_type: EventType) -> Extractor:
+    from predicate_extract.extractor import Extractor  # devices and brokers do not need it
+
+    return Extractor(*_known(input_type), header=True)
+
+
 class Analyser:
     """`analyse` and `FilterSpec.check` for many filters, once for the functions of one shape."""
 
     def __init__(self, input_type: EventType) -> None:
-        from predicate_extract.extractor import Extractor  # devices and brokers do not need it
-
         self._type = input_type
-        self._extractor = Extractor(*_known(input_type), header=True)
+        self._extractor = _extractor(input_type)
         self._checked: dict[Hashable, FunctionType] = {}
 
     def analyse(self, spec: FilterSpec) -> Extraction:

@@ -20,7 +20,6 @@ import io
 import pickle
 import sys
 import threading
-from collections import ChainMap
 from collections.abc import Hashable, Iterable
 from contextlib import ExitStack
 from types import CodeType, FunctionType, ModuleType
@@ -88,17 +87,16 @@ def loads(data: bytes, copied: type | None = None) -> Any:
 
 def _reduce_code(code: CodeType) -> tuple[Any, ...]:
     make, arguments = cloudpickle.Pickler.dispatch_table[CodeType](code)
-    return make, tuple(code.co_filename if each == _NO_FILE else each for each in arguments)
+    return make, tuple([code.co_filename if each == _NO_FILE else each for each in arguments])
 
 
 class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     """Asks whether a module travels when it meets the module: a process has thousands of others."""
 
-    dispatch_table = ChainMap(
-        REDUCERS, {CodeType: _reduce_code}, cloudpickle.Pickler.dispatch_table
-    )
-
     def __init__(self, file: io.BytesIO, afterwards: ExitStack) -> None:
+        self.dispatch_table = {CodeType: _reduce_code, **REDUCERS}
+        for each in cloudpickle.Pickler.dispatch_table.maps:  # a ChainMap is slow to ask
+            self.dispatch_table = each | self.dispatch_table
         super().__init__(file, protocol=5)
         self._afterwards = afterwards
         self._met: set[str] = set()
@@ -118,12 +116,16 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             name = name.rpartition(".")[0]
 
     def reducer_override(self, value: Any) -> Any:
-        if isinstance(value, FunctionType) and value in _OF_CLOUDPICKLE:
-            return NotImplemented
         if isinstance(value, ModuleType):
             self._meet(value.__name__)
-        elif isinstance(value, _NAMED) and (found := internals._lookup_module_and_qualname(value)):
+        if not isinstance(value, _NAMED):
+            return NotImplemented
+        if isinstance(value, FunctionType) and value in _OF_CLOUDPICKLE:
+            return NotImplemented
+        if found := internals._lookup_module_and_qualname(value):
             self._meet(found[0].__name__)
+            if not internals._is_registered_pickle_by_value(found[0]):
+                return NotImplemented  # by its name; cloudpickle would look that up once more
         reduced = reduce_function(value) if isinstance(value, FunctionType) else None
         return super().reducer_override(value) if reduced is None else reduced
 

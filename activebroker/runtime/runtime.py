@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import concurrent.futures
 import copy
 import logging
 import math
@@ -13,6 +12,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, assert_never
 
@@ -234,7 +234,8 @@ class Runtime:
         self, ask: Callable[[int], Input], patience: float, late: str, grace: float = 0.0
     ) -> Any:
         request_id, future = self._ask(ask)
-        concurrent.futures.wait([future], patience + grace)
+        with suppress(TimeoutError):
+            future.exception(patience + grace)
         if future.done():
             return future.result()
         self._replies.forget(request_id)
