@@ -16,12 +16,14 @@ import time
 import tracemalloc
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 from random import Random
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
+from processes import alone
 from report import FIGURES, plotting
 from rich.progress import track
 from tables import Figures
@@ -177,8 +179,8 @@ def on_objects(size: int, further: bool) -> dict[str, float]:
 
 
 def changes(size: int, mixed: bool) -> dict[str, float]:
-    """A tenth of the predicates is replaced, with a batch after each thousand changes."""
-    predicates = [each.predicate() for each in wishes(size + size // 10, 1000)]
+    """Tenths of the predicates are replaced, with a batch after each thousand changes."""
+    predicates = [each.predicate() for each in wishes(size + size // 2, 1000)]
     for number in range(len(predicates)) if mixed else ():
         sym, low, high = predicates[number].operands()
         begins = Truthy(Call("startswith", (SYM, Const(f"S{number}"))))
@@ -191,14 +193,16 @@ def changes(size: int, mixed: bool) -> dict[str, float]:
     memory = tracemalloc.get_traced_memory()[0]
     tracemalloc.stop()
 
+    numbers = iter(range(size))
+
     def replace() -> None:
-        for number in range(size // 10):
+        for number in islice(numbers, size // 10):
             index.remove(number)
             index.add(size + number, predicates[size + number])
             if number % 500 == 499:
                 index.table.match(Columns(batch))
 
-    (took,) = seconds(replace, rounds=1)
+    (took,) = seconds(replace, rounds=5)
     assert len(index) == size
     return {"changes/s": size // 10 * 2 / took, "bytes": memory / size}
 
@@ -214,6 +218,10 @@ CASES: dict[str, Callable[[int], dict[str, float]]] = {
 }
 
 
+def measure(case: str, size: int) -> dict[str, float]:
+    return CASES[case](size)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--sizes", type=int, nargs="+", default=[1_000, 10_000, 100_000])
@@ -222,7 +230,7 @@ def main() -> None:
     parser.add_argument("--plot", type=Path, default=FIGURES / "matching.svg")
     options = parser.parse_args()
     asked = [(case, size) for case in CASES if options.only in case for size in options.sizes]
-    found = {(case, size): CASES[case](size) for case, size in track(asked, transient=True)}
+    found = {key: alone(measure, *key) for key in track(asked, transient=True)}
     rows = [
         (case, f"{size:,}", *(f"{x[key]:,.0f}" for key in ("index", "by hand")),
          f"{x['index'] / x['by hand']:.2f}", f"{x['matches']:.2f}")
@@ -231,7 +239,7 @@ def main() -> None:
     heads = "case", "predicates", "index", "by hand", "ratio", "matches an event"
     Figures("events/s", heads, rows).show()
     size = max(options.sizes)
-    changing = {"one shape": changes(size, False), "five shapes": changes(size, True)}
+    changing = {"one shape": alone(changes, size, False), "five shapes": alone(changes, size, True)}
     rows = [(name, f"{x['changes/s']:,.0f}", f"{x['bytes']:.0f}") for name, x in changing.items()]
     heads = "", "inserts and removals a second", "bytes a predicate"
     Figures(f"{size:,} predicates on columns", heads, rows).show()

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import multiprocessing
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from multiprocessing.connection import Connection
-from typing import Any
+from typing import Any, TypeVar
 
 import pyarrow as pa
 
 from activebroker.fabric import serve
 
+T = TypeVar("T")
 PATIENCE = 60.0  # seconds that a process may take to answer
 
 
@@ -114,6 +116,13 @@ def workers(preload: Sequence[str] = ()) -> Iterator[Callable[..., Worker]]:
     finally:
         for worker in reversed(started):
             worker.end()
+
+
+def alone(function: Callable[..., T], *arguments: Any) -> T:
+    """Call a function in a new process. In a heap that others have used, objects lie scattered,
+    and reading them may take twice as long."""
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        return pool.submit(function, *arguments).result()
 
 
 def broker(

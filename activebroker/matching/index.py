@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from itertools import pairwise
-from typing import Generic, NamedTuple, TypeVar
+from typing import Generic, TypeVar
 
 import numpy as np
+from msgspec import Struct
 
 from activebroker.events import Batch
 from activebroker.matching.judging import CONTENT, Columns, Objects, has_objects
@@ -18,7 +19,7 @@ from predicate_extract import Always, Predicate
 K = TypeVar("K", bound=Hashable)
 
 
-class Selected(NamedTuple):
+class Selected(Struct, frozen=True, gc=False):
     """Rows of a batch, in order. `certain`: the predicate is true for each; on some it may raise
     otherwise, or be unknown."""
 
@@ -50,7 +51,8 @@ class Index(Generic[K]):
 
     def add(self, key: K, predicate: Predicate) -> None:
         """File a predicate, in place of the one that has this key."""
-        self.remove(key)
+        if key in self._predicates or key in self.always:
+            self.remove(key)
         if isinstance(predicate, Always) and predicate.value:
             self.always[key] = None
             return

@@ -64,12 +64,12 @@ class EachRunner(FilterRunner):
             batch, _ = self._read(batch, result)
         numbers, rows, asked = [], [], {}
         decided, others = self._select(batch)
-        for number, (its, certain) in others.items():
-            if certain and self._exact[number]:
+        for number, selected in others.items():
+            if selected.certain and self._exact[number]:
                 numbers.append(number)
-                rows.append(its)
+                rows.append(selected.rows)
             else:
-                asked[number] = its
+                asked[number] = selected.rows
         events = self._events(batch, asked.values(), result) if asked else {}
         for number in sorted(asked):
             its = [row for row in map(int, asked[number]) if row in events]

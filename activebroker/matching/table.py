@@ -9,7 +9,7 @@ and Saxe, "Decomposable searching problems", 1980); a predicate that is removed 
 from __future__ import annotations
 
 from array import array
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterator, Sequence
 from itertools import product, repeat
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -102,19 +102,20 @@ class Shape:
         self._lookups: list[Lookup[Any]] = [LOOKUPS[probe.how]() for probe in probes]
         self._coded = [at for at, probe in enumerate(probes) if probe.how not in _UNCODED]
         self._ranges = [at for at, probe in enumerate(probes) if probe.how is How.RANGE]
-        self._new = array("d")  # slots, one after the other
+        self._new: list[float] = []  # slots, one after the other
         self._runs: list[Run] = []
         self._texts: dict[int, Texts | None] = {}  # by the place of the probe
         self._rows = 0  # matched since the last change
 
     def add(self, number: int, steps: tuple[Step, ...]) -> None:
         self.members.append(number)
-        codes = [[_code(self._lookups[at], key) for key in steps[at][1]] for at in self._coded]
-        ends: list[Any] = []
-        for at in self._ranges:
-            ends += steps[at][1][0]  # type: ignore[arg-type]
-        for each in product(*codes):
-            self._new.extend((number, *each, *ends))
+        choices: list[Sequence[int]] = [(number,)]
+        for at in self._coded:
+            choices.append(_codes(self._lookups[at], steps[at][1]))
+        for slot in product(*choices):
+            self._new += slot
+            for at in self._ranges:
+                self._new += steps[at][1][0]  # type: ignore[arg-type]
 
     def match(self, columns: Columns) -> Iterator[tuple[Ints, bool]] | None:
         """Pairs, each with whether they are decided. None if it is quicker to evaluate each member,
@@ -153,8 +154,9 @@ class Shape:
         settled = len(self._runs) > 1 and self._rows > 4 * len(self.members)
         if not (self._new or settled):
             return
-        slots = np.array(self._new).reshape(-1, 1 + len(self._coded) + 2 * len(self._ranges)).T
-        self._new = array("d")
+        width = 1 + len(self._coded) + 2 * len(self._ranges)
+        slots = np.array(self._new, np.float64).reshape(-1, width).T
+        self._new = []
         while self._runs and (settled or self._runs[-1].size <= 4 * slots.shape[1]):
             slots = np.concatenate([self._runs.pop().slots, slots], axis=1)
         self._runs.append(Run(slots, len(self._coded)))
@@ -175,15 +177,18 @@ def _has_constant(term: Term) -> bool:
     return isinstance(term, Const) or any(map(_has_constant, term.operands()))
 
 
-def _code(lookup: Lookup[int], key: Hashable) -> int:
-    if key not in lookup.filed:
-        lookup.put(key, len(lookup.filed))
-    return lookup.filed[key]
+def _codes(lookup: Lookup[int], keys: tuple[Hashable, ...]) -> list[int]:
+    codes = []
+    for key in keys:
+        if (code := lookup.filed.get(key)) is None:
+            lookup.put(key, code := len(lookup.filed))
+        codes.append(code)
+    return codes
 
 
 def _answers(columns: Columns, probe: Probe, lookup: Lookup[Any]) -> Answers:
     """What a probe finds for each row. Raises Unfaithful."""
-    how, term = probe
+    how, term = probe.how, probe.term
     if how is How.TEST:
         assert isinstance(term, Predicate)
         found = columns.mask(term)

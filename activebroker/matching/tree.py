@@ -110,7 +110,7 @@ class Tree(Generic[K]):
             maybe += node.maybe
             for probe, lookup in node.probes.forks if node.probes else ():
                 try:
-                    of_keys = probe == (How.PART, Field(()))
+                    of_keys = probe == Probe(How.PART, Field(()))
                     nodes += lookup.find(layout if of_keys else settled(probe.term, layout))
                 except Unsettled:
                     forks.append((probe, lookup))

@@ -17,6 +17,8 @@ from collections.abc import Hashable, Iterator
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
+from msgspec import Struct
+
 from activebroker.matching.literals import literals
 from predicate_extract import (
     Always,
@@ -61,12 +63,20 @@ class How(Enum):
 
 
 GUARDS = frozenset((How.PLAIN, How.NUMBER, How.TEXT))
-_RANGE = How.RANGE  # before Python 3.12 a member is slow to look up
+_EQUAL, _RANGE = How.EQUAL, How.RANGE  # before Python 3.12 a member is slow to look up
 YES = (True,)  # the keys of a test, and of a guard
+_NUMBERS = int, float
+# Of a comparison with a constant: the far end of its range, and whether the near one is open.
+_SIDES = {
+    "<": (-math.inf, True),
+    "<=": (-math.inf, False),
+    ">": (math.inf, True),
+    ">=": (math.inf, False),
+}
 _TEXTS = {"startswith": How.PREFIX, "endswith": How.SUFFIX, "contains": How.PART}
 
 
-class Probe(NamedTuple):
+class Probe(Struct, frozen=True, gc=False):
     """A question to an event."""
 
     how: How
@@ -91,7 +101,7 @@ def paths(predicate: Predicate) -> list[Path]:
     >>> [(probe.how.name, keys) for probe, keys in path.steps], path.decides
     ([('EQUAL', ('IBM',)), ('RANGE', ((5.0, 7.0),))], True)
     """
-    return [_path(branch) for branch in _branches(predicate)]
+    return list(map(_path, _branches(predicate)))
 
 
 def _branches(predicate: Predicate) -> list[list[Step]]:
@@ -170,18 +180,20 @@ def _united(branches: list[list[Step]]) -> list[list[Step]]:
 def _path(branch: list[Step]) -> Path:
     steps: list[Step] = []
     decides, places = len(branch) <= MOST_STEPS, 1
-    for probe, keys in branch[:MOST_STEPS]:
-        if len(keys) > 1 and places > 1 and places * len(keys) > MOST_PLACES:
-            decides = False
-            break
-        places *= len(keys)
-        if probe.how is _RANGE and steps and steps[-1][0] == probe:
+    for step in branch[:MOST_STEPS]:
+        probe, keys = step
+        if len(keys) > 1:
+            if places > 1 and places * len(keys) > MOST_PLACES:
+                decides = False
+                break
+            places *= len(keys)
+        elif probe.how is _RANGE and steps and steps[-1][0] == probe:
             one: Any = keys[0]
             other: Any = steps.pop()[1][0]
-            keys = ((max(one[0], other[0]), min(one[1], other[1])),)
+            step = probe, ((max(one[0], other[0]), min(one[1], other[1])),)
         elif probe.how in GUARDS:
             decides = False
-        steps.append((probe, keys))
+        steps.append(step)
     while steps and steps[-1][0].how in GUARDS:  # they guard nothing
         steps.pop()
     return Path(tuple(steps), decides)
@@ -208,13 +220,12 @@ def _witness(condition: Predicate) -> Step | None:
 def _comparison(op: str, term: Term, const: Const) -> Step | None:
     value = const.value
     if op == "==":
-        return (Probe(How.EQUAL, term), (value,)) if is_key(const) else None
-    if op == "!=" or not isinstance(value, (int, float)) or not -EXACT < value < EXACT:
+        return (Probe(_EQUAL, term), (value,)) if type(value) is str or is_key(const) else None
+    if op == "!=" or not isinstance(value, _NUMBERS) or not abs(value) < EXACT:
         return None
-    end = float(value)
-    if op in ("<", ">"):
-        end = math.nextafter(end, -math.inf if op == "<" else math.inf)
-    return Probe(_RANGE, term), ((-math.inf, end) if op[0] == "<" else (end, math.inf),)
+    far, is_open = _SIDES[op]
+    end = math.nextafter(value, far) if is_open else float(value)
+    return Probe(_RANGE, term), ((far, end) if far < 0 else (end, far),)
 
 
 def _no_witness(condition: Predicate) -> list[Step]:

@@ -29,11 +29,13 @@ from drawing_for_tests import (
     a_rich,
     predicates,
 )
+from msgspec.structs import astuple
 from sizes_for_tests import share
 
 from activebroker.events import ANY, Batch, EventType, encode
 from activebroker.matching import (
     Index,
+    Selected,
     layouts,
     lookups,
     nodes,
@@ -125,7 +127,7 @@ def wrong_on_batch(each: Index[int], filed: dict[int, Predicate], batch: Batch) 
         return "a predicate that was removed"
     reads = [reader(event, batch.type) for event in events]
     for key, predicate in filed.items():
-        rows, certain = found.get(key, ((), True))
+        rows, certain = astuple(found.get(key, Selected((), True)))
         if list(rows) != sorted(set(rows)):
             return f"{predicate}: rows {rows}"
         keep = None if certain else Columns(batch).mask(predicate).keep
@@ -419,7 +421,7 @@ def test_a_row_that_cannot_be_read_goes_to_every_filter() -> None:
 
     each = Index({n: Compare("==", Field(()), Const(n)) for n in range(5)})
     found = each.select(encode(ANY, [3, Gone(), 4], "a", 0, 0))
-    assert found[3] == ([0, 1], False) and found[0] == ([1], False) and len(found) == 5
+    assert (found[3], found[0], len(found)) == (Selected([0, 1], False), Selected([1], False), 5)
 
 
 def test_a_stand_in_is_not_taken_for_the_content() -> None:
