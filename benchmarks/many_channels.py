@@ -79,7 +79,7 @@ def rate(source: ab.Supplier, count: Count, names: list[str], in_batches: bool) 
     Random(1).shuffle(quotes)
     lists = [quotes[first : first + 1000] for first in range(0, len(quotes) - 999, 1000)]
     tables = [pa.RecordBatch.from_pylist(list(map(vars, each))) for each in lists]
-    thousands, rates = max(1, len(names) // 10), []
+    thousands, rates = len(names) if in_batches else max(1, len(names) // 10), []
     while len(rates) < ROUNDS:
         due, begin = count.events + thousands * 1000, time.perf_counter()
         for number in range(thousands):

@@ -67,7 +67,7 @@ def _as_lists(batch: Batch, selections: list[Rows]) -> Iterator[Batch]:
     pick: Any = tuple if len(once) == len(rows) else itemgetter(*places.tolist())
     values = list(map(pick, lists))
     cuts = [0, *accumulate(map(len, selections))]
-    sizes = np.diff(np.append(0, np.cumsum(row_sizes(united).take(places))).take(cuts)).tolist()
+    sizes = _sums(row_sizes(united).take(places), cuts)
     for (first, end), nbytes in zip(pairwise(cuts), sizes, strict=True):
         yield SmallBatch(batch.supplier, batch.type, tuple([v[first:end] for v in values]), nbytes)
 
@@ -77,6 +77,15 @@ def _as_columns(batch: Batch, selections: list[Rows]) -> Iterator[Batch]:
     for at in range(0, len(selections), step):
         some = selections[at : at + step]
         columns = batch.columns.take(int_column(np.concatenate(some)))
-        for first, end in pairwise([0, *accumulate(map(len, some))]):
+        cuts = [0, *accumulate(map(len, some))]
+        united = Batch(batch.supplier, batch.type, columns)
+        sizes = _sums(row_sizes(united), cuts) if batch.type.listed else [-1] * len(some)
+        for (first, end), nbytes in zip(pairwise(cuts), sizes, strict=True):
             copy = pa.concat_batches([columns.slice(first, end - first)])
-            yield Batch(batch.supplier, batch.type, copy)
+            yield Batch(batch.supplier, batch.type, copy, nbytes=nbytes)
+
+
+def _sums(sizes: Ints, cuts: list[int]) -> list[int]:
+    """Of the sizes between each two cuts."""
+    sums: list[int] = np.diff(np.append(0, np.cumsum(sizes)).take(cuts)).tolist()
+    return sums

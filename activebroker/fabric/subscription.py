@@ -206,7 +206,8 @@ class Batches:
         return self
 
     async def __anext__(self) -> Batch:
-        await _others_turn()
+        if not self._queue.idle:  # else they have it during the wait
+            await _others_turn()
         while (batch := self._queue.batch()) is None:
             if not await self._queue.arrives(self._subscription.timeout):
                 raise StopAsyncIteration

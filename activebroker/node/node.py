@@ -358,11 +358,13 @@ class Node:
         plane = self.plane
         while True:
             if plane.under_way:
-                match plane.under_way.popleft():
-                    case Arrival() as arrival:
-                        self.inlets.arrived(arrival)
-                    case body:
-                        self._receive(self.name, body, ())
+                item = plane.under_way.popleft()
+                if isinstance(item, Arrival):
+                    self.inlets.arrived(item)
+                elif isinstance(item, Acknowledged):  # one for each batch that is delivered here
+                    self.outlets.receive(item)
+                else:
+                    self._receive(self.name, item, ())
             elif plane.facts:
                 self._learn(plane.facts.popleft())
             elif plane.touched:

@@ -107,7 +107,7 @@ class CreditReturned(Message, frozen=True):
     nbytes: int
 
 
-class Acknowledged(Message, frozen=True):
+class Acknowledged(Message, frozen=True, gc=False):
     """Subscriber to outlet: events up to these offsets will never be asked for again, whichever
     node is lost."""
 

@@ -209,13 +209,15 @@ class PublishBuffer:
         return batch
 
     def want(self, rows: int) -> None:
-        """Let a batch have so many rows, if that is more than usual, and two of them wait."""
+        """Let a batch have so many rows, if that is more than usual. Two such batches may wait, or
+        one that is larger than the usual room."""
         self.wanted = rows
         self._wanted_bytes = ROOM_BYTES * rows // self._fitting
         self._make_room()
 
     def _make_room(self) -> None:
-        self._limit = min(max(ROOM_ROWS, 2 * self.wanted), self._fitting)
+        usual = min(max(ROOM_ROWS, 2 * self.wanted), self._fitting)
+        self._limit = max(usual, self.wanted)
 
     def put_back(self, batches: Sequence[Batch]) -> None:
         """Put back events that the node has taken, for another node to take."""

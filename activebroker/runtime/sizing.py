@@ -9,11 +9,12 @@ from __future__ import annotations
 
 from activebroker.events import Batch
 from activebroker.node.dataplane.subscribers import WINDOW
-from activebroker.runtime.publishing import BATCH_BYTES, BATCH_ROWS, ROOM_BYTES
+from activebroker.runtime.publishing import BATCH_BYTES, BATCH_ROWS
 
 PART_SECONDS = 150e-6  # about the fixed time for a subscriber, on a slow machine
 SHORTEST, LONGEST = 0.008, 1.0  # seconds for the rows of a batch; its node does nothing else then
-MANY = 16  # subscribers; a batch for fewer stays within the credit of one, which may want it all
+PART_BYTES = 64 << 10  # that a batch may have for each subscriber, whose credit is far more
+GROWN_BYTES = 64 << 20  # and at most
 
 
 def rows_wanted(before: int, batch: Batch, parts: int, largest: int, seconds: float) -> int:
@@ -31,5 +32,6 @@ def rows_wanted(before: int, batch: Batch, parts: int, largest: int, seconds: fl
     if for_rows <= allowed:  # a small batch that was in time does not speak against larger ones
         in_time = max(before, in_time)
     usual = min(BATCH_ROWS, rows * BATCH_BYTES // batch.nbytes)
-    most = rows * (WINDOW if parts < MANY else ROOM_BYTES) // batch.nbytes
+    # A batch for a few stays within the credit of one, which may come to want it all.
+    most = rows * min(max(WINDOW, parts * PART_BYTES), GROWN_BYTES) // batch.nbytes
     return min(in_time, most, rows * usual // largest if largest else most)

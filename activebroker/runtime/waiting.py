@@ -41,9 +41,9 @@ class Condition:
             for waiter in threads:
                 waiter.release()
         if self._coroutines:
-            waiting, self._coroutines = self._coroutines, {}
-            for future, waker in waiting.items():
+            for future, waker in self._coroutines.items():
                 waker.wake((future,))
+            self._coroutines.clear()
 
     def wait(self, patience: float) -> None:
         """Wait until `notify_all`, for at most `patience` seconds, which may be infinite."""

@@ -255,14 +255,14 @@ class Outlets:
 
     def receive(self, body: FlowDropped | FlowRewound | Acknowledged | CreditReturned) -> None:
         """Take a message from the receiving end of a flow."""
-        if isinstance(body, FlowRewound):
+        if isinstance(body, Acknowledged):
+            self._acknowledged(body)
+        elif isinstance(body, FlowRewound):
             self._rewind(body.outlet, body.flow, body.since)
         elif (outlet := self._touched(body.outlet)) is not None:
             match body:
                 case CreditReturned(flow, _, nbytes):
                     outlet.return_credit(flow, nbytes)
-                case Acknowledged(_, subscriber, upto, ended):
-                    outlet.acknowledge(subscriber, upto, ended)
                 case FlowDropped(flow, _, subscriber_too):
                     outlet.close(flow)
                     if subscriber_too:
@@ -317,6 +317,15 @@ class Outlets:
             outlet = self._plane.outlets[spec.outlet]
             shipments.append(Shipment(batch, outlet.by_seq, outlet.supplier is not None, []))
         shipments[-1].parts.append((item, (spec.id, spec.inlet)))
+
+    def _acknowledged(self, body: Acknowledged) -> None:
+        plane, id = self._plane, body.outlet
+        if (outlet := plane.outlets.get(id)) is None:
+            return
+        # A stage that rests, and could go on, waits for no acknowledgement.
+        if id in plane.awake or id not in plane.stages or not outlet.ready:
+            plane.touch(id)
+        outlet.acknowledge(body.subscriber, body.upto, body.ended)
 
     def _rewind(self, outlet_id: int, flow_id: int, since: Offsets) -> None:
         """Begin a flow once more, with what is retained for its subscriber after `since`."""

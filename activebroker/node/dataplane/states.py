@@ -19,6 +19,8 @@ class StageState(Enum):
     ENDING = auto()  # it has seen all its events, and its end hook is run
     ENDED = auto()  # nothing more leaves, whatever comes
 
+    __hash__ = object.__hash__  # that of Enum is written in Python
+
 
 # A filter may be stopped, or a stage ended from outside, in every state: so ENDED may follow each.
 NEXT: dict[StageState, tuple[StageState, ...]] = {

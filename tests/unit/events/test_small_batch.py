@@ -73,7 +73,8 @@ def test_it_is_the_batch_that_arrow_would_hold(contents, first_seq, time):
 )
 def test_selections_taken_together_are_those_taken_one_by_one(contents, sets):
     batch = encode(MIXED, (contents * 100)[:100], "S", 7, list(range(100)))
-    selections = [*map(sorted, sets), range(100), np.arange(SHORT + 1), np.arange(SHORT)]
+    long = [np.arange(first, first + SHORT + 1) for first in range(SEVERAL)]
+    selections = [*map(sorted, sets), range(100), *long, np.arange(SHORT)]
     parts = take_each(batch, selections)
     assert isinstance(parts[-1], SmallBatch) == (
         sum(len(r) <= SHORT for r in selections) >= SEVERAL
@@ -98,6 +99,17 @@ def test_parts_without_a_common_row_have_no_common_memory(rows, nested):
     for its, part in zip(selections, take_each(batch, selections), strict=True):
         assert (part, part.nbytes) == (batch.take(its), batch.take(its).nbytes)
         assert part.columns.get_total_buffer_size() < 2 * part.nbytes + 100
+
+
+@pytest.mark.parametrize("rows", [SHORT, SHORT + 1])
+def test_a_part_has_the_same_size_at_its_receiver_whatever_lies_under_its_nulls(rows):
+    contents = [Mixed(1, 0.5, "", True, b"", None, "hidden", None)] * (SEVERAL * rows)
+    columns = encode(MIXED, contents, "S", 0, 0).columns
+    at, nulls = columns.schema.get_field_index("note"), pa.py_buffer(bytes(len(contents)))
+    notes = pa.Array.from_buffers(pa.string(), len(contents), [nulls, *columns[at].buffers()[1:]])
+    batch = Batch("S", MIXED, columns.set_column(at, columns.schema.field(at), notes))
+    for part in take_each(batch, np.split(np.arange(len(batch)), SEVERAL)):
+        assert part.nbytes == load(MIXED, "S", dump(part)).nbytes
 
 
 def test_what_cannot_be_lists_is_taken_by_arrow():

@@ -10,6 +10,7 @@ from plane_for_tests import Parts, flow
 
 from activebroker.core.errors import ProtocolError
 from activebroker.filters import RunResult
+from activebroker.node.dataplane import outlet
 from activebroker.node.dataplane.plane import Arrival, FilterChanged, FilterSaved, InputEnded
 from activebroker.node.effects import CancelTimer, RunStage, SnapshotStage, UnloadStage
 from activebroker.protocol.flows import (
@@ -156,3 +157,16 @@ def test_a_filter_s_work_goes_out_when_it_is_done(parts: Parts) -> None:
     stage.done(RunResult([chunk(5).batch]))
     parts.outlets.send_events()
     assert [(peer, type(body).__name__) for peer, body in parts.take()] == [("west", "Events")]
+
+
+@pytest.mark.parametrize("full", [False, True])
+def test_an_acknowledgement_costs_a_stage_at_rest_nothing_unless_it_waits(
+    parts: Parts, full: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if full:
+        monkeypatch.setattr(outlet, "RETAINED", 1)
+    stage = fed(parts, None)
+    come(parts, 1, 2)
+    assert stage.rests and stage.outlet.ready is not full
+    parts.outlets.receive(Acknowledged(7, "inlet 9 at west", dict(stage.outlet.offsets)))
+    assert (7 in parts.plane.touched) is full and not stage.outlet.unacknowledged

@@ -13,7 +13,7 @@ from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.dataplane.subscribers import WINDOW
 from activebroker.runtime import PublishBuffer, publishing, supplies
 from activebroker.runtime.publishing import BATCH_BYTES, BATCH_ROWS, ROOM_BYTES
-from activebroker.runtime.sizing import LONGEST, rows_wanted
+from activebroker.runtime.sizing import GROWN_BYTES, LONGEST, PART_BYTES, rows_wanted
 
 
 @dataclass(frozen=True)
@@ -34,9 +34,18 @@ def sizes(parts: int, share: float, fixed: float, each: float, width: int = 32) 
     return found
 
 
-@pytest.mark.parametrize("fixed", [20e-6, 150e-6, 200e-6])
+@pytest.mark.parametrize("fixed", [20e-6, 100e-6, 150e-6])
 def test_for_thousands_they_grow_as_far_as_there_is_room(fixed: float) -> None:
-    assert sizes(10_000, 1e-4, fixed, 0.3e-6)[-1] == ROOM_BYTES // 32
+    assert sizes(10_000, 1e-4, fixed, 0.3e-6)[-1] == GROWN_BYTES // 32
+
+
+def test_on_a_slow_machine_they_grow_all_the_same() -> None:
+    assert sizes(10_000, 1e-4, 200e-6, 0.3e-6)[-1] >= ROOM_BYTES // 32
+
+
+@pytest.mark.parametrize("parts", [100, 500])
+def test_their_bytes_go_with_the_number_of_subscribers(parts: int) -> None:
+    assert max(sizes(parts, 1 / parts, 50e-6, 1e-8)) == parts * PART_BYTES // 32
 
 
 @pytest.mark.parametrize("parts", [1, 10_000])
@@ -91,6 +100,18 @@ def test_a_buffer_has_room_for_two_of_them(
     assert list(map(len, batches)) == lengths
     came = [(event.seq, event.content) for batch in batches for event in batch.events()]
     assert came == [(n, Tick(n)) for n in range(1, sum(lengths) + 1)]
+
+
+def test_a_buffer_has_room_for_one_that_is_larger_than_its_usual_room(
+    buffer: PublishBuffer,
+) -> None:
+    rows = 2 * ROOM_BYTES // 24
+    table = pa.record_batch({"number": range(rows // 1000)})
+    buffer.want(rows // 1000 * 1000)
+    for _ in range(1000):
+        buffer.put_table(table, 0)
+    with pytest.raises(DeadlineExceeded):
+        buffer.put_table(table, 0)
 
 
 @pytest.mark.parametrize("ready", [True, False])
