@@ -38,6 +38,7 @@ import activebroker as ab
 
 ROWS, SYMBOLS = 1_000, 500  # of a batch; `quotes` has so many symbols
 PROCESSES = 8
+SPREAD = 3_200_000  # events of a round among many channels: several batches that have grown
 PATIENCE = 300.0
 OURS = "activebroker"
 
@@ -68,6 +69,11 @@ class Group(NamedTuple):
         if set(counts) != {task.due}:
             raise SystemExit(f"the consumers got {counts} events, and not {task.due} each")
         return task.events / (max(ends) - begin)
+
+    def used(self) -> list[float]:
+        """Seconds of CPU time so far: of the supplier, and of all consumers."""
+        sides = [self.source], self.sinks
+        return [sum(sum(psutil.Process(x.pid).cpu_times()[:2]) for x in side) for side in sides]
 
 
 def tables(task: Task) -> list[pa.RecordBatch]:
@@ -206,23 +212,28 @@ def side_by_side(
     return {what: {n: median(r[1:]) for n, r in its.items()} for what, its in rates.items()}
 
 
-def by_symbol(channels: int, rounds: int) -> dict[str, float]:
-    """One channel wants each event, however many there are: the cost of an event and a delivery."""
-    wants = [range(first, channels, PROCESSES) for first in range(PROCESSES)]
-    offered, found = 960_000, []
-    task = Task(offered, offered // PROCESSES, symbols=channels)
-    with group(OURS, wants) as each:
-        sides = [[psutil.Process(one.pid) for one in side] for side in ([each.source], each.sinks)]
-
-        def used() -> list[float]:
-            return [sum(sum(one.cpu_times()[:2]) for one in side) for side in sides]
-
-        for _ in range(rounds + 1):
-            before, rate = used(), each.run(task)
-            work = offered / 1e6
-            found.append([rate, *((b - a) / work for a, b in zip(before, used(), strict=True))])
+def by_symbol(counts: Sequence[int], rounds: int) -> dict[int, dict[str, float]]:
+    """One channel wants each event, however many there are: the cost of an event and a delivery.
+    The numbers of channels take turns."""
+    found: dict[int, list[list[float]]] = {count: [] for count in counts}
+    with ExitStack() as stack:
+        groups = {
+            count: stack.enter_context(
+                group(OURS, [range(first, count, PROCESSES) for first in range(PROCESSES)])
+            )
+            for count in counts
+        }
+        for _ in track(range(rounds + 1), "channels of one symbol", transient=True):
+            for count, each in groups.items():
+                before = each.used()
+                rate = each.run(Task(SPREAD, SPREAD // PROCESSES, symbols=count))
+                used = zip(before, each.used(), strict=True)
+                found[count].append([rate, *((b - a) / SPREAD * 1e6 for a, b in used)])
     names = "events offered a second", "µs at the supplier", "µs at the consumers"
-    return dict(zip(names, map(median, zip(*found[1:], strict=True)), strict=True))
+    return {
+        count: dict(zip(names, map(median, zip(*its[1:], strict=True)), strict=True))
+        for count, its in found.items()
+    }
 
 
 def main() -> None:
@@ -245,7 +256,7 @@ def main() -> None:
     )
     rows = [(what, *(f"{rate:,.0f}" for rate in its.values())) for what, its in rates.items()]
     Figures("events offered a second", ("", *names), rows).show()
-    costs = {count: by_symbol(count, options.rounds) for count in (8, 64, 256, 1_000)}
+    costs = by_symbol((8, 64, 256, 1_000), options.rounds)
     rows = [(f"{n:,}", *(f"{x:,.2f}" for x in its.values())) for n, its in costs.items()]
     Figures("channels of one symbol each, in 8 processes", ("channels", *costs[8]), rows).show()
     if options.json:
