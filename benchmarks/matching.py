@@ -14,6 +14,7 @@ import json
 import statistics
 import time
 import tracemalloc
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import islice
@@ -156,6 +157,22 @@ def on_flights(size: int) -> dict[str, float]:
     return {"index": ROWS / ours, "by hand": ROWS / theirs, "matches": pairs / ROWS}
 
 
+def on_alarms(size: int) -> dict[str, float]:
+    """Each consumer has a threshold for any symbol, which one price in 10,000 reaches."""
+    limits = np.random.default_rng(5).uniform(99.99, 101, size)
+    index = Index({n: Compare(">", PRICE, Const(x)) for n, x in enumerate(limits.tolist())})
+    batch, ascending = quotes(1000), sorted(limits.tolist())
+
+    def hand() -> int:
+        prices = enumerate(batch.columns["price"].to_pylist())
+        return len([(n, row) for row, x in prices for n in range(bisect_left(ascending, x))])
+
+    (pairs,) = {pairs_of(index, batch) for _ in range(WARMING)}
+    assert pairs == hand()
+    ours, theirs = seconds(lambda: pairs_of(index, batch), hand)
+    return {"index": ROWS / ours, "by hand": ROWS / theirs, "matches": pairs / ROWS}
+
+
 def on_objects(size: int, further: bool) -> dict[str, float]:
     draw = Random(4)
     contents = [Quote(f"S{draw.randrange(size)}", draw.uniform(0, 100)) for _ in range(ROWS)]
@@ -213,6 +230,7 @@ CASES: dict[str, Callable[[int], dict[str, float]]] = {
         for case in ("symbol and range", "range first", "one very wide range", "all symbols differ")
     },
     "columns: flights": on_flights,
+    "columns: rare alarms": on_alarms,
     "objects: symbol": lambda size: on_objects(size, False),
     "objects: symbol and limit": lambda size: on_objects(size, True),
 }

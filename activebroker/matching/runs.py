@@ -79,6 +79,7 @@ class Run:
         self.slots = slots = slots.take(by, axis=1)
         self.predicates: Ints = slots[0].astype(np.int64) << 32
         self.ends = list(zip(slots[1 + coded :: 2], slots[2 + coded :: 2], strict=True))
+        self._hulls = [(lows.min(), highs.max()) for lows, highs in self.ends]
         # For each code: the groups as `group before << 32 | code`, and the slots where they begin.
         self._levels: list[tuple[Ints, Ints]] = []
         group = np.zeros(self.size, np.int64)
@@ -97,7 +98,7 @@ class Run:
     def search(self, answers: Sequence[Answers], count: int) -> Iterator[Spans]:
         """The slots that each of `count` rows may match."""
         rows, group = np.arange(count), np.zeros(count, np.int64)
-        starts, levels = np.array([0, self.size]), iter(self._levels)
+        starts, levels, hulls = np.array([0, self.size]), iter(self._levels), iter(self._hulls)
         for each in answers:
             if each.doubt is not None and (doubt := each.doubt[rows]).any():
                 at = group[doubt]
@@ -105,6 +106,11 @@ class Run:
                 rows, group = _where(~doubt, rows, group)
             if each.passes is not None:
                 rows, group = _where(each.passes.take(rows), rows, group)
+            if each.numbers is not None:
+                low, high = next(hulls)
+                near = (low <= each.numbers) & (each.numbers <= high)
+                if 2 * np.count_nonzero(near) < count:  # as with alarms: most rows need no search
+                    rows, group = _where(near.take(rows), rows, group)
             if each.codes is None:
                 continue
             at = rows

@@ -205,6 +205,11 @@ def none_nested(self: Any, *args: Any, init: Any = runs.Run.__init__) -> None:
     self._nested = False
 
 
+def hull_of_the_first(self: Any, *args: Any, init: Any = runs.Run.__init__) -> None:
+    init(self, *args)
+    self._hulls = [(lows[0], highs[0]) for lows, highs in self.ends]
+
+
 OBJECTS, COLUMNS = wrong_on_objects, wrong_on_columns
 PLANTED: dict[str, tuple[Any, Any, str, Any]] = {
     "what comes before a witness cannot raise": (OBJECTS, witnesses, "_path", unguarded),
@@ -230,6 +235,7 @@ PLANTED: dict[str, tuple[Any, Any, str, Any]] = {
     ),
     "a range ends where it begins": (COLUMNS, runs.Run, "__init__", ends_as_they_are),
     "no range lies within another": (COLUMNS, runs.Run, "__init__", none_nested),
+    "all ranges lie within the first": (COLUMNS, runs.Run, "__init__", hull_of_the_first),
     "the topic decides": (wrong_by_topic, topics, "_after", lambda *_: And(())),
     "the answer for a topic stays": (wrong_by_topic, tree.Tree, "_changed", lambda self: None),
     "any value is a topic": (
