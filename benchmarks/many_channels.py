@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import gc
 import json
 import threading
 import time
@@ -23,6 +22,7 @@ from random import Random
 from statistics import median
 
 import pyarrow as pa
+from processes import alone
 from report import FIGURES, plotting
 from rich.progress import track
 from tables import Figures
@@ -74,12 +74,13 @@ class Count:
 
 
 def rate(source: ab.Supplier, count: Count, names: list[str], in_batches: bool) -> float:
-    """Events a second until all have come: the median of rounds with 100 events a name or more."""
+    """Events a second until all have come: the median of rounds with 100 events a name or more;
+    in batches with 1,000, so that a round is more than one batch that has grown."""
     quotes = [Quote(name, 1.0) for name in names] * -(-10_000 // len(names))
     Random(1).shuffle(quotes)
     lists = [quotes[first : first + 1000] for first in range(0, len(quotes) - 999, 1000)]
     tables = [pa.RecordBatch.from_pylist(list(map(vars, each))) for each in lists]
-    thousands, rates = len(names) if in_batches else max(1, len(names) // 10), []
+    thousands, rates = max(1, len(names) // (1 if in_batches else 10)), []
     while len(rates) < ROUNDS:
         due, begin = count.events + thousands * 1000, time.perf_counter()
         for number in range(thousands):
@@ -97,12 +98,12 @@ def rate(source: ab.Supplier, count: Count, names: list[str], in_batches: bool) 
     return median(rates)
 
 
-def measure(size: int, way: str) -> dict[str, float]:
+def measure(way: str, size: int) -> dict[str, float]:
     names, count = [f"S{number}" for number in range(size)], Count()
-    gc.collect()  # the fabric before
     with ab.Fabric() as fabric:
         quotes = fabric.channel("quotes", Quote)
         source = quotes.supplier("source")
+        quotes.derive(lambda quote: quote.price < 0).close()  # what the first derivation imports
         callback = count.one if way == "callbacks" else None
         begin = time.perf_counter()
         if way == "derive_each":
@@ -129,9 +130,8 @@ def main() -> None:
     parser.add_argument("--json", type=Path)
     parser.add_argument("--plot", type=Path, default=FIGURES / "many-channels.svg")
     options = parser.parse_args()
-    measure(2, "derive")  # imports
     asked = [(way, size) for way in options.ways for size in options.sizes]
-    found = {key: measure(key[1], key[0]) for key in track(asked, transient=True)}
+    found = {key: alone(measure, *key) for key in track(asked, transient=True)}
     rows = [
         (way, f"{size:,}", *(f"{x:,.2f}" if "ms" in name else f"{x:,.0f}" for name, x in f.items()))
         for (way, size), f in found.items()
