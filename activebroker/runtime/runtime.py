@@ -397,6 +397,10 @@ class Runtime:
 
     def _turn(self, arrivals: list[Arrival]) -> None:
         """Give the node all that has happened."""
+        # What a thread has published comes before what it asks for next.
+        asked = len(self._inbox)
+        for _ in range(len(self._supplies.filled)):
+            self._publish(self._supplies.filled.popleft())
         for peer in self.transport.heard():
             self._handle(PeerHeard(peer))
         for peer in self.transport.ended():
@@ -407,10 +411,6 @@ class Runtime:
             self._take(source, FrameArrived(head, buffers, source))
         for peer in self.transport.hung_up():  # after its last frames
             self._handle(PeerHungUp(peer))
-        # What a thread has published comes before what it asks for next.
-        asked = len(self._inbox)
-        for _ in range(len(self._supplies.filled)):
-            self._publish(self._supplies.filled.popleft())
         for _ in range(asked):
             self._handle(self._inbox.popleft())
         for key in self._timers.due():

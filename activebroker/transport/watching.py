@@ -20,6 +20,7 @@ import zmq
 
 # Plain ints: operations on pyzmq's enums cost a microsecond each.
 EVENTS, POLLIN = int(zmq.EVENTS), int(zmq.POLLIN)
+SELECTABLE = 1024  # descriptors from here on are too high for `select`
 _ONE = struct.pack("=Q", 1)
 
 Source = zmq.Socket[Any]
@@ -148,6 +149,11 @@ class _Epoll:
         self._epoll.unregister(descriptor)
 
     def wait(self, timeout: float | None) -> list[int]:
+        # epoll rounds up to milliseconds. In a steady stream the next event would then come first,
+        # each time, and its consumer would wait for the work of the timer.
+        if timeout and timeout < 0.001 and self._epoll.fileno() < SELECTABLE:
+            select.select([self._epoll], [], [], timeout)
+            timeout = 0.0
         ready = dict(self._epoll.poll(timeout, len(self._watched) + 1))
         ready.pop(self._waking, None)
         return list(ready)

@@ -79,11 +79,11 @@ class Inlet:
         self.announced: dict[str, int] = {}  # supplier -> the first outlet that was to feed it
         self.switch: Switch | None = None  # of its subscription, under way
         self.absent: set[str] = set()  # suppliers that were lost before its subscription switched
+        self.broken: list[InFlow] = []  # until `take_broken`
+        self.dropped: list[tuple[InFlow, int]] = []  # until `take_dropped`
         self._ended: set[int] = set()  # flows, for those that follow them and open later
         self._finished: set[int] = set()
         self._lost: set[int] = set()
-        self._broken: list[InFlow] = []
-        self._dropped: list[tuple[InFlow, int]] = []
         self._released: dict[int, None] = {}  # outlets that will be replaced
         self._awaited: frozenset[int] | None = None  # set when the channel closes
 
@@ -216,14 +216,12 @@ class Inlet:
     def take_dropped(self) -> list[tuple[InFlow, int]]:
         """The items that were dropped since the last call, as (flow, bytes): repeated ones, and
         those after an error."""
-        dropped = self._dropped.copy()  # a new list here would grow old: a cost to the collector
-        self._dropped.clear()
+        dropped, self.dropped = self.dropped, []
         return dropped
 
     def take_broken(self) -> list[InFlow]:
         """The flows that were broken since the last call."""
-        broken = self._broken.copy()
-        self._broken.clear()
+        broken, self.broken = self.broken, []
         return broken
 
     def took(self, upto: Offsets) -> None:
@@ -296,12 +294,12 @@ class Inlet:
         for item in items:
             if self.error is not None and not isinstance(item, FlowEnded):
                 # It may come after a gap, and the inlet ends. Its flow needs credit to end, too.
-                self._dropped.append((flow, item.nbytes if isinstance(item, Chunk) else 0))
+                self.dropped.append((flow, item.nbytes if isinstance(item, Chunk) else 0))
                 continue
             if flow.repeats and isinstance(item, Chunk):
                 known, new = split(item, self.received[item.batch.supplier], by_seq=True)
                 if known is not None:
-                    self._dropped.append((flow, known.nbytes))
+                    self.dropped.append((flow, known.nbytes))
                 if new is None:
                     continue
                 item = new
@@ -333,7 +331,7 @@ class Inlet:
 
     def _break(self, flow: InFlow) -> None:
         if self.flows.pop(flow.id, None) is not None:
-            self._broken.append(flow)
+            self.broken.append(flow)
             self._lose(flow.id)
 
     def _release(self, ended: int) -> list[tuple[InFlow, Item]]:

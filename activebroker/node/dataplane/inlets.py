@@ -258,7 +258,7 @@ class Inlets:
             self._after(inlet)  # it may have waited for this flow alone
 
     def _pass(self, inlet: Inlet, free: list[tuple[InFlow, Item]]) -> None:
-        dropped = inlet.take_dropped()
+        dropped = inlet.take_dropped() if inlet.dropped else ()
         for flow, nbytes in dropped:
             flow.consumed += nbytes
             self.give_back(flow)
@@ -284,7 +284,8 @@ class Inlets:
                 ):
                     self._acknowledged_at = self._context.now
                     self._acknowledge(inlet.id)
-        self._drop_broken(inlet)
+        if inlet.broken:
+            self._drop_broken(inlet)
         self._after(inlet)
 
     def _deliver(self, inlet: Inlet, flow: InFlow, item: Item) -> None:

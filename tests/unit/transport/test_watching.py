@@ -11,6 +11,7 @@ import zmq
 from hypothesis import given
 from hypothesis import strategies as st
 
+from activebroker.transport import watching
 from activebroker.transport.watching import Watch, is_readable
 
 Socket = zmq.Socket[bytes]
@@ -143,3 +144,17 @@ def test_no_wake_is_lost_however_many_came_before(watch: Watch) -> None:
 def test_a_wake_after_the_end_does_nothing(watch: Watch) -> None:
     watch.close()
     watch.wake()
+
+
+@pytest.mark.parametrize("selectable", [0, 1024])
+def test_a_wait_of_less_than_a_millisecond_misses_nothing(
+    watch: Watch, selectable: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watching, "SELECTABLE", selectable)
+    here, there = socket.socketpair()
+    with here, there:
+        watch.add(here)
+        assert watch.wait(0.0001) == []
+        there.send(b"x")
+        watch.wake()
+        assert watch.wait(0.0001) == [here.fileno()]
