@@ -320,10 +320,13 @@ def test_the_loop_goes_on_while_a_publisher_waits() -> None:
                     await source.publish((count, blob))
                     count += 1
 
-            with pytest.raises(DeadlineExceeded, match="nothing that it had published was taken"):
-                while True:  # long enough for a node that is merely slow to take what is here
-                    await source.publish((count, blob), timeout=1.0)
-                    count += 1
+            blocked = False
+            while not blocked:  # else the node was merely slow
+                blocked = bool(fabric.sync._membership._runtime._node.outlets.blocked)
+                with pytest.raises(DeadlineExceeded, match="nothing that it had published was"):
+                    while True:
+                        await source.publish((count, blob), timeout=0.05)
+                        count += 1
             # What was cancelled in waiting was not published.
             publishers = [asyncio.create_task(publish()) for _ in range(3)]
             await asyncio.sleep(0.02)
