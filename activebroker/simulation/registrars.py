@@ -47,6 +47,7 @@ def replicated(rng: random.Random, scenario: Scenario) -> Scenario:
     for turn in range(pick((1, 1, 1, 2, 3))):
         do = pick(STRIKES)
         seconds = pick((0.5, 2.0, 4.0) if do in ("pause", "cut") else (0.0, 0.05, 0.5, 3.0))
+        seconds = seconds or scenario.options.supervised  # there every broker comes back
         fault = Fault(rng.uniform(0.05, until) + 4.0 * turn, do, LEADER, rng.randrange(64), seconds)
         faults.append(replace(fault, at=0.0, when=pick(AIMS)) if rng.random() < 0.3 else fault)
     options = replace(scenario.options, replicated=True, brokers=max(2, scenario.options.brokers))

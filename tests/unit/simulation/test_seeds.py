@@ -62,6 +62,13 @@ def test_seeds_where_filters_take_little_at_a_time(monkeypatch: pytest.MonkeyPat
             check(draw(seed))
 
 
+def test_a_leader_that_dies_comes_back_where_brokers_have_a_supervisor() -> None:
+    """The checker counts on it: no filter may end there for want of a place."""
+    scenario = draw(9_000_300_452)
+    assert scenario.options.supervised and scenario.options.replicated
+    check(scenario)
+
+
 @pytest.mark.xfail(reason="not mended yet; then it belongs to regressions.jsonl", strict=True)
 @pytest.mark.parametrize("each", OPEN, ids=named)
 def test_a_scenario_whose_fault_is_open(each: Kept) -> None:
