@@ -61,11 +61,12 @@ def analyse_next(spec: FilterSpec, input_type: EventType) -> Extraction:
     function = spec.args[0] if spec.cls is FunctionFilter else None
     if not (isinstance(function, FunctionType) and is_closed(function)):
         return analyse(spec, input_type)
-    if input_type is not ANY and not (
-        input_type.listed and set(function.__code__.co_names) <= set(input_type.field_names)
-    ):
+    code = function.__code__
+    plain_fields = input_type.field_names if input_type.listed else ()
+    if input_type is not ANY and not set(code.co_names) <= set(plain_fields):
         return analyse(spec, input_type)
-    return _remembered(input_type, input_type.cls, shape_of(function)[0]).extract(function)
+    # With the code itself: a notebook's autoreload frees it, and other code may get its id.
+    return _remembered(input_type, input_type.cls, code, shape_of(function)[0]).extract(function)
 
 
 @lru_cache(maxsize=64)

@@ -22,6 +22,8 @@ import sys
 import threading
 from collections.abc import Hashable, Iterable
 from contextlib import ExitStack
+from functools import reduce
+from operator import or_
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, TypeVar
 from weakref import WeakSet
@@ -94,9 +96,9 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     """Asks whether a module travels when it meets the module: a process has thousands of others."""
 
     def __init__(self, file: io.BytesIO, afterwards: ExitStack) -> None:
-        self.dispatch_table = {CodeType: _reduce_code, **REDUCERS}
-        for each in cloudpickle.Pickler.dispatch_table.maps:  # a ChainMap is slow to ask
-            self.dispatch_table = each | self.dispatch_table
+        # One dict: cloudpickle's ChainMap is slow to ask.
+        theirs = reduce(or_, reversed(cloudpickle.Pickler.dispatch_table.maps))
+        self.dispatch_table = theirs | REDUCERS | {CodeType: _reduce_code}
         super().__init__(file, protocol=5)
         self._afterwards = afterwards
         self._met: set[str] = set()

@@ -98,3 +98,18 @@ def test_an_unknown_field_is_refused_each_time() -> None:
     for number in range(2 * WORTH):
         with pytest.raises(UnknownField, match="nmae"):
             analyse_next(FilterSpec.of(lambda quote, n=number: quote.nmae == n), QUOTE)
+
+
+def test_a_function_may_be_given_other_code() -> None:
+    """As a notebook's autoreload does."""
+
+    def rule(quote: Quote, name: str = "IBM") -> bool:
+        return quote.name == name and quote.price > 12345
+
+    first, spec = rule.__code__, FilterSpec.of(rule)
+    for limit in range(1000, 1010):
+        constants = tuple(limit if each == 12345 else each for each in first.co_consts)
+        rule.__code__ = first
+        rule.__code__ = first.replace(co_consts=constants)
+        for _ in range(WORTH + 1):
+            assert str(analyse_next(spec, QUOTE).predicate).endswith(f"> {limit}")
