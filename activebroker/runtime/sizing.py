@@ -13,18 +13,24 @@ from activebroker.runtime.publishing import BATCH_BYTES, BATCH_ROWS
 
 PART_SECONDS = 150e-6  # about the fixed time for a subscriber, on a slow machine
 SHORTEST, LONGEST = 0.008, 1.0  # seconds for the rows of a batch; its node does nothing else then
+BUSIEST = 20  # times that a batch takes longer than its CPU time; that clock may be coarse
 PART_BYTES = 64 << 10  # that a batch may have for each subscriber, whose credit is far more
 GROWN_BYTES = 64 << 20  # and at most
 
 
-def rows_wanted(before: int, batch: Batch, parts: int, largest: int, seconds: float) -> int:
+def rows_wanted(
+    before: int, batch: Batch, parts: int, largest: int, seconds: float, cpu_seconds: float
+) -> int:
     """The rows that the next batch may have, even if that is more than usual.
 
-    `before` is the last answer. Since then the `batch` has taken the node `seconds`, and has gone
-    to `parts` subscribers, of which none got more than `largest` rows. No subscriber's part is to
-    grow beyond a usual batch: it may be on a thin link, or keep only so many events.
+    `before` is the last answer. Since then the `batch` has taken the node `seconds`, of which its
+    thread ran for `cpu_seconds`, and has gone to `parts` subscribers, of which none got more than
+    `largest` rows. No subscriber's part is to grow beyond a usual batch: it may be on a thin link,
+    or keep only so many events.
     """
-    fixed = parts * PART_SECONDS
+    # A busy machine stretches the fixed time, too. If that were blamed on the rows, batches would
+    # shrink just when large ones help most.
+    fixed = parts * PART_SECONDS * seconds / max(cpu_seconds, seconds / BUSIEST, 1e-6)
     allowed = min(max(3 * fixed, SHORTEST), LONGEST)
     for_rows = max(seconds - fixed, seconds / 3, 1e-6)
     rows = batch.num_rows

@@ -11,7 +11,7 @@ from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.effects import DrainSupplier, EndSupplier, Legacy
 from activebroker.node.inputs import BatchPublished, SupplierDrained
 from activebroker.runtime.publishing import PublishBuffer
-from activebroker.runtime.sizing import rows_wanted
+from activebroker.runtime.sizing import LONGEST, rows_wanted
 
 
 class Supplies:
@@ -48,15 +48,17 @@ class Supplies:
         before the next is asked for."""
         buffer = self.buffers.get(id)
         if outlet is not None and buffer is not None:
-            published, began = buffer.published, time.monotonic()
+            published, began, used = buffer.published, time.monotonic(), time.thread_time()
+            until = began + LONGEST
             while outlet.ready and (batch := buffer.take()) is not None:
                 yield BatchPublished(id, batch)
-                now = time.monotonic()
-                wanted = rows_wanted(buffer.wanted, batch, *outlet.spread, now - began)
+                now, cpu = time.monotonic(), time.thread_time()
+                wanted = rows_wanted(buffer.wanted, batch, *outlet.spread, now - began, cpu - used)
                 # A thin link, or a slow consumer, gains nothing by larger batches.
                 buffer.want(wanted if outlet.ready else 0)
-                began = now
-                if buffer.taken > published:  # a publisher may never pause: all else has a turn
+                began, used = now, cpu
+                # All else has a turn: a publisher may never pause, and what waits may take minutes.
+                if buffer.taken > published or now > until:
                     self.filled.append(id)
                     break
         if id in self._draining and (buffer is None or buffer.empty):

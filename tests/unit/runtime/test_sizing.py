@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, make_dataclass
+from itertools import count
+from types import SimpleNamespace
 
 import pyarrow as pa
 import pytest
@@ -24,13 +26,17 @@ class Tick:
 TICK = EventType.of(Tick)
 
 
-def sizes(parts: int, share: float, fixed: float, each: float, width: int = 32) -> list[int]:
-    """The rows of batches in a flood, if a part takes `fixed` seconds, and a row `each`."""
+def sizes(
+    parts: int, share: float, fixed: float, each: float, width: int = 32, busy: float = 1
+) -> list[int]:
+    """The rows of batches in a flood, if a part takes `fixed` seconds of CPU time, and a row
+    `each`, on a machine so `busy` that all takes that many times as long."""
     found, wanted = [], 0
     for _ in range(30):
         found.append(rows := max(1000, wanted))
         batch = Batch("A", TICK, None, rows, rows * width)
-        wanted = rows_wanted(wanted, batch, parts, int(rows * share), parts * fixed + rows * each)
+        used = parts * fixed + rows * each
+        wanted = rows_wanted(wanted, batch, parts, int(rows * share), busy * used, used)
     return found
 
 
@@ -41,6 +47,12 @@ def test_for_thousands_they_grow_as_far_as_there_is_room(fixed: float) -> None:
 
 def test_on_a_slow_machine_they_grow_all_the_same() -> None:
     assert sizes(10_000, 1e-4, 200e-6, 0.3e-6)[-1] >= ROOM_BYTES // 32
+
+
+@pytest.mark.parametrize("busy", [2, 5, 10])
+def test_on_a_busy_machine_they_grow_as_far_as_time_allows(busy: float) -> None:
+    rows = sizes(1000, 1e-3, 150e-6, 0.5e-6, busy=busy)[-1]
+    assert LONGEST / 2 < rows * 0.5e-6 * busy <= LONGEST
 
 
 @pytest.mark.parametrize("parts", [100, 500])
@@ -67,8 +79,8 @@ def test_dear_predicates_do_not_hold_the_node_for_long(fixed: float, each: float
 
 def test_only_a_slow_batch_makes_them_smaller_again() -> None:
     small = Batch("A", TICK, None, 1000, 32_000)
-    assert rows_wanted(100_000, small, 1000, 1, 0.1) == 100_000
-    assert rows_wanted(100_000, small, 1000, 1, 5.0) < 1000
+    assert rows_wanted(100_000, small, 1000, 1, 0.1, 0.1) == 100_000
+    assert rows_wanted(100_000, small, 1000, 1, 5.0, 5.0) < 1000
 
 
 @pytest.fixture
@@ -125,6 +137,20 @@ def test_they_are_as_usual_once_the_outlet_has_to_wait(
     for _ in taking.take(1, outlet):
         outlet.awaited = {} if ready else {"a subscriber": None}
     assert buffer.wanted == (500 if ready else 0)
+
+
+@pytest.mark.parametrize(("seconds", "batches"), [(0.0, 4), (0.6 * LONGEST, 2)])
+def test_all_else_has_a_turn_however_much_waits(
+    buffer: PublishBuffer, seconds: float, batches: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = SimpleNamespace(monotonic=count(step=seconds).__next__, thread_time=float)
+    monkeypatch.setattr(supplies, "time", clock)
+    taking = supplies.Supplies()
+    taking.buffers[1] = buffer
+    for n in range(40):
+        buffer.put(Tick(n), 0)
+    assert len(list(taking.take(1, Outlet(1, "ticks", "A", lambda *_: None)))) == batches
+    assert list(taking.filled) == ([] if buffer.empty else [1])
 
 
 def test_rows_that_become_wider_do_not_make_a_batch_larger() -> None:
