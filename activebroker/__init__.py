@@ -19,6 +19,7 @@
 
 from activebroker.core import errors
 from activebroker.core.errors import ActiveBrokerError
+from activebroker.core.release import __version__ as __version__
 from activebroker.events import Batch, Event, Precision, Shape, Zone
 from activebroker.events.match import Match
 from activebroker.fabric import Channel, Fabric, Subscription, Supplier, connect
@@ -30,8 +31,6 @@ from activebroker.filters.statedict import StateDict
 from activebroker.runtime import Gap
 from activebroker.transport import generate_key
 from derivation.balance import Balance
-
-__version__ = "0.1.0"
 
 __all__ = [
     "ActiveBrokerError",

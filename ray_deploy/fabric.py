@@ -25,9 +25,9 @@ class RayFabric(Fabric):
     cluster's (`"auto"` for one on this machine). Without it this process's connection to Ray
     serves, else RAY_ADDRESS, else a cluster that runs on this machine; else a local one is
     started. What a fabric connected or started ends with the last fabric that uses it.
-    `key` is the fabric's key; a new one by default. `reconnect`: as of `connect`; the fabric ends
-    when its first broker does, and then that is raised. With `replicated`, three brokers have a
-    copy of the directory, once there are three, and the fabric outlives any one of them. `routing`:
+    `key` is the fabric's key; a new one by default. `reconnect`: as of `connect`. Three brokers
+    have a copy of the directory, once there are three, and the fabric outlives any one of them. If
+    it is not `replicated`, the first has the only copy, and the fabric ends with that. `routing`:
     as of `Fabric`.
 
     Raises Unreachable, AccessDenied, UnknownPlace, MissingExtra.
@@ -41,7 +41,7 @@ class RayFabric(Fabric):
         key: str | None = None,
         reconnect: bool = True,
         routing: str = DIRECT,
-        replicated: bool = False,
+        replicated: bool = True,
     ) -> None:
         try:
             from ray_deploy.host import RayHost
@@ -60,7 +60,6 @@ class RayFabric(Fabric):
         if not places:
             raise InvalidFilter("A RayFabric needs the name of at least one broker.")
         self._ray = RayHost(places, address, key, routing, replicated)
-        self._replicated = replicated
         super().__init__(host=self._ray, reconnect=reconnect)
 
     def start_broker(self, name: str, placement: Placement | None = None) -> None:
@@ -96,11 +95,7 @@ class RayFabric(Fabric):
 
     def stop_broker(self, name: str) -> None:
         """End a broker; its filters go on at others. Raises UnknownPlace."""
-        if self._replicated:  # only the directory knows whether it can do without the broker
-            super().stop_broker(name)
-            self._ray.forget(name)
-        else:
-            self._ray.stop(name)
+        self._ray.stop(name)
 
     @property
     def address(self) -> str:

@@ -26,8 +26,9 @@ from activebroker.core.errors import (
     Unreachable,
     suggestion,
 )
-from activebroker.fabric import JoinedHost, serve
+from activebroker.fabric import JoinedHost
 from activebroker.fabric.hosting import OnFailures, step_down
+from activebroker.fabric.keeping import LOOK_UP, Keeper, patiently
 from activebroker.fabric.keys import signing_key
 from activebroker.protocol.specs import DIRECT
 from activebroker.routing.policies import check_policy
@@ -38,15 +39,14 @@ from ray_deploy.placement import Placement
 
 log = logging.getLogger(__name__)
 START = 120.0  # seconds for Ray to start actors; a busy machine takes one
-LOOK_UP = 0.5  # seconds, at most, until a broker sees that it was taken for lost
-ASK = 1.0  # seconds for the first broker to show that it lives
+ASK = 1.0  # seconds for brokers to show that they live
 FAILED = 70  # exit code of a broker whose node has failed, as of `activebroker broker`
 STOP = 10.0  # seconds for a broker to stop by itself before its process is killed
 
 
 class BrokerActor:
-    """A broker in a Ray worker process. The first of a `fabric`, which ends the names of its
-    actors, has the directory; `options` are those of `serve`.
+    """A broker in a Ray worker process. `fabric` ends the names of all actors of its fabric;
+    `options` are those of `serve`.
 
     It joins the fabric again when it was taken for lost, and when Ray has started it again: then
     this constructor is all that runs.
@@ -57,76 +57,78 @@ class BrokerActor:
         self._key = key
         self._fabric = fabric
         self._options = options
-        self._runtime: Runtime | None = None
+        self._keeper: Keeper | None = None
         self._stopped = threading.Event()
         if ray.get_runtime_context().was_current_actor_reconstructed:
-            self._join_again()
+            threading.Thread(target=self._keep, daemon=True).start()
 
     def serve(self, join_address: str | None, replace: bool = False) -> str:
         """Listen, and return where."""
-        listen = f"tcp://{ray.util.get_node_ip_address()}:*"
-        self._runtime = serve(
-            self._name,
-            listen,
-            self._key,
-            join_address=join_address,
-            replace=replace,
-            **self._options,
-        )
-        threading.Thread(target=self._keep, args=(self._runtime,), daemon=True).start()
+        self._start(join_address, replace)
+        threading.Thread(target=self._keep, daemon=True).start()
         return self.address()
 
     def address(self) -> str:
-        assert self._runtime is not None and self._runtime.transport.address is not None
-        return self._runtime.transport.address
+        """Empty while the broker is in no fabric."""
+        keeper = self._keeper
+        return (keeper and keeper.has_fabric and keeper.node.transport.address) or ""
 
     def stop(self, leave: bool = False) -> None:
         """End the broker. `leave`: alone; its filters go on elsewhere."""
         self._stopped.set()
-        if self._runtime is not None:
+        if self._keeper is not None:
             if leave:
-                step_down(self._runtime, STOP)
-            self._runtime.stop()
+                step_down(self._keeper.node, STOP)
+            self._keeper.node.stop()
 
     def __repr__(self) -> str:
         """What Ray shows of the process in its logs and lists."""
         return f"BrokerActor({self._name})"
 
-    def _keep(self, runtime: Runtime) -> None:
-        while not self._stopped.wait(LOOK_UP):
-            if runtime.failure is not None:
-                os._exit(FAILED)  # Ray starts the actor again, as far as it may
-            if runtime.dismissed:
-                self.stop(leave=True)
-                ray.kill(ray.get_runtime_context().current_actor)
-            if runtime.orphaned:
-                log.warning("%s This broker joins anew.", runtime.orphaned)
-                runtime.stop()
-                self._join_again()
-                return
+    def _start(self, join: str | None, replace: bool = False) -> Keeper:
+        listen = f"tcp://{ray.util.get_node_ip_address()}:*"
+        self._keeper = Keeper(
+            self._name, listen, self._key, join, replace, self._others, **self._options
+        )
+        return self._keeper
 
-    def _join_again(self) -> None:
+    def _keep(self) -> None:
         try:
-            # Only the first broker has the directory, unless that is replicated.
-            end = self._fabric if self._options["replicated"] else f"(broker 1 {self._fabric}"
-            names = (each for each in map(str, ray.util.list_named_actors()) if each.endswith(end))
-            others = (each for each in names if not each.startswith(f"{self._name} (broker "))
-            self.serve(_addresses([ray.get_actor(each).address.remote() for each in others]))
-        except (ActiveBrokerError, RayError, ValueError) as error:
+            keeper = self._keeper or patiently(lambda: self._start(self._others()))
+            while not self._stopped.wait(LOOK_UP):
+                if keeper.node.failure is not None:
+                    os._exit(FAILED)  # Ray starts the actor again, as far as it may
+                if keeper.node.dismissed:
+                    self.stop(leave=True)
+                    ray.kill(ray.get_runtime_context().current_actor)
+                keeper.look()
+        except ActiveBrokerError as error:
             log.warning("broker %r is in no fabric any more: %s", self._name, error)
 
+    def _others(self) -> str:
+        """The addresses of the other brokers that are in the fabric, and answer soon."""
+        calls = []
+        for name in map(str, ray.util.list_named_actors()):
+            if name.endswith(self._fabric) and not name.startswith(f"{self._name} (broker "):
+                with suppress(ValueError):  # it has ended since
+                    calls.append(ray.get_actor(name).address.remote())
+        return ",".join(filter(None, _addresses(calls)))
 
-def _addresses(calls: list[Any]) -> str:
-    """The first answer of these brokers, and those that have come by then; some may be starting
-    again themselves. Raises Unreachable."""
-    found: list[str] = []
-    while calls and (ready := ray.wait(calls, timeout=ASK if found else START)[0]):
-        calls.remove(ready[0])
-        with suppress(RayError):
-            found.append(ray.get(ready[0]))
-    if not found:
-        raise Unreachable("No other broker of the fabric answers.")
-    return ",".join(found)
+
+def _addresses(calls: list[Any]) -> list[str | None]:
+    """What brokers say is their address. Empty for one that is in no fabric, or is gone for good;
+    None for one that does not answer soon."""
+    ray.wait(calls, num_returns=len(calls), timeout=ASK)
+
+    def answer(call: Any) -> str | None:
+        try:
+            return str(ray.get(call, timeout=0))
+        except ActorDiedError:
+            return ""
+        except RayError:
+            return None
+
+    return [answer(each) for each in calls]
 
 
 class RayHost:
@@ -139,7 +141,7 @@ class RayHost:
         address: str | None,
         key: str | None,
         routing: str = DIRECT,
-        replicated: bool = False,
+        replicated: bool = True,
     ) -> None:
         check_policy(routing)
         self._options = {"routing": routing, "replicated": replicated}
@@ -200,6 +202,7 @@ class RayHost:
     def stop(self, name: str) -> None:
         """Let a broker leave the fabric, and end it. Raises UnknownPlace."""
         first, *others = self._actors
+        others = [first, *others] if others and self._replicated else others
         if name not in others:
             why = " It keeps the directory and ends with the fabric." if name == first else ""
             raise UnknownPlace(
@@ -207,11 +210,6 @@ class RayHost:
             )
         self._check_connected()
         self._end({name: self._actors.pop(name)}, leave=True)
-
-    def forget(self, name: str) -> None:
-        """End the actor of a broker that has left."""
-        if name in self._actors:
-            ray.kill(self._actors.pop(name))
 
     def close(self) -> None:
         """Stop the actors, and Ray if this was the last to use what a fabric started."""
@@ -225,25 +223,19 @@ class RayHost:
             self._session = None
 
     def _check_lives(self) -> None:
-        """Raise Closed where there is nothing to join again: the first broker is gone, or all."""
+        """Raise Closed where there is nothing to join again: no broker is in a fabric."""
         with self._closing:  # or Ray would be asked without its connection
             if self._session is None or session.current() != self._session:
                 raise Closed(
                     "This process's connection to the Ray cluster has ended, and the fabric with "
                     "it: make a new RayFabric."
                 )
-            if self._replicated:
-                return
-            name, first = next(iter(self._actors.items()))
-            try:
-                ray.get(first.address.remote(), timeout=ASK)
-            except ActorDiedError as error:
+            holders = list(self._actors)[: None if self._replicated else 1]
+            if set(_addresses([self._actors[each].address.remote() for each in holders])) == {""}:
                 raise Closed(
-                    f"The process of its first broker, {name!r}, is gone, and with that the "
-                    "fabric has ended: make a new RayFabric."
-                ) from error
-            except RayError as error:
-                log.info("the first broker is not reached: %s", error)
+                    f"The directory is lost with its brokers, {', '.join(map(repr, holders))}, and "
+                    "with that the fabric has ended: make a new RayFabric."
+                )
 
     def _check_connected(self) -> None:
         """Called without its connection, Ray would start a cluster of its own."""

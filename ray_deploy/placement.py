@@ -20,7 +20,7 @@ class Placement:
 
     `restarts`: how often Ray starts it again when its process or its node dies, by default always.
     It comes back without filters: they have gone on elsewhere, or do so now. The first broker of a
-    fabric is never started again: with it the directory is gone, unless that is replicated.
+    fabric that is not replicated is never started again: with it the directory is gone.
 
     `zone` is the broker's zone for routing; it does not choose a node.
     """

@@ -1,7 +1,7 @@
 """Brokers in processes of their own, on Ray and without it: what is promised is the same.
 
-The first, `atlanta`, keeps the directory and is not started again. The others are, whenever they
-die: by Ray, or as by an init system.
+They are started again whenever they die: by Ray, or as by an init system. The first, `atlanta`, is
+so without Ray only if that is asked for.
 """
 
 from __future__ import annotations
@@ -41,10 +41,10 @@ class Plain:
     """Of the command `activebroker broker`."""
 
     def __init__(
-        self, folder: Path, *names: str, zones: Mapping[str, str] = {}, replicated: bool = False
+        self, folder: Path, *names: str, zones: Mapping[str, str] = {}, keeps_first: bool = False
     ) -> None:
         self._zones = zones
-        self._replicated = replicated
+        self._keeps_first = keeps_first
         self._listens: dict[str, str] = {}
         self.key = ab.generate_key()
         self._folder = folder
@@ -57,14 +57,21 @@ class Plain:
         self.address = self._start(first)
         for name in others:
             address = self._start(name, "--join", self.address)
-            self.address = address if replicated else self.address
-        kept = names if replicated else others
+            self.address = address if keeps_first else self.address
+        kept = names if keeps_first else others
         self._threads = [threading.Thread(target=self._keep, args=(name,)) for name in kept]
         for thread in self._threads:
             thread.start()
 
     def pid(self, name: str) -> int:
         return _member(self, name, lambda: self._running[name].pid)
+
+    def start_first_again(self) -> None:
+        """Once it has ended: at its address, and as before without `--join`."""
+        name, process = next(iter(self._running.items()))
+        with process:
+            self._listens[name] = self.address
+        self._start(name)
 
     @contextmanager
     def lost_after(self, seconds: float) -> Iterator[None]:
@@ -88,7 +95,7 @@ class Plain:
         assert process.stdout is not None
         for line in process.stdout:
             if (found := re.search(r"listens at (tcp://\S+)", line)) is not None:
-                if self._replicated:  # each comes back at its address, and all are ways in
+                if self._keeps_first:  # each comes back at its address, and all are ways in
                     self._listens[name] = found.group(1)
                 return ",".join(self._listens.values()) or found.group(1)
         assert self._closed, f"broker {name!r} has ended"
@@ -103,7 +110,7 @@ class Plain:
             name,
             *more,
         ]
-        arguments += ["--zone", self._zones.get(name, ""), *["--replicated"] * self._replicated]
+        arguments += ["--zone", self._zones.get(name, "")]
         with Path(self._folder, f"{name}.log").open("a") as log:
             self._running[name] = subprocess.Popen(
                 [sys.executable, self._script, *arguments],
@@ -125,12 +132,12 @@ class Plain:
                 self._spawn(name, "--join", self.address)
 
     def _say(self, seconds: float) -> None:
-        process = next(iter(self._running.values()))
-        assert process.stdin is not None and process.stdout is not None
-        process.stdin.write(f"{seconds}\n")
-        process.stdin.flush()
-        while process.stdout.readline() != f"lost after {seconds}\n":
-            assert process.poll() is None
+        for process in self._running.values():
+            assert process.stdin is not None and process.stdout is not None
+            process.stdin.write(f"{seconds}\n")
+            process.stdin.flush()
+            while process.stdout.readline() != f"lost after {seconds}\n":
+                assert process.poll() is None
 
 
 BROKER = """
@@ -182,7 +189,8 @@ class OnRay:
 
             peers.LOST_AFTER = seconds
 
-        self.ask(next(iter(self.fabric._ray._actors)), set_it)
+        for name in self.fabric._ray._actors:
+            self.ask(name, set_it)
 
 
 def _member(brokers: Brokers, name: str, pid: Callable[[], int]) -> int:

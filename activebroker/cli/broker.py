@@ -13,17 +13,16 @@ import typer
 
 from activebroker.core.errors import Closed, DeadlineExceeded, Unreachable
 from activebroker.directory.deaths import Budget
-from activebroker.fabric import find_key, serve
+from activebroker.fabric import find_key
 from activebroker.fabric.hosting import step_down
+from activebroker.fabric.keeping import LOOK_UP, Keeper
 from activebroker.protocol.specs import DIRECT
 from activebroker.routing.policies import POLICIES
 from activebroker.runtime import Runtime
 
 log = logging.getLogger(__name__)
 BUDGET = Budget()
-LOOK_UP = 0.5  # seconds, at most, until a signal is seen
 FAILED = 70  # the exit code (EX_SOFTWARE of sysexits.h) that lets an init system start it again
-REJOINING = 60.0  # seconds in which it tries to join anew
 PATIENCE = 3.0  # seconds for the directory's good-bye: who sends SIGTERM often kills soon after
 
 
@@ -68,11 +67,10 @@ def broker(
     replicated: Annotated[
         bool,
         typer.Option(
-            "--replicated",
-            help="Keep a copy of the directory. Give it to the first broker and to two others at "
-            "least: then the fabric outlives any one broker.",
+            help="Whether it may be one of the three brokers with a copy of the directory. If the "
+            "first broker may not, it has the only copy, and the fabric ends with it.",
         ),
-    ] = False,
+    ] = True,
     zone: Annotated[
         str, typer.Option(help="Where it is, for routing; clients take a broker of their zone.")
     ] = "",
@@ -100,12 +98,12 @@ def broker(
     key = find_key(key, address=listen)
     name = platform.node() if name is None else name
     budget = Budget(deaths_by_one_event, deaths_in_a_minute)
-    node = serve(
+    broker = Keeper(
         name,
         listen,
         key,
-        join_address=join,
-        replace=replace,
+        join,
+        replace,
         budget=budget,
         zone=zone,
         routing=routing,
@@ -113,43 +111,16 @@ def broker(
     )
     try:
         with contextlib.suppress(KeyboardInterrupt):
-            typer.echo(_welcome(node.name, node.transport.address or listen))
-            while not node.dismissed:
+            typer.echo(_welcome(name, broker.node.transport.address or listen))
+            while not broker.node.dismissed:
                 # No endless wait: a signal that another thread happens to receive ends none.
                 time.sleep(LOOK_UP)
-                if node.failure is not None:  # which the node has logged
+                if broker.node.failure is not None:  # which the node has logged
                     raise typer.Exit(FAILED)
-                if node.orphaned:
-                    log.warning("%s This broker joins anew.", node.orphaned)
-                    node.stop()
-                    entrances = ",".join(filter(None, (node.entrances, join)))
-                    if not entrances:  # it has founded the fabric, and knows no other broker
-                        raise typer.Exit(FAILED)
-                    node = join_anew(name, listen, key, entrances, zone, replicated)
-        _leave(node)
+                broker.look()
+        _leave(broker.node)
     finally:
-        node.stop()
-
-
-def join_anew(
-    name: str, listen: str, key: str, join: str | None, zone: str = "", replicated: bool = False
-) -> Runtime:
-    """Start a node that takes the place of one that was lost, as soon as the fabric lets it; but
-    not that of a successor: of two, one would always end the other.
-
-    Raises NameTaken; Unreachable, DeadlineExceeded after `REJOINING` seconds.
-    """
-    end = time.monotonic() + REJOINING
-    while True:
-        try:
-            return serve(
-                name, listen, key, join_address=join, again=True, zone=zone, replicated=replicated
-            )
-        except (Unreachable, DeadlineExceeded) as error:
-            if time.monotonic() >= end:
-                raise
-            log.info("not back in the fabric yet: %s", error)
-            time.sleep(LOOK_UP)
+        broker.node.stop()
 
 
 def _leave(node: Runtime) -> None:

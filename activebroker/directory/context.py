@@ -39,10 +39,21 @@ class Context:
         self.graph = Graph(outside.era)
         self.members: dict[str, Member] = {me.name: me}
         self.registrars: tuple[Member, ...] = ()  # the brokers that replicate this node, if any do
+        self.leaving: dict[str, None] = {}  # members that have asked to
+
+    @property
+    def living_registrars(self) -> list[str]:
+        return [each.name for each in self.registrars if self.members.get(each.name) == each]
+
+    def replicas(self, like: Member) -> list[Member]:
+        """The brokers that may have a copy beside this one. Those of another release would not
+        keep it alike."""
+        staying = (each for each in self.members.values() if each.name not in self.leaving)
+        return [each for each in staying if each.replica and each.replica == like.replica]
 
     def is_vital(self, node: str) -> bool:
-        """Whether the directory would end with a node."""
-        living = [each.name for each in self.registrars if self.members.get(each.name) == each]
+        """Whether the directory would end with the death of a node."""
+        living = self.living_registrars
         return node == self.me or (node in living and len(living) < REPLICAS)
 
     @property

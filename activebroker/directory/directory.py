@@ -119,8 +119,8 @@ class Directory:
             case Dismiss(name):
                 self._membership.dismiss(name, done)
             case _:
-                if isinstance(body, Join):
-                    self._membership.announced(body.member)
+                if isinstance(body, Join | Leave):
+                    self._membership.announced(body)
                 if (bearer := self._membership.bearer(body)) is None:
                     self._submit(body, done)
                 else:
@@ -184,7 +184,7 @@ class Directory:
         self._sharing.review()
         if self._trees.rested():
             self._grow_trees()
-        if self.routing.coming:
+        if self.routing.coming or self.context.leaving:
             self._queue.go_on()
 
     def timer_fired(self, kind: str, name: str) -> None:
@@ -229,6 +229,8 @@ class Directory:
         moves."""
 
         def obstacle() -> str | None:
+            if isinstance(body, Leave) and self._membership.hands_over(body.name):
+                return f"No other broker has taken the directory over from {body.name!r}"
             name = _channel_of(body)
             if name is None or (channel := self.graph.channels.get(name)) is None:
                 return None

@@ -122,9 +122,13 @@ class Membership:
 
     # --- members come and go ------------------------------------------------------------------
 
-    def announced(self, member: Member) -> None:
-        """A process asks to join; it has its name from now on."""
-        self._joining[member.name] = member
+    def announced(self, body: Join | Leave) -> None:
+        """A process that asks to join has its name from now on. One that asks to leave is to have
+        no copy of the directory."""
+        if isinstance(body, Join):
+            self._joining[body.member.name] = body.member
+        elif body.name in self._members:
+            self._context.leaving[body.name] = None
 
     def join(self, body: Join) -> Change:
         member = body.member
@@ -155,17 +159,27 @@ class Membership:
 
     def dismiss(self, name: str, done: Done) -> None:
         """Ask a broker to leave. It does so by itself, with what its process has to end."""
-        is_vital = self._context.is_vital
-        others = [each for each in self._members.values() if not is_vital(each.name)]
-        brokers = [each.name for each in others if each.is_broker]
+        members = self._members.values()
+        brokers = [each.name for each in members if each.is_broker and not self._is_last(each)]
         if name in brokers:
             self._context.call(name, StepDown(), PATIENCE, done)
             return
-        why = " It has the directory, and ends with the fabric." if is_vital(name) else ""
+        why = " It has the directory, and ends with the fabric." * self._context.is_vital(name)
         done(
             None,
             UnknownPlace(f"There is no broker {name!r} to stop.{why}" + suggestion(name, brokers)),
         )
+
+    def hands_over(self, name: str) -> bool:
+        """Whether a broker has a copy of the directory that others still have to take over."""
+        if name not in self._context.living_registrars:
+            return False
+        return len(self._context.registrars) > 1 or not self._is_last(self._members[name])
+
+    def _is_last(self, broker: Member) -> bool:
+        """Whether it has the directory, and nobody to hand that to."""
+        is_vital = self._context.is_vital(broker.name)
+        return is_vital and all(each == broker for each in self._context.replicas(broker))
 
     def lost(self, node: str) -> None:
         """A member fell silent: all that it had is gone."""
@@ -188,6 +202,7 @@ class Membership:
             self._outside.expel(node)
 
     def _see_off(self, name: str) -> None:
+        self._context.leaving.pop(name, None)
         for pair in [pair for pair in self._answered if name in pair]:
             del self._answered[pair]
         if self._members.pop(name, None) is not None:

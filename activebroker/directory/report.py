@@ -41,7 +41,7 @@ def report(context: Context, stories: Stories, done: Done, lacks_broker: bool = 
         stories.last_ended(),
         nodes,
         lacks_broker,
-        [each.name for each in context.registrars if members.get(each.name) == each],
+        context.living_registrars,
     )
     names = tuple(members)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import secrets
 import socket
 import time
@@ -10,6 +9,8 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Protocol
 from urllib.parse import urlsplit
+
+from msgspec import structs
 
 from activebroker.core.errors import (
     ActiveBrokerError,
@@ -19,6 +20,7 @@ from activebroker.core.errors import (
     check_text,
     revive,
 )
+from activebroker.core.release import __version__
 from activebroker.directory.deaths import Budget
 from activebroker.directory.parts import FIXED_PLACES
 from activebroker.fabric.keys import find_key, first_of, is_loopback, signing_key
@@ -47,7 +49,6 @@ from activebroker.transport import (
 )
 from activebroker.transport.zeromq import host_of
 
-log = logging.getLogger(__name__)
 OnFailures = Callable[[FailuresReported], None]
 PATIENCE = 10.0  # seconds to reach a fabric
 KNOCKING = 0.5  # seconds for the first look at each of several addresses
@@ -192,12 +193,12 @@ def serve(
     budget: Budget = Budget(),  # noqa: B008 - a frozen value
     zone: str = "",
     routing: str = DIRECT,
-    replicated: bool = False,
+    replicated: bool = True,
     helpers: Sequence[str] = (),
 ) -> Runtime:
     """Start a broker that listens at `listen`; its address is `runtime.transport.address`.
 
-    The first broker of a fabric has its directory; others join it by `join_address`. A broker that
+    The first broker of a fabric founds its directory; others join by `join_address`. A broker that
     listens at 0.0.0.0 tells others the address from which this machine reaches the network.
 
     A broker takes the place of an earlier one of its name that does not answer. With `replace` it
@@ -205,9 +206,10 @@ def serve(
     process had the name before, the other one has more time to answer.
 
     `budget` is for recovery in the fabric, and `routing` is the policy of channels that name none;
-    the first broker's count. If the first broker is `replicated`, three of the brokers that are
-    have a copy of the directory. `zone` says where the broker is, for routing. Brokers that
-    name each other as `helpers` share the work of their filters.
+    the first broker's count. Three brokers have a copy of the directory, if there are three. One
+    that is not `replicated` gets none; if the first is not, it has the only one. `zone` says where
+    the broker is, for routing. Brokers that name each other as `helpers` share the work of their
+    filters.
 
     Raises Unreachable, AccessDenied, NameTaken, InvalidOption.
     """
@@ -230,8 +232,10 @@ def serve(
     transport = ZeroMQTransport(name, key, listen)
     assert transport.address is not None
     transport.address = _advertised(transport.address)
+    member = Member(
+        name, transport.address, True, _incarnation(), zone, routing, _replica(replicated)
+    )
     transport.hello = Hello(name, REGISTRAR if replicated else name, transport.address)
-    member = Member(name, transport.address, True, _incarnation(), zone, routing, replicated)
     runtime = Runtime(
         member,
         transport,
@@ -243,7 +247,7 @@ def serve(
     )
     transport.claimed = runtime.claim
     if replicated:
-        join(runtime, member)
+        _enter(runtime, transport, member)
     return runtime
 
 
@@ -266,19 +270,19 @@ def join_fabric(
     see `serve`."""
     warm_up()  # before the name is claimed: until this node joins, another may get it
     again = again or (succession is not None and bool(succession.before.reason))
-    hello = probe(_answering(address, key), key, PATIENCE, Claim(name, replace, again))
+    hello = probe(answering(address, key), key, PATIENCE, Claim(name, replace, again))
     if hello.refusal is not None:
         raise revive(hello.refusal)
     own = Hello(name, hello.directory, hello.directory_address)
     transport = ZeroMQTransport(name, key, listen, own)
     if transport.address is not None:
         transport.address = _advertised(transport.address)
-    member = Member(name, transport.address, is_broker, _incarnation(), zone, replica=replica)
+    member = Member(
+        name, transport.address, is_broker, _incarnation(), zone, replica=_replica(replica)
+    )
     replicated = hello.directory == REGISTRAR
     if replicated:  # the registrar has no address: each member says where its leader is
         transport.hello = Hello(name, REGISTRAR, transport.address or "")
-    elif replica:
-        log.warning("broker %r gets no copy of the directory: the first was not replicated", name)
     runtime = Runtime(
         member,
         transport,
@@ -292,16 +296,28 @@ def join_fabric(
         helpers=helpers,
     )
     transport.claimed = runtime.claim
+    _enter(runtime, transport, member)
+    return runtime
+
+
+def _enter(runtime: Runtime, transport: ZeroMQTransport, member: Member) -> None:
     try:
         join(runtime, member)
     except ActiveBrokerError:
         runtime.stop()
         raise
-    return runtime
+    if runtime.replicated is not None and transport.hello is not None:
+        transport.hello = structs.replace(transport.hello, fabric=runtime.replicated.fabric)
 
 
-def _answering(addresses: str, key: str) -> str:
+def _replica(replicated: bool) -> str:
+    return __version__ if replicated else ""
+
+
+def answering(addresses: str, key: str) -> str:
     """The first of several addresses where a node answers. Raises Unreachable, AccessDenied."""
+    if not addresses:
+        raise Unreachable("No other broker of the fabric is known.")
     each = [one.strip() for one in addresses.split(",")]
     if len(each) == 1:
         return each[0]
@@ -351,7 +367,8 @@ def leave(runtime: Runtime, patience: float) -> None:
 
 
 def step_down(broker: Runtime, patience: float) -> None:
-    """Let a broker leave the fabric: its filters go on at others. Raises as `leave` does."""
+    """Let a broker leave the fabric: its filters go on at others, and so does the directory. Raises
+    as `leave` does."""
     leave(broker, patience)
     broker.wait_drained(1.0)
 

@@ -307,7 +307,9 @@ def _host(invitation: Broadcast[Invitation], again: bool) -> ActiveBrokerError |
     context = TaskContext.get()
     again = again or (context is not None and context.attemptNumber() > 0)
     try:
-        node = serve(name, listen, key, join_address=address, again=again, helpers=helpers)
+        node = serve(
+            name, listen, key, join_address=address, again=again, replicated=False, helpers=helpers
+        )
     except ActiveBrokerError as error:
         return error
     parent = os.getppid()

@@ -23,3 +23,9 @@ class Context:
     effects: list[Effect] = field(default_factory=list)  # of the present input so far
     now: float = 0.0  # the time of the present input
     cpu_seconds: float = 0.0  # that the node itself had used at its last timer, without filters
+    voters: tuple[str, ...] = ()  # the brokers with a copy of the directory, if that is replicated
+
+    def quoted(self, peer: str) -> str:
+        """A peer as users know it."""
+        names = self.voters if peer == self.directory and self.voters else (peer,)
+        return ", ".join(map(repr, names))

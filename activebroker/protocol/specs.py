@@ -36,7 +36,7 @@ class Member(msgspec.Struct, frozen=True):
     incarnation: int
     zone: str = ""
     routing: str = DIRECT  # of the node with the directory: the policy of channels that name none
-    replica: bool = False  # it is a broker that may be given a copy of the directory
+    replica: str = ""  # of a broker that may be given a copy of the directory: its release
 
 
 class ChannelInfo(msgspec.Struct, frozen=True):

@@ -33,6 +33,7 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True):
 class AskVote(Message, frozen=True):
     term: Count
     last: tuple[Count, Count]  # the term and the index of the candidate's last entry
+    invited: bool = False  # by the leader, which has stepped down
 
 
 class Vote(Message, frozen=True):
@@ -62,4 +63,10 @@ class Appended(Message, frozen=True):
     index: Count
 
 
-RaftMessage = AskVote | Vote | Append | Install | Appended
+class TakeOver(Message, frozen=True):
+    """A leader that is no voter any more to a follower: stand for election now."""
+
+    term: Count
+
+
+RaftMessage = AskVote | Vote | Append | Install | Appended | TakeOver

@@ -1,6 +1,7 @@
 """One replica of a log, by Ongaro and Ousterhout, "In search of an understandable consensus
 algorithm" (2014): elections and replication of section 5, snapshots of section 7. Voters change one
-at a time, as in chapter 4 of Ongaro's dissertation (2014).
+at a time, as in chapter 4 of Ongaro's dissertation (2014), and a leader that is removed hands over,
+as in its section 3.10.
 
 Nothing is on disk. That is safe because a process that starts again is another member, with another
 incarnation: it has promised nothing, and has no vote until the leader gives it one.
@@ -24,6 +25,7 @@ from activebroker.replication.messages import (
     Install,
     RaftMessage,
     Snapshot,
+    TakeOver,
     Vote,
     Voters,
 )
@@ -56,14 +58,20 @@ class Ticked(NamedTuple):
 
 
 class Proposed(NamedTuple):
-    """Only a leader takes it. It may be lost with the leader."""
+    """Only a leader takes it. It may be lost with the leader. Unless it is `urgent`, it is sent
+    with the next entry that is, or with the next heartbeat."""
 
     command: bytes
+    urgent: bool = True
 
 
 class Reconfigured(NamedTuple):
-    """Ignored unless the replica `may_change`. One voter more or less, and not the leader less; a
-    single voter may add any number, since no other can lead without knowing of them."""
+    """The voters that there are to be: one more or less. A single voter may add any number, since
+    no other can lead without knowing of them.
+
+    It has to be said until they are so. It is ignored unless the replica `may_change`, and new
+    voters are first sent the log, so that no entry waits for that (section 4.2.1).
+    """
 
     voters: Voters
 
@@ -102,7 +110,7 @@ Effect = Send | Apply | Restore
 
 @dataclass(slots=True)
 class Follower:
-    """What the leader knows of another voter."""
+    """What the leader knows of another voter, or of one that is to become so."""
 
     sent: int  # the last index that it has, or that is on its way
     heard_at: float
@@ -119,6 +127,7 @@ class Raft:
         self.term = first.term
         self.journal = Journal(first)
         self.committed = first.index
+        self.beside_snapshot = 0  # bytes that the driver sends with each `Install`
         self._now = 0.0
         self._heard_at = -math.inf  # a leader
         self._waits_since = -math.inf  # for one
@@ -138,6 +147,16 @@ class Raft:
         settled = self.journal.changed <= self.committed
         return self.leads and settled and self.journal.term(self.committed) == self.term
 
+    @property
+    def is_voter(self) -> bool:
+        """Whether the log may need this replica: also while its removal is not committed."""
+        return self.me in self.journal.voters() or self.me in self.journal.voters(self.committed)
+
+    @property
+    def is_ahead(self) -> bool:
+        """Whether a follower lacks entries that are committed."""
+        return any(each.has < self.committed for each in self._followers.values())
+
     def handle(self, input: Input, now: float) -> list[Effect]:
         """Take one input at `now` (seconds); return effects in order."""
         self._now = now
@@ -146,12 +165,12 @@ class Raft:
                 self._receive(sender, message)
             case Ticked():
                 self._tick()
-            case Proposed(command):
+            case Proposed(command, urgent):
                 if self.leads:
-                    self._append(Entry(self.term, command))
+                    self._append(Entry(self.term, command), urgent)
             case Reconfigured(voters):
                 if self.may_change:
-                    self._append(Entry(self.term, voters=voters))
+                    self._reconfigure(voters)
             case Compacted(state):
                 term, index = self.journal.position(self.committed)
                 self.journal.compact(Snapshot(index, term, self.journal.voters(index), state))
@@ -161,7 +180,8 @@ class Raft:
         return effects
 
     def _receive(self, sender: Member, message: RaftMessage) -> None:
-        if isinstance(message, AskVote) and (self.leads or self._now - self._heard_at < PATIENCE):
+        unasked = isinstance(message, AskVote) and not message.invited
+        if unasked and (self.leads or self._now - self._heard_at < PATIENCE):
             return  # a voter that is cut off, or was removed, does not depose a leader that works
         if message.term > self.term:
             self._follow(message.term)
@@ -184,6 +204,9 @@ class Raft:
             case Appended(_, matches, index):
                 if self.leads and sender in self._followers:
                     self._answered(sender, matches, min(index, self.journal.last))
+            case TakeOver():
+                if self.role is Role.FOLLOWER and self.is_voter:
+                    self._stand(invited=True)
 
     # --- elections ----------------------------------------------------------------------------
 
@@ -196,7 +219,7 @@ class Raft:
                 self._follow(self.term)
             for each in self._followers:
                 self._replicate(each, beat=True)
-        elif self.me in self.journal.voters():
+        elif self.is_voter:
             # Without a source of chance: each voter waits differently long in each term.
             turn = zlib.crc32(f"{self.term} {self.me.incarnation} {self.me.name}".encode()) % 251
             if self._now - self._waits_since >= self._patience * (1 + 0.75 * turn / 251):
@@ -209,14 +232,15 @@ class Raft:
             self._waits_since = self._now
         self.role, self._followers = Role.FOLLOWER, {}
 
-    def _stand(self) -> None:
+    def _stand(self, invited: bool = False) -> None:
         if self._heard_at < self._waits_since:  # the last election has brought no leader
             self._patience = min(2 * self._patience, MOST_PATIENCE)
         self.role, self.term, self._voted = Role.CANDIDATE, self.term + 1, self.me
         self._votes, self._waits_since = set(), self._now
+        last = self.journal.position(self.journal.last)
         for each in self.journal.voters():
             if each != self.me:
-                self._send(each, AskVote(self.term, self.journal.position(self.journal.last)))
+                self._send(each, AskVote(self.term, last, invited))
         self._count(self.me)
 
     def _vote(self, candidate: Member, last: tuple[int, int]) -> None:
@@ -229,6 +253,7 @@ class Raft:
         self._votes.add(voter)
         if self._is_majority(self._votes):
             self.role = Role.LEADER
+            self._lead(self.journal.voters())
             self._append(Entry(self.term))
 
     def _is_majority(self, members: set[Member]) -> bool:
@@ -237,15 +262,25 @@ class Raft:
 
     # --- the leader ---------------------------------------------------------------------------
 
-    def _append(self, entry: Entry) -> None:
-        before = self.journal.last
-        self.journal.append(entry)
+    def _lead(self, members: Voters) -> None:
         self._followers = {
-            each: self._followers.get(each) or Follower(before, self._now)
-            for each in self.journal.voters()
+            each: self._followers.get(each) or Follower(self.journal.last, self._now)
+            for each in members
             if each != self.me
         }
-        for each in self._followers:
+
+    def _reconfigure(self, voters: Voters) -> None:
+        before, journal = self.journal.voters(), self.journal
+        self._lead((*before, *voters))
+        new = (self._followers[each] for each in voters if each not in before)
+        enough = max(journal.snapshot.index, journal.last - AHEAD)
+        if voters != before and all(each.has >= enough for each in new):
+            self._lead(voters)
+            self._append(Entry(self.term, voters=voters))
+
+    def _append(self, entry: Entry, urgent: bool = True) -> None:
+        self.journal.append(entry)
+        for each in self._followers if urgent else ():
             self._replicate(each, beat=not entry.command)
         self._advance()
 
@@ -256,7 +291,8 @@ class Raft:
         if follower.sent < journal.snapshot.index:
             if self._now >= follower.installs_until:
                 seconds, rate = RESEND
-                follower.installs_until = self._now + seconds + len(journal.snapshot.state) / rate
+                nbytes = len(journal.snapshot.state) + self.beside_snapshot
+                follower.installs_until = self._now + seconds + nbytes / rate
                 follower.sent = journal.snapshot.index
                 self._send(to, Install(self.term, journal.snapshot))
             elif beat:
@@ -277,18 +313,26 @@ class Raft:
         if matches:
             follower.has = max(follower.has, index)
             follower.sent = max(follower.sent, index)
-            self._advance()
             self._replicate(sender)
+            self._advance()
         else:  # sent again with the next entry or heartbeat: many refusals may be on their way
             follower.sent = max(follower.has, min(follower.sent, index))
 
     def _advance(self) -> None:
         """Commit what a majority has. An entry of an earlier term may still be replaced even then,
         and is committed only with one of this term (section 5.4.2)."""
-        has = sorted([self.journal.last, *(each.has for each in self._followers.values())])
+        last, followers = self.journal.last, self._followers
+        has = sorted(
+            last if each == self.me else followers[each].has for each in self.journal.voters()
+        )
         index = has[(len(has) - 1) // 2]
         if self.journal.term(index) == self.term:
             self._commit(index)
+        if not self.is_voter:
+            successor = max(followers, key=lambda each: followers[each].has)
+            self._replicate(successor)
+            self._send(successor, TakeOver(self.term))
+            self._follow(self.term)
 
     # --- followers ----------------------------------------------------------------------------
 

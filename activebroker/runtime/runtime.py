@@ -78,6 +78,7 @@ from activebroker.node.inputs import (
 )
 from activebroker.node.node import Node
 from activebroker.node.registrar.node import ReplicatedNode
+from activebroker.node.store import Store
 from activebroker.protocol.messages import CallBody, FailuresReported
 from activebroker.protocol.portions import Help
 from activebroker.protocol.requests import ClaimName, Unsubscribe
@@ -88,6 +89,7 @@ from activebroker.runtime.pool import POOL
 from activebroker.runtime.publishing import PublishBuffer
 from activebroker.runtime.queue import EventQueue
 from activebroker.runtime.replies import Replies
+from activebroker.runtime.spilling import Spilling
 from activebroker.runtime.spreading import Crew
 from activebroker.runtime.subscriptions import Subscriptions
 from activebroker.runtime.supplies import Supplies
@@ -152,8 +154,9 @@ class Runtime:
         self.dismissed = False  # whether its process is to leave the fabric, and to end
         before = None if succession is None else succession.before
         era = time.time_ns() // 1000  # nobody makes parts of a fabric faster than that grows
+        self._blocks = Spilling()  # of its copy of the directory
         self._node = (
-            ReplicatedNode(member, contact, self.registry, budget, before, era)
+            ReplicatedNode(member, contact, self.registry, budget, before, era, Store(self._blocks))
             if directory == REGISTRAR
             else Node(member, directory or member.name, self.registry, budget, before, era)
         )
@@ -197,6 +200,11 @@ class Runtime:
     def orphaned(self) -> str:
         """Why this node is in no fabric any more; empty while it is."""
         return self._node.orphaned
+
+    @property
+    def replicated(self) -> ReplicatedNode | None:
+        """The node, to be looked at, if its fabric has a registrar."""
+        return self._node if isinstance(self._node, ReplicatedNode) else None
 
     @property
     def entrances(self) -> str:
@@ -372,7 +380,12 @@ class Runtime:
 
     def _run(self) -> None:
         """Run the loop, then the parts of the end, each even if an earlier one fails."""
-        closing = (self._workers.close, self._helping.close, self.transport.close)
+        closing = (
+            self._workers.close,
+            self._helping.close,
+            self._blocks.close,
+            self.transport.close,
+        )
         for part in (self._loop, self._end_users, *closing, self._succeed):
             try:
                 part()

@@ -83,9 +83,8 @@ class World(Surroundings):
             address = None if name in tuple(undialable) else name
             zone = "z" * (number % options.zones)
             is_broker = name in (HUB, *brokers)
-            member = Member(
-                name, address, is_broker, 1, zone, options.routing, is_broker and options.replicated
-            )
+            replica = "any" if is_broker and options.replicated else ""
+            member = Member(name, address, is_broker, 1, zone, options.routing, replica)
             again = options.rejoining and not member.is_broker
             self.hosts[name] = Host(self, member, NOTHING if again else None)
         self.inspect: Callable[[Host], Iterable[str]] | None = None

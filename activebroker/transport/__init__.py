@@ -6,6 +6,7 @@ from activebroker.transport.local import LocalHub, LocalTransport
 from activebroker.transport.zeromq import (
     Claim,
     Hello,
+    Invitation,
     Told,
     ZeroMQTransport,
     generate_key,
@@ -18,6 +19,7 @@ __all__ = [
     "Claim",
     "Complaints",
     "Hello",
+    "Invitation",
     "LocalHub",
     "LocalTransport",
     "Outgoing",

@@ -57,15 +57,22 @@ class Hello(msgspec.Struct, frozen=True):
     directory: str  # the name of the node that keeps the directory
     directory_address: str
     refusal: tuple[str, str] | None = None  # why the name that was claimed is not to be had
+    fabric: int = 0  # tells fabrics with a registrar apart
 
 
-class Claim(msgspec.Struct, frozen=True, array_like=True):
+class Claim(msgspec.Struct, frozen=True, array_like=True, tag=True):
     """The name that one who has only an address will bear; `replace`: whoever bears it; `again`:
     it has borne it before."""
 
     name: str
     replace: bool = False
     again: bool = False
+
+
+class Invitation(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """To a broker that has founded a fabric: the one that was at its address goes on."""
+
+    entrances: str  # addresses, with commas between them
 
 
 Told = Callable[["tuple[str, str] | None"], None]
@@ -81,6 +88,7 @@ class ZeroMQTransport:
         self.address: str | None = None
         self.hello = hello
         self.claimed: Callable[[Claim, Told], None] = lambda claim, told: told(None)
+        self.invitation: Invitation | None = None  # the last that has come
         self._name = name.encode()
         self._key = key
         self._secret, self._public = _key_pair(key)
@@ -294,7 +302,12 @@ class ZeroMQTransport:
             told(None)
             return
         with suppress(*UNDECODABLE):  # who sends anything else gets no answer
-            self.claimed(msgspec.msgpack.decode(claims[0], type=Claim), told)
+            match msgspec.msgpack.decode(claims[0], type=Claim | Invitation):
+                case Claim() as claim:
+                    self.claimed(claim, told)
+                case invitation:
+                    self.invitation = invitation
+                    told(None)
 
 
 def generate_key() -> str:
@@ -317,8 +330,10 @@ def host_of(address: str) -> str:
     raise Unreachable(f"{address!r} is not an address. Expected tcp://host:port.{hint}")
 
 
-def probe(address: str, key: str, patience: float, claim: Claim | None = None) -> Hello:
-    """Ask the node at `address` who it is, and for the name that one will bear.
+def probe(
+    address: str, key: str, patience: float, claim: Claim | Invitation | None = None
+) -> Hello:
+    """Ask the node at `address` who it is; and for the name that one will bear, or invite it.
 
     Raises Unreachable where nothing answers within `patience` seconds, AccessDenied where the
     key is not the fabric's.

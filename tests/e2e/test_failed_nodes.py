@@ -28,11 +28,12 @@ main()
 """
 ACTOR = """
 import logging, threading, types
-from activebroker.fabric import serve
+from activebroker.fabric.keeping import Keeper
 from ray_deploy.host import BrokerActor
 actor = BrokerActor.__new__(BrokerActor)  # without Ray, which would only run this method
 actor._stopped = threading.Event()
-actor._keep(serve("hub", "tcp://127.0.0.1:*", "0" * 40))
+actor._keeper = Keeper("hub", "tcp://127.0.0.1:*", "0" * 40)
+actor._keep()
 """
 
 

@@ -1,10 +1,10 @@
 """Kills and freezes of every party of a derivation, in each of its phases, on three Ray nodes.
 
-A filter moves from atlanta to dallas while two suppliers publish; the directory is at hub, on a
+A filter moves from atlanta to dallas while two suppliers publish; the first broker is hub, on a
 third node. The filter is held in the phase, the phase is seen in the fabric's status, then the
 party is killed (SIGKILL) or frozen (SIGSTOP, and SIGCONT later) and the filter let go. Each
 survivor must then keep the contract, and so must all that goes on afterwards. The party
-"registrar" is the broker that leads a replicated directory, whichever that is.
+"registrar" is the broker that leads the directory, whichever that is.
 
 Each test run plays three cells. The whole table, ten rounds a cell, is played by
 `pytest tests/e2e/test_field.py -n 0 -s --rounds 10`.
@@ -25,7 +25,7 @@ from typing import Any
 
 import field_for_tests as f
 import pytest
-from brokers_for_tests import OnRay, leader
+from brokers_for_tests import leader
 from rich.console import Console
 from rich.table import Table
 
@@ -34,7 +34,7 @@ from ray_deploy import Placement, RayFabric
 
 pytestmark = [pytest.mark.ray, pytest.mark.usefixtures("nothing_left")]
 
-PARTIES = ("supplier", "consumer", "origin", "destination", "directory", "registrar")
+PARTIES = ("supplier", "consumer", "origin", "destination", "first broker", "registrar")
 PHASES = ("preparing", "awaiting end markers", "capturing", "restoring", "completed")
 FAULTS = {"kill": ("kill",), "freeze": ("short freeze", "long freeze")}  # in turns
 ALWAYS = (
@@ -50,8 +50,7 @@ OVERDUE = 3.0  # seconds that a move gives a phase
 class Field:
     """A fabric of three brokers, each on a node of its own, and one move in it after the other."""
 
-    def __init__(self, folder: Path, replicated: bool = False) -> None:
-        self.replicated = replicated
+    def __init__(self, folder: Path) -> None:
         self.folder = folder
         folder.mkdir(exist_ok=True)
         self.fabric = RayFabric(
@@ -59,8 +58,7 @@ class Field:
                 "hub": Placement(resources={"head": 0.01}),
                 "atlanta": Placement(resources={"east": 0.01}),
                 "dallas": Placement(resources={"west": 0.01}),
-            },
-            replicated=replicated,
+            }
         )
         self._numbers = itertools.count(1)
 
@@ -102,6 +100,7 @@ class Round:
         self.name = folder.name
         self.held: int | None = None
         self.brokers = {name: field.broker(name) for name in ("hub", "atlanta", "dallas")}
+        leader(self.fabric)  # the copies that the last round has cost are there again
         self.readings = self.fabric.channel(self.name, f.Reading)
         self.counted = self.readings.derive(
             (f.Count, self.gates), at="atlanta", name=f"counted {self.name}"
@@ -123,16 +122,13 @@ class Round:
             "consumer": self.consumers[0].pid,
             "origin": self.brokers["atlanta"],
             "destination": self.brokers["dallas"],
-            "directory": self.brokers["hub"],
+            "first broker": self.brokers["hub"],
         }
         if party == "registrar":
             victims[party] = self.brokers[leader(self.fabric)]
         with self.held_in(phase) as outcome:
             self.strike(victims[party], fault)
         ended = outcome()
-        if party == "directory" and fault != "short freeze":
-            self.check_end()
-            return "the fabric ended"
         self.check(party if fault != "short freeze" else None)
         return ended
 
@@ -214,8 +210,6 @@ class Round:
             self.go_on()
             if fault == "short freeze":
                 time.sleep(SHORT)
-            elif pid == self.brokers["hub"] and not self.field.replicated:
-                self.until_ended()
             else:
                 before = set(self.field.members())
                 f.until(lambda: before - set(self.field.members()), "it is found lost")
@@ -262,30 +256,11 @@ class Round:
             assert (last.error, last.broken) == (None, [])
             assert {name: last.counts[name] for name in published} == published
 
-    def until_ended(self) -> list[f.Seen]:
-        """What consumers have seen when their subscriptions have ended."""
-        return [
-            f.until(
-                lambda consumer=consumer: (seen := consumer.ask("what")).ended and seen,
-                "a subscription has ended",
-            )
-            for consumer in self.consumers
-        ]
-
-    def check_end(self) -> None:
-        """Without the directory the fabric ends: everybody is told, and nothing was broken."""
-        for seen in self.until_ended():
-            assert not seen.broken, seen.broken
-            assert (seen.error or "").startswith("Unreachable: "), seen.error
-        for supplier in self.suppliers.values():
-            _, error = supplier.ask("stop")
-            assert error is None or error.startswith(("Closed: ", "Unreachable: ")), error
-
 
 @pytest.mark.timeout(300)
 def test_survivors_keep_the_contract(ray_cluster: Any, tmp_path: Path) -> None:
     """Also after a test that fails amid a move. That nothing is left, the fixture sees."""
-    with contextlib.closing(Field(tmp_path)) as field, OnRay(field.fabric).lost_after(5.0):
+    with contextlib.closing(Field(tmp_path)) as field:
         for party, phase, fault in ALWAYS:
             field.play(party, phase, fault)
         folder = tmp_path / "gates"
@@ -317,9 +292,7 @@ def test_the_whole_table(
                 for number, how in zip(range(rounds), itertools.cycle(FAULTS[fault]), strict=False):
                     try:
                         if field is None:
-                            field = Field(
-                                tmp_path / f"{party} {phase} {how} {number}", party == "registrar"
-                            )
+                            field = Field(tmp_path / f"{party} {phase} {how} {number}")
                             stack.callback(field.close)
                         outcome = field.play(party, phase, how)
                     except (AssertionError, ActiveBrokerError) as failure:
@@ -328,7 +301,7 @@ def test_the_whole_table(
                         print(broken[-1], flush=True)
                     outcomes[party, phase, fault][outcome] += 1
                     print(f"{party}, {phase}, {how}: {outcome}", flush=True)
-                    if outcome in ("VIOLATED", "the fabric ended"):
+                    if outcome == "VIOLATED":
                         stack.close()
                         field = None
 

@@ -1,4 +1,4 @@
-"""What everybody is told, and how soon all is closed, when a fabric's first broker has died."""
+"""What everybody is told, and how soon all is closed, when a fabric's only broker has died."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def hub(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Hub]:
         request.getfixturevalue("ray_cluster")
         fabric = RayFabric(["hub"])
         call = fabric._ray._actors["hub"].__ray_call__.remote(lambda actor: os.getpid())
-        gone = r"cannot join its fabric again: The process of its first broker, 'hub', is gone"
+        gone = r"cannot join its fabric again: The directory is lost with its brokers, 'hub',"
         yield Hub(fabric, fabric.key, ray.get(call, timeout=PATIENCE), gone)
         _close(fabric)
         return

@@ -15,7 +15,6 @@ from field_for_tests import Party, freeze, thaw
 from processes_for_tests import Programs
 
 import activebroker as ab
-from activebroker.cli.broker import join_anew
 from activebroker.core.errors import NameTaken
 from activebroker.fabric import serve
 from activebroker.node.links import peers
@@ -156,6 +155,6 @@ def test_one_that_comes_back_does_not_oust_a_successor_that_stands_still_for_a_m
         freeze(successor.pid)
         threading.Timer(1.0, thaw, [successor.pid]).start()
         with pytest.raises(NameTaken, match="'dallas' is in the fabric already, and answers"):
-            join_anew("dallas", "tcp://127.0.0.1:*", KEY, hub)
+            serve("dallas", "tcp://127.0.0.1:*", KEY, join_address=hub, again=True)
     finally:
         successor.end()

@@ -52,12 +52,11 @@ def test_a_broker_that_dies_is_started_again_and_its_filters_go_on(fabric: RayFa
 @pytest.mark.slow
 def test_a_broker_that_was_taken_for_lost_joins_anew(fabric: RayFabric) -> None:
     pid, before = OnRay(fabric).pid("dallas"), address(fabric, "dallas")
-    with OnRay(fabric).lost_after(5.0):
-        os.kill(pid, signal.SIGSTOP)
-        try:
-            until(lambda: "dallas" not in members(fabric), "dallas is lost")
-        finally:
-            os.kill(pid, signal.SIGCONT)
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        until(lambda: "dallas" not in members(fabric), "dallas is lost")
+    finally:
+        os.kill(pid, signal.SIGCONT)
     OnRay(fabric).pid("dallas")  # it is back
     assert address(fabric, "dallas") != before
     later = fabric.channel("later", Trade)
@@ -100,8 +99,6 @@ def test_a_broker_that_cannot_be_started_or_stopped_is_named(fabric: RayFabric) 
         fabric.start_broker("new", Placement(near="LSE"))
     with pytest.raises(NameTaken, match="a broker 'dallas' already"):
         fabric.start_broker("dallas")
-    with pytest.raises(UnknownPlace, match=r"'atlanta' to stop\. It keeps the directory"):
-        fabric.stop_broker("atlanta")
     with pytest.raises(UnknownPlace, match=r"no broker 'dalas' to stop\. Did you mean 'dallas'"):
         fabric.stop_broker("dalas")
     with pytest.raises(UnknownPlace, match="before the fabric runs"):

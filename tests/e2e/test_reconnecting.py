@@ -17,12 +17,13 @@ import pytest
 from processes_for_tests import Programs
 
 import activebroker as ab
-from activebroker.cli.broker import join_anew
 from activebroker.core.errors import DeadlineExceeded, Unreachable
 from activebroker.fabric import hosting
 from activebroker.fabric.closing import within
 from activebroker.fabric.hosting import serve
+from activebroker.fabric.keeping import patiently
 from activebroker.node.links import peers
+from activebroker.runtime import Runtime
 
 KEY = ab.generate_key()
 PATIENCE = 60.0
@@ -322,6 +323,10 @@ def test_one_that_is_gone_for_good_is_waited_for_no_longer_than_said(
             sink.close()
 
 
+def join_anew(name: str, at: str) -> Runtime:
+    return patiently(lambda: serve(name, "tcp://127.0.0.1:*", KEY, join_address=at, again=True))
+
+
 def test_a_broker_comes_back_though_the_fabric_is_not_there_at_once(
     broker: Broker, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -329,8 +334,8 @@ def test_a_broker_comes_back_though_the_fabric_is_not_there_at_once(
     caplog.set_level(logging.INFO, "activebroker")
     broker.die()
     with ThreadPoolExecutor(1) as pool:
-        back = pool.submit(join_anew, "dallas", "tcp://127.0.0.1:*", KEY, broker.address)
-        eventually(lambda: "not back in the fabric yet: Nothing answered" in caplog.text)
+        back = pool.submit(join_anew, "dallas", broker.address)
+        eventually(lambda: "not in the fabric yet: Nothing answered" in caplog.text)
         broker.start()
         back.result(PATIENCE).stop()
 
@@ -386,7 +391,7 @@ def test_a_filter_waits_for_its_broker_which_is_back_later(broker: Broker) -> No
             dallas.stop()
             broker.start()
             eventually(lambda: broker.runtime.member("sink"))
-            dallas = join_anew("dallas", "tcp://127.0.0.1:*", KEY, broker.address)
+            dallas = join_anew("dallas", broker.address)
             with numbers.supplier("S") as supplier:
                 supplier.publish_batch([1, 2])
                 assert next(iter(events)).content == 2

@@ -9,6 +9,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import closing
+from pathlib import Path
 from statistics import median
 from typing import Any
 
@@ -16,10 +17,11 @@ import pytest
 from brokers_for_tests import Brokers, OnRay, Plain, leader, until
 
 import activebroker as ab
-from activebroker.core.errors import NameTaken, UnknownPlace, Unreachable
-from activebroker.fabric import serve
+from activebroker.core.errors import DeadlineExceeded, NameTaken, UnknownPlace, Unreachable
+from activebroker.fabric import hosting, serve
 
 NAMES = "atlanta", "dallas", "houston"
+ENDS = {"kill": signal.SIGKILL, "stop": signal.SIGTERM}
 
 
 class Count(ab.FIFOFilter):
@@ -37,13 +39,13 @@ class Count(ab.FIFOFilter):
 def three(request: pytest.FixtureRequest, tmp_path: Any) -> Iterator[Brokers]:
     """Each is started again when it dies."""
     if request.param == "plain":
-        with closing(Plain(tmp_path, *NAMES, replicated=True)) as plain:
+        with closing(Plain(tmp_path, *NAMES, keeps_first=True)) as plain:
             yield plain
         return
     from ray_deploy import RayFabric
 
     request.getfixturevalue("ray_cluster")
-    with RayFabric(NAMES, replicated=True) as fabric:
+    with RayFabric(NAMES) as fabric:
         yield OnRay(fabric)
 
 
@@ -62,7 +64,7 @@ def strike(brokers: Brokers, how: str, fabric: ab.Fabric, channel: ab.Channel) -
             assert victim in str(error)  # the filter was there
 
     (moving := threading.Thread(target=move)).start()
-    os.kill(pid, signal.SIGKILL if how == "kill" else signal.SIGSTOP)
+    os.kill(pid, ENDS.get(how, signal.SIGSTOP))
     began = time.monotonic()
     try:
         with pytest.raises(ab.errors.UnknownChannel):
@@ -71,10 +73,10 @@ def strike(brokers: Brokers, how: str, fabric: ab.Fabric, channel: ab.Channel) -
         if how == "long freeze":
             until(lambda: victim not in fabric.status()["registrars"], "it is taken for lost")
     finally:
-        if how != "kill":
+        if how not in ENDS:
             os.kill(pid, signal.SIGCONT)
     moving.join()
-    if how == "kill":
+    if how in ENDS:
         until(lambda: brokers.pid(victim) != pid, "it is back")
     return away
 
@@ -116,7 +118,64 @@ def test_the_first_broker_dies_and_then_its_successor(three: Brokers) -> None:
     outlive(three, ["kill", "kill"])
     if isinstance(three, OnRay):  # nothing starts this one again
         three.fabric.stop_broker(leader(three.fabric))
-        assert len(three.fabric.status()["registrars"]) == 2
+        until(lambda: len(three.fabric.status()["registrars"]) == 1, "one has the only copy")
+
+
+@pytest.mark.slow
+def test_one_leader_after_the_other_is_stopped_and_started(tmp_path: Path) -> None:
+    with closing(Plain(tmp_path, *NAMES, keeps_first=True)) as plain:
+        outlive(plain, ["stop"] * 3)
+    assert "without an answer" not in "".join(each.read_text() for each in tmp_path.glob("*.log"))
+
+
+def brokers_at(address: str, key: str) -> set[str]:
+    try:
+        with ab.connect(address, key, reconnect=False) as fabric:
+            return {each["name"] for each in fabric.status()["members"]} & {*NAMES}
+    except (Unreachable, DeadlineExceeded):  # the broker there goes from one fabric to another
+        return set()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ENDS)
+def test_the_first_broker_is_started_as_before_and_finds_its_fabric(
+    tmp_path: Path, how: str
+) -> None:
+    with (
+        closing(Plain(tmp_path, *NAMES)) as plain,
+        ab.connect(plain.address, plain.key, reconnect=False) as fabric,
+    ):
+        numbers = fabric.channel("numbers", object)
+        supplier = numbers.supplier("S")
+        with numbers.derive(Count, at=leader(fabric)).subscribe(timeout=60) as events:
+            supplier.publish(0)
+            assert next(iter(events)).content == (0, 0)
+            os.kill(plain.pid("atlanta"), ENDS[how])
+            plain.start_first_again()
+            until(lambda: brokers_at(plain.address, plain.key) == {*NAMES}, "it is with the others")
+            supplier.publish(1)
+            assert next(iter(events)).content == (1, 1)
+
+
+@pytest.mark.slow
+def test_two_copies_are_lost_at_once_and_a_new_fabric_takes_everybody(three: Brokers) -> None:
+    with (
+        ab.connect(three.address, three.key) as consuming,
+        ab.connect(three.address, three.key) as supplying,
+    ):
+        supplier = supplying.channel("numbers", object).supplier("S")
+        with consuming.channel("numbers").subscribe(timeout=60) as events:
+            supplier.publish(0)
+            first = leader(consuming)
+            victims = [three.pid(each) for each in (first, min({*NAMES} - {first}))]
+            for how in (signal.SIGSTOP, signal.SIGKILL):
+                for pid in victims:
+                    os.kill(pid, how)
+            supplier.publish(1)
+            until(lambda: brokers_at(three.address, three.key) == {*NAMES}, "all three are back")
+            leader(consuming)
+            supplier.publish(2)
+            assert [each.content for each in itertools.islice(events, 3)] == [0, 1, 2]
 
 
 def tickets(consistency: Any) -> type[ab.FIFOFilter]:
@@ -173,25 +232,25 @@ def test_the_leader_is_struck(three: Brokers, how: str, request: pytest.FixtureR
     print(f"\n{how}: answers again after {median(away):.2f} s, at worst {max(away):.2f}")
 
 
-def test_a_broker_is_stopped_only_if_two_others_have_copies() -> None:
+def test_who_has_copies(monkeypatch: pytest.MonkeyPatch) -> None:
     key, listen = ab.generate_key(), "tcp://127.0.0.1:*"
-    first = serve("atlanta", listen, key, replicated=True)
+    first = serve("atlanta", listen, key)
     address = str(first.transport.address)
     brokers = [first]
     try:
         with ab.connect(f"tcp://127.0.0.1:9,{address}", key) as fabric:
             assert fabric.status()["registrars"] == ["atlanta"]
+            brokers.append(serve("passing", listen, key, join_address=address, replicated=False))
+            with monkeypatch.context() as patch:
+                patch.setattr(hosting, "__version__", "0.0.1")
+                brokers.append(serve("older", listen, key, join_address=address))
             with pytest.raises(UnknownPlace, match="It has the directory"):
                 fabric.stop_broker("atlanta")
-            brokers.append(serve("passing", listen, key, join_address=address))
-            brokers += [
-                serve(name, listen, key, join_address=address, replicated=True)
-                for name in NAMES[1:]
-            ]
+            brokers += [serve(name, listen, key, join_address=address) for name in NAMES[1:]]
             leader(fabric)
             assert fabric.status()["registrars"] == [*NAMES]
             assert "registrar" not in fabric.status()["nodes"]
-            assert len(str(fabric.address).split(",")) == 4
+            assert len(str(fabric.address).split(",")) == 5
             with pytest.raises(NameTaken, match="'registrar'"):
                 ab.connect(address, key, name="registrar")
     finally:

@@ -84,7 +84,8 @@ class Calls:
 
     def expired(self, call_id: int) -> None:
         if (call := self.pending.pop(call_id, None)) is not None:
-            message = f"{call.to!r} did not answer {call.what} within {call.patience:g} s."
+            who = self._context.quoted(call.to)
+            message = f"{who} did not answer {call.what} within {call.patience:g} s."
             call.on_answer(None, errors.DeadlineExceeded(message))
 
     def lost(self, peer: str) -> None:
@@ -92,5 +93,5 @@ class Calls:
         for call_id, call in list(self.pending.items()):
             if call.to == peer:
                 del self.pending[call_id]
-                message = f"{peer!r} went away before it answered {call.what}."
+                message = f"{self._context.quoted(peer)} went away before it answered {call.what}."
                 call.on_answer(None, errors.Unreachable(message))

@@ -59,8 +59,8 @@ class FailureDetector:
             f"The fabric took this process, {context.here!r}, for lost: it did not answer, or "
             "another process has taken its name. Connect again."
             if self._expelled
-            else f"The fabric's directory at {context.directory!r} does not answer any more. "
-            "Connect again."
+            else f"The fabric's directory at {context.quoted(context.directory)} does not answer "
+            "any more. Connect again."
         )
 
     @property

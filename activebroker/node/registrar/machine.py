@@ -11,6 +11,7 @@ import logging
 import pickle
 import zlib
 from collections import deque
+from collections.abc import Iterator
 
 from activebroker.core.errors import ActiveBrokerError, ProtocolError
 from activebroker.directory.deaths import Budget
@@ -53,14 +54,17 @@ NEWS: dict[Kind, type[News]] = {
 
 class Registrar:
     """Its time is the sum of the seconds in its commands: it stands still without a leader, and
-    nobody is taken for lost because of that."""
+    nobody is taken for lost because of that.
+
+    It has the names of the blocks of large states. Their bytes are in its broker's store, and so
+    in no snapshot."""
 
     def __init__(self, founder: Member, budget: Budget, era: int) -> None:
         me = Member(REGISTRAR, None, False, founder.incarnation, routing=founder.routing)
         self.node = Node(me, REGISTRAR, TypeRegistry(), budget, era=era)
         assert self.node.directory is not None
         self.directory = self.node.directory
-        self.store = Store()
+        self.blocks: dict[str, int] = {}  # their sizes
         self.timers: dict[str, float] = {}  # when each runs out
         self.digest = 0, 0  # how many entries it has taken, and a checksum of what it has sent
         self._due: list[tuple[float, str]] = []  # a heap, with timers that were cancelled
@@ -68,20 +72,22 @@ class Registrar:
         self.voters: Voters = ()
         self._elect((founder,))
 
-    def apply(self, entry: Entry) -> list[Output]:
+    def apply(self, entry: Entry, store: Store) -> list[Output]:
         """Raises ActiveBrokerError if this copy is not like the leader's any more."""
         outputs: list[Output] = []
-        if entry.voters is not None:
-            self._elect(entry.voters)
-        elif entry.command:
-            outputs = self._carry_out(command_of(entry.command))
-        else:  # there is a new leader: all links tell how far they are, and so what was lost
-            for peer in self.node.peers.links:
-                self.node.peers.greet_soon(peer)
-            outputs = self._give(TimerFired("tick"))
+        for input in self._inputs(entry):
+            try:
+                outputs += self._give(input, store)
+            except ProtocolError as error:
+                log.warning("the registrar ignores a frame: %s", error)
         sent = [(each.peer, len(each.frames)) for each in outputs if isinstance(each, Transmit)]
         self.digest = self.digest[0] + 1, zlib.crc32(ascii(sent).encode(), self.digest[1])
         return outputs
+
+    @property
+    def index(self) -> int:
+        """Of the last entry that it has taken; the first is the snapshot that founds it."""
+        return self.digest[0] + 1
 
     def sees_off(self, peer: str) -> bool:
         """Whether a process has left, and may still wait for the answer."""
@@ -108,29 +114,35 @@ class Registrar:
     def _elect(self, voters: Voters) -> None:
         self.voters = self.directory.context.registrars = voters
 
-    def _carry_out(self, command: Command) -> list[Output]:
+    def _inputs(self, entry: Entry) -> Iterator[Input]:
+        if entry.command:
+            yield from self._happened(command_of(entry.command))
+            return
+        # The leader is new, or the voters are. All members hear that, and their links see what
+        # was lost.
+        self._elect(entry.voters or self.voters)
+        for peer in self.node.peers.links:
+            self.node.peers.greet_soon(peer)
+        yield TimerFired("tick")
+
+    def _happened(self, command: Command) -> Iterator[Input]:
         if command.digest[0] == self.digest[0] and command.digest != self.digest:
             raise ActiveBrokerError(
                 "This broker's copy of the directory is not like the leader's any more. Do all "
                 "brokers run the same releases of activebroker and Python?"
             )
         self._now += command.seconds
-        outputs: list[Output] = []
         if command.kind in NEWS:
-            outputs += self._give(NEWS[command.kind](command.peer))
+            yield NEWS[command.kind](command.peer)
         for head, *buffers in filter(None, command.frames):
-            try:
-                outputs += self._give(FrameArrived(head, buffers, command.peer))
-            except ProtocolError as error:
-                log.warning("the registrar ignores a frame: %s", error)
+            yield FrameArrived(head, buffers, command.peer)
         while self._due and self._due[0][0] <= self._now:
             at, key = heapq.heappop(self._due)
             if self.timers.get(key) == at:
                 del self.timers[key]
-                outputs += self._give(TimerFired(key))
-        return outputs
+                yield TimerFired(key)
 
-    def _give(self, input: Input) -> list[Output]:
+    def _give(self, input: Input, store: Store) -> list[Output]:
         outputs: list[Output] = []
         inputs = deque([input])
         while inputs:
@@ -143,6 +155,12 @@ class Registrar:
                         heapq.heappush(self._due, (self._now + after, key))
                     case CancelTimer(key):
                         self.timers.pop(key, None)
-                    case StoreBlock() | ReadBlock() | DropBlocks():
-                        inputs += self.store.carry_out(effect)
+                    case StoreBlock(name, data):
+                        self.blocks[name] = len(data)
+                        inputs += store.carry_out(effect)
+                    case ReadBlock():
+                        inputs += store.carry_out(effect)
+                    case DropBlocks(names):  # the last snapshot may need their bytes
+                        for name in names:
+                            del self.blocks[name]
         return outputs

@@ -20,9 +20,11 @@ Kind = Literal["tick", "frames", "heard", "hung up", "ended", "absent"]
 
 
 class ToRegistrar(Message, frozen=True):
-    """A process to the leader: frames of its link to the registrar."""
+    """A process to the leader: frames of its link to the registrar. Heartbeats and
+    acknowledgements are not `urgent`."""
 
     frames: tuple[Parts, ...]
+    urgent: bool = True
 
 
 class FromRegistrar(Message, frozen=True):
@@ -31,7 +33,12 @@ class FromRegistrar(Message, frozen=True):
 
     term: Count
     leader: Member
+    voters: tuple[str, ...] = ()  # their names, when the log had come to this index
+    index: Count = 0
     frames: tuple[Parts, ...] = ()
+
+
+Content = ToRegistrar | FromRegistrar | RaftMessage
 
 
 class Letter(msgspec.Struct, frozen=True, array_like=True):
@@ -40,7 +47,9 @@ class Letter(msgspec.Struct, frozen=True, array_like=True):
     version: int
     sender: Member
     to: int  # the receiver's incarnation; 0: any
-    body: ToRegistrar | FromRegistrar | RaftMessage
+    fabric: int  # the incarnation of the broker that has founded the sender's; 0: it is joining
+    body: Content
+    blocks: tuple[str, ...] = ()  # the names of the buffers that come with a snapshot
 
 
 class Command(msgspec.Struct, frozen=True, array_like=True):
@@ -56,8 +65,10 @@ class Command(msgspec.Struct, frozen=True, array_like=True):
 _letters, _commands = msgspec.msgpack.Decoder(Letter), msgspec.msgpack.Decoder(Command)
 
 
-def seal(sender: Member, to: int, body: ToRegistrar | FromRegistrar | RaftMessage) -> bytes:
-    return MARK + msgspec.msgpack.encode(Letter(PROTOCOL_VERSION, sender, to, body))
+def seal(
+    sender: Member, to: int, fabric: int, body: Content, blocks: tuple[str, ...] = ()
+) -> bytes:
+    return MARK + msgspec.msgpack.encode(Letter(PROTOCOL_VERSION, sender, to, fabric, body, blocks))
 
 
 def unseal(head: bytes | memoryview, source: str) -> Letter:

@@ -7,22 +7,23 @@ link to the broker that leads now, and runs a broker's own replica.
 from __future__ import annotations
 
 import logging
+import math
 from collections import deque
-from collections.abc import Iterable, Sequence
-from itertools import islice
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from activebroker.core.errors import ProtocolError
 from activebroker.directory.deaths import Budget
 from activebroker.events import TypeRegistry
 from activebroker.node.effects import Effect, ForgetPeer, Knock, Legacy, SetTimer, Transmit
-from activebroker.node.inputs import FrameArrived, Input, PeerHeard, TimerFired
+from activebroker.node.inputs import FrameArrived, Input, PeerHeard, RequestMade, TimerFired
 from activebroker.node.links.link import HEARTBEAT_EVERY
 from activebroker.node.links.peers import LOST_AFTER
 from activebroker.node.node import Node
 from activebroker.node.registrar.machine import NEWS, News, Output, Registrar
 from activebroker.node.registrar.messages import (
     MARK,
+    Content,
     FromRegistrar,
     Kind,
     Letter,
@@ -32,20 +33,24 @@ from activebroker.node.registrar.messages import (
     unseal,
 )
 from activebroker.node.registrar.replica import Replica
+from activebroker.node.store import Store
+from activebroker.protocol.requests import ClaimName
 from activebroker.protocol.specs import REGISTRAR, Member
-from activebroker.replication.messages import RaftMessage
+from activebroker.replication.messages import Install, RaftMessage
 from activebroker.replication.raft import BEAT, Received, Send
 
 log = logging.getLogger(__name__)
 QUIET = HEARTBEAT_EVERY + 2 * BEAT  # seconds without the leader before other brokers are asked
 ASKED = 5  # of them
 HOLDS_OUT = 600.0  # seconds that a voter waits for a majority; others give up after `LOST_AFTER`
+MOST_BLOCKS = 1.5e9  # bytes that go with a snapshot, in one frame
+WARNS_EVERY = 60.0  # seconds
 KINDS = {kind: name for name, kind in NEWS.items()}
 
 
 class ReplicatedNode(Node):
     """`contact` is any member, which says where the leader is. Without one, this node founds the
-    registrar, with `budget` and `era`; it has to join like any other."""
+    registrar, with `budget` and `era`; it has to join like any other. `store`: see `Replica`."""
 
     def __init__(
         self,
@@ -55,10 +60,14 @@ class ReplicatedNode(Node):
         budget: Budget = Budget(),  # noqa: B008 - a frozen value
         before: Legacy | None = None,
         era: int = 0,
+        store: Store | None = None,
     ) -> None:
         super().__init__(me, REGISTRAR, registry, before=before)
         self.peers.members[REGISTRAR] = Member(REGISTRAR, None, False, 0)
-        self.replica = Replica(me, Registrar(me, budget, era) if contact is None else None)
+        founds = Registrar(me, budget, era) if contact is None else None
+        self.replica = Replica(me, store or Store(), founds)
+        self.fabric = me.incarnation if founds else 0  # see `Letter`
+        self.inherits = False  # if it loses the fabric, it is the one to found the next
         self.known = FromRegistrar(0, contact or me)  # of the latest term that was heard of
         self._me = me
         self._inputs: deque[Input] = deque()  # for the node itself
@@ -69,18 +78,27 @@ class ReplicatedNode(Node):
         self._heard_at: float | None = None  # the registrar
         self._warned_at = 0.0
         self._beats = False
+        self._holds_out = True  # no voter seems to have been started anew
+
+    @property
+    def is_voter(self) -> bool:
+        """Whether the registrar may need this broker. A follower is not sent the entry that
+        removes it, and hears of that like any member."""
+        raft, known = self.replica.raft, self.known
+        removed = self.name not in known.voters and known.index >= raft.journal.changed
+        return not self.orphaned and (raft.leads or (raft.is_voter and not removed))
 
     def handle(self, input: Input, now: float) -> list[Effect]:
         self._now = now
         if self._heard_at is None:
             self._heard_at = now
             self._carry_out(self.replica.beat(now))  # a founder leads at once
-        if self._beats and self._silence < HOLDS_OUT:
+        if self._beats and self._holds_out and now - self._heard_at < HOLDS_OUT:
             # A voter that gave up would take its copy with it, and perhaps the majority.
             self.peers.heard(REGISTRAR, now)
         match input:
-            case FrameArrived(head, _, source) if head[:1] == MARK:
-                self._read(unseal(head, source))
+            case FrameArrived(head, buffers, source) if head[:1] == MARK:
+                self._read(unseal(head, source), buffers)
             case FrameArrived(_, _, source) if source == REGISTRAR:
                 raise ProtocolError(f"A process has connected under the name {REGISTRAR!r}.")
             case TimerFired("beat"):
@@ -93,7 +111,7 @@ class ReplicatedNode(Node):
                 self._take(super().handle(self._inputs.popleft(), now))
             except ProtocolError as error:
                 log.error("node %r ignores a frame of the registrar: %s", self.name, error)
-        if not self._beats and self.replica.registrar is not None and not self.orphaned:
+        if not self._beats and self.replica.registrar is not None and self.is_voter:
             self._beats = True
             self._effects.append(SetTimer("beat", BEAT))
         effects, self._effects = self._effects, []
@@ -113,52 +131,82 @@ class ReplicatedNode(Node):
             elif not isinstance(effect, Transmit) or effect.peer != REGISTRAR:
                 self._effects.append(effect)
             elif self.replica.raft.leads:
-                self._propose("frames", self.name, _parts(effect.frames))
+                self._propose("frames", self.name, _parts(effect.frames), self._waits)
             else:
                 for each in self._asked():
-                    self._post(each, ToRegistrar(_parts(effect.frames)))
+                    self._post(each, ToRegistrar(_parts(effect.frames), self._waits))
+
+    @property
+    def _waits(self) -> bool:
+        """Whether a message is on its way to the registrar, and not only heartbeats."""
+        link = self.peers.links.get(REGISTRAR)
+        return link is not None and link.unacknowledged > 0
 
     def _asked(self) -> list[Member]:
-        """The leader; if that is quiet, some other brokers, which may know of the next one."""
+        """The leader; if that is quiet, the voters and some other brokers, which may know of the
+        next one."""
         if self._silence <= QUIET:
             return [self.known.leader]
-        brokers = (each for each in self.peers.members.values() if each.is_broker)
-        return list(dict.fromkeys([self.known.leader, *islice(brokers, ASKED)]))
+        brokers = [each for each in self.peers.members.values() if each.is_broker]
+        brokers.sort(key=lambda each: each.name not in self.known.voters)
+        return list(dict.fromkeys([self.known.leader, *brokers[:ASKED]]))
 
     def _hear(self, news: FromRegistrar) -> None:
-        if news.term > self.known.term or (news.frames and news.term == self.known.term):
+        if (news.term, news.index) > (self.known.term, self.known.index):
             moved = news.leader != self.known.leader
-            self.known = FromRegistrar(news.term, news.leader)
+            self.known = FromRegistrar(news.term, news.leader, news.voters, news.index)
+            self._context.voters = news.voters
             if moved and REGISTRAR in self.peers.links:  # what was sent meanwhile may be lost
                 self.peers.greet(REGISTRAR, self._now)
                 self._take([*self.peers.flush(self._now)])
         for head, *buffers in filter(None, news.frames):
-            self._heard_at = self._now
+            self._heard_at, self._holds_out, self.inherits = self._now, True, False
             self._inputs.append(FrameArrived(head, buffers, REGISTRAR))
 
-    def _read(self, letter: Letter) -> None:
+    def _read(self, letter: Letter, buffers: Sequence[Any]) -> None:
         sender, body = letter.sender, letter.body
         if self.orphaned and not isinstance(body, FromRegistrar):
             return
-        if isinstance(body, ToRegistrar):
+        if letter.fabric != self.fabric and letter.fabric and self.fabric:
+            self._meet_stranger(letter)
+        elif isinstance(body, ToRegistrar):
             if self.replica.raft.leads:
-                self._propose("frames", sender.name, body.frames)
+                self._propose("frames", sender.name, body.frames, body.urgent)
             else:
                 self._post(sender, self.known)
         elif not sender.replica and not _is_hearsay(body):
             raise ProtocolError(f"{sender.name!r} has no copy of the registrar, and speaks for it.")
         elif isinstance(body, FromRegistrar):
             if sender.is_broker or not self.known.term:
+                self.fabric = self.fabric or letter.fabric
                 self._hear(body)
         elif letter.to == self._me.incarnation and self._me.replica:
+            for name, block in zip(letter.blocks, buffers, strict=False):
+                self.replica.store.blocks[name] = bytes(block)
             self._carry_out(self.replica.handle(Received(sender, body), self._now))
 
-    def _post(self, to: Member, body: ToRegistrar | FromRegistrar | RaftMessage) -> None:
+    def _meet_stranger(self, letter: Letter) -> None:
+        """A process of another fabric writes: one of us has the address that a broker had."""
+        if not isinstance(letter.body, FromRegistrar):
+            self._post(letter.sender, self.known)
+        elif self.known.voters == (letter.sender.name,):
+            self._give_up(-math.inf)
+        elif letter.sender.name in self.known.voters:
+            self._give_up(self._now - self._silence)
+
+    def _give_up(self, heard_at: float) -> None:
+        """A voter has been started anew, so the majority may never be back: unless the registrar
+        speaks again, it is lost like any peer that was last heard at that time."""
+        self._holds_out = False
+        if (link := self.peers.links.get(REGISTRAR)) is not None:
+            link.heard_at = min(link.heard_at, heard_at)
+
+    def _post(self, to: Member, body: Content, blocks: Mapping[str, bytes] = {}) -> None:
         # The address of a process that is gone is not dialled: its successor needs the name.
         address = None if self.peers.was_lost(to) else to.address
         if to.name != self.name:
-            letter = seal(self._me, to.incarnation, body)
-            self._effects.append(Transmit(to.name, address, [(letter, ())]))
+            letter = seal(self._me, to.incarnation, self.fabric, body, tuple(blocks))
+            self._effects.append(Transmit(to.name, address, [(letter, tuple(blocks.values()))]))
 
     # --- as a replica -------------------------------------------------------------------------
 
@@ -170,16 +218,24 @@ class ReplicatedNode(Node):
                 self.peers.heard(REGISTRAR, self._now)
         elif isinstance(input, News):
             self._propose(KINDS[type(input)], input.peer)
+        elif isinstance(input, RequestMade) and isinstance(input.body, ClaimName):
+            self._claimed(input.body.name)
+
+    def _claimed(self, name: str) -> None:
+        """A claim of a voter's name says that the voter is back, without its copy."""
+        if name in self.known.voters and name != self.name:
+            self.inherits = self.inherits or self.is_voter or len(self.known.voters) == 1
+            self._give_up(self._now - self._silence)
 
     def _beat(self) -> None:
         self._beats = False
-        if self.orphaned:
-            return
         for peer in [each for each in self._leaving if not self._sees_off(each)]:
             self._carry_out([ForgetPeer(peer)])
+        if not self.is_voter:
+            return
         heard, self._heard = self._heard, {}
         for peer in heard:
-            self._propose("heard", peer)
+            self._propose("heard", peer, urgent=False)
         self._carry_out(self.replica.beat(self._now))
         if min(self._silence, self._now - self._warned_at) > LOST_AFTER:
             self._warned_at = self._now
@@ -193,13 +249,17 @@ class ReplicatedNode(Node):
     def _sees_off(self, peer: str) -> bool:
         return (led := self.replica.led) is not None and led.sees_off(peer) and not self.orphaned
 
-    def _propose(self, kind: Kind, peer: str, frames: tuple[Parts, ...] = ()) -> None:
+    def _propose(
+        self, kind: Kind, peer: str, frames: tuple[Parts, ...] = (), urgent: bool = True
+    ) -> None:
         if not self.orphaned:
-            self._carry_out(self.replica.propose(self._now, kind, peer, frames))
+            self._carry_out(self.replica.propose(self._now, kind, peer, frames, urgent))
 
     def _carry_out(self, effects: Iterable[Send | Output]) -> None:
         for effect in effects:
             match effect:
+                case Send(to, Install() as message):
+                    self._install(to, message)
                 case Send(to, message):
                     self._post(to, message)
                 case ForgetPeer(peer):
@@ -208,11 +268,26 @@ class ReplicatedNode(Node):
                 case Knock():
                     self._effects.append(effect)
                 case Transmit(peer, address, frames):
-                    news = FromRegistrar(self.replica.raft.term, self._me, _parts(frames))
+                    copy, term = self.replica.registrar, self.replica.raft.term
+                    assert copy is not None
+                    voters = tuple(each.name for each in copy.voters)
+                    news = FromRegistrar(term, self._me, voters, copy.index, _parts(frames))
                     if peer == self.name:
                         self._hear(news)
                     else:
                         self._post(Member(peer, address, False, 0), news)
+
+    def _install(self, to: Member, message: Install) -> None:
+        if self.replica.raft.beside_snapshot < MOST_BLOCKS:
+            self._post(to, message, self.replica.store.blocks)
+        elif self._now - self._warned_at > WARNS_EVERY:
+            self._warned_at = self._now
+            log.warning(
+                "broker %r gets no copy of the directory while the states of filters have more "
+                "than %.1f GB",
+                to.name,
+                MOST_BLOCKS / 1e9,
+            )
 
 
 def _parts(frames: Sequence[tuple[bytes, Sequence[Any]]]) -> tuple[Parts, ...]:

@@ -11,6 +11,7 @@ import msgspec
 from activebroker.directory.context import REPLICAS
 from activebroker.node.registrar.machine import Output, Registrar
 from activebroker.node.registrar.messages import Command, Kind, Parts
+from activebroker.node.store import Store
 from activebroker.protocol.specs import Member
 from activebroker.replication import raft
 from activebroker.replication.journal import NOTHING
@@ -23,10 +24,14 @@ COMPACT = 1 << 20  # bytes of entries, at least, before they give way to a snaps
 
 
 class Replica:
-    """It has no copy until it founds the registrar, or a leader sends it one."""
+    """It has no copy until it founds the registrar, or a leader sends it one.
 
-    def __init__(self, me: Member, founds: Registrar | None = None) -> None:
+    `store` has the blocks of large states: those of the last snapshot, and all that came since.
+    """
+
+    def __init__(self, me: Member, store: Store, founds: Registrar | None = None) -> None:
         self.registrar = founds
+        self.store = store
         state = None if founds is None else founds.snapshot()
         self.raft = Raft(me, NOTHING if state is None else Snapshot(1, 0, (me,), state))
         self.compacts_from = COMPACT
@@ -40,8 +45,44 @@ class Replica:
 
     def handle(self, input: raft.Input, now: float) -> list[Send | Output]:
         """Give the log an input, and the registrar what that commits."""
-        effects: list[Send | Output] = []
         before = self.raft.leads
+        effects = self._give(input, now)
+        if (led := self.led) is None:
+            return effects
+        if not before:
+            self._proposed_at = now
+            log.info("broker %r answers for the directory", self.raft.me.name)
+        living = led.directory.context.living_registrars
+        if len(living) < REPLICAS and len(led.voters) > 1:
+            effects += self._change_voters(led, now)  # at once: one more death would stop the log
+        return effects
+
+    def propose(
+        self,
+        now: float,
+        kind: Kind,
+        peer: str = "",
+        frames: tuple[Parts, ...] = (),
+        urgent: bool = True,
+    ) -> list[Send | Output]:
+        """Tell the registrar what has happened, if this is the leader."""
+        if (registrar := self.led) is None:
+            return []
+        seconds, self._proposed_at = min(now - self._proposed_at, LONGEST_STEP), now
+        command = Command(seconds, kind, peer, frames, registrar.digest)
+        return self.handle(raft.Proposed(msgspec.msgpack.encode(command), urgent), now)
+
+    def beat(self, now: float) -> list[Send | Output]:
+        """Called every `raft.BEAT` seconds."""
+        effects = [*self.propose(now, "tick", urgent=False), *self.handle(raft.Ticked(), now)]
+        if (led := self.led) is not None:
+            effects += self._change_voters(led, now)
+        if self.registrar is not None:
+            self._compact(self.registrar, now)
+        return effects
+
+    def _give(self, input: raft.Input, now: float) -> list[Send | Output]:
+        effects: list[Send | Output] = []
         for effect in self.raft.handle(input, now):
             match effect:
                 case Send():
@@ -50,56 +91,67 @@ class Replica:
                     self.registrar = Registrar.restore(snapshot.state)
                 case raft.Apply(entry):
                     assert self.registrar is not None  # every log begins with a snapshot
-                    outputs = self.registrar.apply(entry)
+                    outputs = self.registrar.apply(entry, self.store)
                     effects += outputs if self.raft.leads else ()
-        if self.raft.leads and not before:
-            self._proposed_at = now
-            log.info("broker %r leads the registrar", self.raft.me.name)
+                    if entry.voters and self.raft.leads:
+                        names = ", ".join(repr(each.name) for each in entry.voters)
+                        log.info("the directory is at %s", names)
         return effects
 
-    def propose(
-        self, now: float, kind: Kind, peer: str = "", frames: tuple[Parts, ...] = ()
-    ) -> list[Send | Output]:
-        """Tell the registrar what has happened, if this is the leader."""
-        if (registrar := self.led) is None:
+    def _change_voters(self, led: Registrar, now: float) -> list[Send | Output]:
+        if not self.raft.may_change:
             return []
-        seconds, self._proposed_at = min(now - self._proposed_at, LONGEST_STEP), now
-        command = Command(seconds, kind, peer, frames, registrar.digest)
-        return self.handle(raft.Proposed(msgspec.msgpack.encode(command)), now)
+        voters = next_voters(led.voters, led.directory.context.replicas(self.raft.me), self.raft.me)
+        return self._give(raft.Reconfigured(voters), now)
 
-    def beat(self, now: float) -> list[Send | Output]:
-        """Called every `raft.BEAT` seconds."""
-        effects = [*self.handle(raft.Ticked(), now), *self.propose(now, "tick")]
-        if self.registrar is None:
-            return effects
-        journal = self.raft.journal
-        if self.raft.may_change:
-            brokers = [each for each in self.registrar.directory.members.values() if each.replica]
-            voters = next_voters(journal.voters(), brokers, self.raft.me)
-            if voters != journal.voters():
-                log.info("the registrar is at %s", ", ".join(repr(each.name) for each in voters))
-                effects += self.handle(raft.Reconfigured(voters), now)
+    def _compact(self, registrar: Registrar, now: float) -> None:
+        journal, blocks = self.raft.journal, self.store.blocks
+        self.raft.beside_snapshot = sum(registrar.blocks.values())
         enough = max(self.compacts_from, len(journal.snapshot.state))
-        if journal.nbytes > max(enough, self._tried_with + enough // 8):
-            state = self.registrar.snapshot()
-            self._tried_with = 0 if state else journal.nbytes
-            if state:
-                self.handle(raft.Compacted(state), now)
-        return effects
+        if self.raft.is_ahead:  # a follower that lacks what is dropped is sent all blocks
+            enough += self.raft.beside_snapshot
+        is_due = journal.nbytes > enough or len(blocks) > 2 * len(registrar.blocks)
+        if not is_due or journal.nbytes < self._tried_with * 9 // 8:
+            return
+        state = registrar.snapshot()
+        self._tried_with = 0 if state else journal.nbytes
+        if state:
+            self.handle(raft.Compacted(state), now)
+            for name in [each for each in blocks if each not in registrar.blocks]:
+                del blocks[name]
 
 
 def next_voters(voters: Voters, brokers: Sequence[Member], leader: Member) -> Voters:
-    """The next step towards three voters that live, in different zones if there is a choice.
+    """The next step towards three voters that live, in different zones and on different machines
+    if there is a choice.
 
-    Two voters are worse than one, since the death of either stops the log. So one voter waits for
-    two more brokers, and a lost voter is removed only when another broker can follow it at once.
+    Two voters are worse than one, since the death of either stops the log. So with fewer than three
+    brokers the leader is the only voter, and takes a second only in order to leave.
     """
-    spare = [each for each in brokers if each not in voters]
-    if len(voters) == REPLICAS:
-        lost = [each for each in voters if each not in brokers and each != leader]
-        return tuple(each for each in voters if each not in lost[:1]) if spare else voters
-    chosen = list(voters)
-    while len(chosen) < REPLICAS and spare:
-        spare.sort(key=lambda each: each.zone in {one.zone for one in chosen})
-        chosen.append(spare.pop(0))
-    return tuple(chosen) if len(chosen) == REPLICAS else voters
+
+    def without(one: Member) -> Voters:
+        return tuple(each for each in voters if each != one)
+
+    def with_spare(chosen: Voters) -> Voters:
+        spare = (each for each in brokers if each not in chosen)
+        return max(((*chosen, each) for each in spare), key=_spread, default=chosen)
+
+    followers = without(leader)
+    if lost := [each for each in followers if each not in brokers]:
+        return without(lost[0])
+    if leader not in brokers:
+        return followers or with_spare(voters)
+    if len(brokers) < REPLICAS:
+        return (leader,)
+    if len(voters) < REPLICAS:
+        return with_spare(voters) if followers else with_spare(with_spare(voters))
+    better = (
+        rest for rest in map(without, followers) if _spread(with_spare(rest)) > _spread(voters)
+    )
+    return next(better, voters)
+
+
+def _spread(voters: Voters) -> tuple[int, int]:
+    """In how many zones they are, and on how many machines."""
+    machines = {(each.address or "").rpartition(":")[0] for each in voters}
+    return len({each.zone for each in voters}), len(machines)

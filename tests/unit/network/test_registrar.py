@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from itertools import permutations
 
 import pytest
 from scene_for_tests import COUNTED, FOUND_LOST, Scene
@@ -18,6 +19,7 @@ from activebroker.node.registrar.replica import Replica
 from activebroker.protocol.requests import Dismiss, OpenChannel
 from activebroker.protocol.specs import Member
 from activebroker.replication.messages import AskVote
+from activebroker.replication.raft import PATIENCE
 from activebroker.simulation.apart import AIMED, REPLICATED
 from activebroker.simulation.drawing import draw
 from activebroker.simulation.reference import ITEM, Count
@@ -99,12 +101,40 @@ def test_all_three_may_stand_still_together() -> None:
     assert scene.ask("hub", OpenChannel("x", None)).name == "x"
 
 
-def test_the_last_two_copies_are_not_stopped() -> None:
+@pytest.mark.parametrize("order", [*permutations(("hub", "atlanta", "dallas"))], ids="-".join)
+def test_all_brokers_but_the_last_may_be_stopped(order: tuple[str, ...]) -> None:
     scene = replicated()
-    scene.net.kill("atlanta")
-    scene.net.run_for(FOUND_LOST)
+    source = scene.supplier("east", "A")
+    sink = scene.subscribe("west", scene.derive(Count, at=order[0]))
+    for name in order[:2]:
+        source.publish(0, 0, 0)
+        scene.ask("east", Dismiss(name))
+        scene.net.run_until(lambda name=name: not scene.host(name).alive)  # type: ignore[misc]
+        began = scene.net.env.now
+        scene.ask("east", OpenChannel("x", None))
+        assert scene.net.env.now - began < PATIENCE  # nobody has waited for an election
+    assert scene.net.hubs == [order[2]]
     with pytest.raises(UnknownPlace, match="It has the directory"):
-        scene.ask("east", Dismiss("dallas"))
+        scene.ask("east", Dismiss(order[2]))
+    scene.finish(sink)
+    assert sink.traces == COUNTED
+
+
+def test_the_first_broker_outlives_the_deaths_of_all_others() -> None:
+    scene = replicated()
+    source = scene.supplier("east", "A")
+    counted = scene.derive(Count, at="atlanta")
+    sink = scene.subscribe("west", counted)
+    source.publish(0, 0, 0)
+    scene.net.kill("atlanta")
+    scene.net.run_until(lambda: scene.places(counted) == ["dallas"], 1.0)
+    assert scene.net.hubs == ["hub"]
+    scene.net.run_for(FOUND_LOST)  # or the filter is taken for the cause
+    scene.net.kill("dallas")
+    source.publish(0, 0, 0)
+    scene.net.run_for(FOUND_LOST)
+    scene.finish(sink)
+    assert sink.traces == COUNTED
 
 
 def test_the_log_stays_short() -> None:
@@ -161,10 +191,10 @@ EAST = Member("east", "east", False, 1)
     ("head", "text"),
     [
         (MARK, "not of this protocol"),
-        (seal(EAST, 0, ToRegistrar(()))[:-1], "not of this protocol"),
-        (seal(Member("west", None, False, 1), 0, ToRegistrar(())), "in the name of 'west'"),
-        (seal(EAST, 1, AskVote(99, (99, 99))), "has no copy"),
-        (seal(EAST, 0, FromRegistrar(99, EAST, ((b"a frame",),))), "has no copy"),
+        (seal(EAST, 0, 1, ToRegistrar(()))[:-1], "not of this protocol"),
+        (seal(Member("west", None, False, 1), 0, 1, ToRegistrar(())), "in the name of 'west'"),
+        (seal(EAST, 1, 1, AskVote(99, (99, 99))), "has no copy"),
+        (seal(EAST, 0, 1, FromRegistrar(99, EAST, frames=((b"a frame",),))), "has no copy"),
     ],
 )
 def test_what_a_client_may_not_say(head: bytes, text: str) -> None:
@@ -176,7 +206,7 @@ def test_what_a_client_may_not_say(head: bytes, text: str) -> None:
 def test_what_a_client_says_in_vain(body: ToRegistrar | FromRegistrar) -> None:
     scene = replicated()
     for name in ("hub", "west"):
-        scene.host(name).give(FrameArrived(seal(EAST, 0, body), [], "east"))
+        scene.host(name).give(FrameArrived(seal(EAST, 0, 1, body), [], "east"))
     scene.subscribe("west", "x")
     assert leader(scene) == "hub"
 

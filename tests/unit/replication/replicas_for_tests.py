@@ -36,6 +36,7 @@ class Cluster:
         self.states: dict[Member, list[Entry]] = {}
         self.history: list[Entry] = []  # all that anybody has applied
         self.leaders: dict[int, Member] = {}
+        self.away: dict[Member, float] = {}  # until when leaders take it for one that has left
         self.cut: set[tuple[Member, Member]] = set()
         self._due: list[tuple[float, int, Callable[[], None]]] = []
         self._numbers = itertools.count()
@@ -46,6 +47,7 @@ class Cluster:
         """Raises Violation."""
         rng = self.random
         faults = [self.isolate, self.isolate, self.cut_one_way, self.cut.clear, self.die, self.swap]
+        faults.append(self.leave)
         for _ in range(rng.choice((4, 12, 30))):
             self.later(rng.uniform(0, STORM), rng.choice(faults))
         for _ in range(30):
@@ -77,8 +79,8 @@ class Cluster:
             return
         self.give(me, raft.Ticked())
         voters = replica.journal.voters()
-        if (wanted := next_voters(voters, list(self.replicas), me)) != voters:
-            self.give(me, raft.Reconfigured(wanted))
+        brokers = [each for each in self.replicas if self.away.get(each, 0.0) <= self.now]
+        self.give(me, raft.Reconfigured(next_voters(voters, brokers, me)))
         if replica.committed and self.random.random() < 0.03:
             self.give(me, raft.Compacted(pickle.dumps(self.states[me])))
         self.later(BEAT, partial(self.beat, me))
@@ -86,7 +88,7 @@ class Cluster:
     def propose(self) -> None:
         """To all that take themselves for the leader."""
         for me in list(self.replicas):
-            self.give(me, raft.Proposed(b"%d" % next(self._numbers)))
+            self.give(me, raft.Proposed(b"%d" % next(self._numbers), self.random.random() < 0.7))
 
     def swap(self) -> None:
         """A leader takes a living voter for lost, and removes it."""
@@ -97,6 +99,9 @@ class Cluster:
                 rest = tuple(each for each in voters if each != gone)
                 if len(rest) > 1 and all(each in self.replicas for each in rest):
                     self.give(me, raft.Reconfigured(rest))
+
+    def leave(self) -> None:
+        self.away[self.pick()] = self.now + self.random.uniform(0.0, 4.0)
 
     def isolate(self) -> None:
         one = self.pick()

@@ -96,7 +96,14 @@ def test_a_new_leader_changes_no_voters_before_it_has_committed() -> None:
     [
         ((A,), [A, B], (A,)),
         ((A,), [A, B, C, D], (A, B, C)),
-        ((A, B, C), [A, C], (A, B, C)),
+        ((A, B, C), [A, C], (A, C)),
+        ((A, C), [A, C], (A,)),
+        ((A, B, C), [B, C, D], (B, C)),  # the leader has left
+        ((A,), [B], (A, B)),
+        ((A, B), [B], (B,)),
+        ((A,), [], (A,)),
+        ((A, B, C), [A, B, C, D], (A, B, C)),
+        ((A, B, C), [A, B, C, Member("far", "tcp://elsewhere:1", True, 1)], (A, C)),
         ((A, B, C), [A, C, D], (A, C)),
         ((A, C), [A, C, D], (A, C, D)),
         ((A, B, C), [A, C, again := Member("b", "b", True, 2)], (A, C)),

@@ -1,0 +1,169 @@
+"""Keeps a broker in its fabric, whatever becomes of its node and of the other brokers.
+
+| what has happened | what the broker does |
+|---|---|
+| it was taken for lost, or the directory does not answer | it joins anew |
+| most copies of the directory are lost, and one of their brokers is back | it founds a new fabric |
+| the broker by which it joined was started again, and has founded a fabric | it invites that one |
+| it has founded a fabric where one goes on, and is invited | it joins that one |
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, TypeVar
+from urllib.parse import urlsplit
+
+from activebroker.core.errors import (
+    AccessDenied,
+    ActiveBrokerError,
+    DeadlineExceeded,
+    Unreachable,
+)
+from activebroker.fabric.hosting import KNOCKING, PATIENCE, answering, serve
+from activebroker.protocol.requests import ClaimName
+from activebroker.protocol.specs import Member
+from activebroker.runtime import Runtime
+from activebroker.transport import Hello, Invitation, ZeroMQTransport, probe
+
+log = logging.getLogger(__name__)
+LOOK_UP = 0.5  # seconds between two calls of `Keeper.look`, and between attempts to join
+REJOINING = 60.0  # seconds in which a broker tries to join
+T = TypeVar("T")
+CLAIM = 3.0  # seconds for the directory to show that it works
+
+
+class Keeper:
+    """Starts a broker, with the arguments of `serve`. `node` is the present one of its nodes.
+
+    `others` gives addresses of brokers that the node may not know, with commas between them.
+
+    Raises as `serve` does; if a broker at `join` answers and its fabric does not, only after
+    `REJOINING` seconds.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        listen: str,
+        key: str,
+        join: str | None = None,
+        replace: bool = False,
+        others: Callable[[], str] = str,
+        **options: Any,
+    ) -> None:
+        self._name, self._options = name, options
+        self._listen, self._key, self._join, self._others = listen, key, join or "", others
+        # By the addresses of `join`, the one to be looked at next first: who was seen there.
+        self._seen: dict[str, Member | None] = dict.fromkeys(_each(self._join))
+        self._invited = 0  # the last fabric whose broker was
+        self._founder = join is None  # of the present fabric, without being told of another
+        if join is None:
+            self.node = self._serve(listen)
+        else:
+            probe(answering(join, key), key, PATIENCE)  # a wrong address fails sooner
+            self.node = patiently(lambda: self._serve(listen, join_address=join, replace=replace))
+
+    @property
+    def has_fabric(self) -> bool:
+        """Whether the broker is in a fabric, or is about to found one."""
+        replicated = self.node.replicated
+        return not self.node.orphaned or (replicated is not None and replicated.inherits)
+
+    def look(self) -> None:
+        """Do what is due. Raises NameTaken if a successor has the broker's name: of two, one would
+        always end the other. Raises Unreachable or DeadlineExceeded if no fabric takes it."""
+        node, transport = self.node, self.node.transport
+        assert isinstance(transport, ZeroMQTransport)
+        if self._founder and transport.invitation is not None:
+            log.warning("The fabric that had a broker at this address goes on. This one joins it.")
+            self._join_or_found(transport.invitation.entrances)
+        elif not node.orphaned:
+            self._invite()
+        elif self.has_fabric:
+            self._join_or_found(self._entrances())
+        else:
+            log.warning("%s This broker joins anew.", node.orphaned)
+            node.stop()
+            self.node = patiently(lambda: self._join_anew(self._entrances()))
+
+    def _serve(self, listen: str, **how: Any) -> Runtime:
+        return serve(self._name, listen, self._key, **how, **self._options)
+
+    def _entrances(self) -> str:
+        each = _each(",".join([self._others(), self.node.entrances, self._join]))
+        return ",".join(one for one in dict.fromkeys(each) if one != self.node.transport.address)
+
+    def _join_anew(self, entrances: str) -> Runtime:
+        node = self._serve(self._listen, join_address=entrances, again=True)
+        self._founder = False
+        return node
+
+    def _join_or_found(self, entrances: str) -> None:
+        self.node.stop()
+        for address in filter(self._hello, _each(entrances)):
+            with suppress(Unreachable, DeadlineExceeded):
+                self.node = self._join_anew(address)
+                return
+        log.warning(
+            "The directory is lost with its brokers. This one founds a new fabric: programs that "
+            "reconnect come back, and their filters begin anew."
+        )
+        # At the same port, where the others look for it.
+        port = urlsplit(self.node.transport.address or "").port
+        self.node = self._serve(f"{self._listen.rpartition(':')[0]}:{port}")
+
+    def _invite(self) -> None:
+        """Look at one of the addresses where no broker of this fabric is known to be."""
+        node, own = self.node, self.node.replicated
+        unknown = (at for at, it in self._seen.items() if it is None or node.member(it.name) != it)
+        if own is None or (address := next(unknown, None)) is None:
+            return
+        del self._seen[address]
+        hello = self._hello(address)
+        self._seen[address] = (
+            node.member(hello.name) if hello and hello.fabric == own.fabric else None
+        )
+        if hello is None or hello.fabric in (0, own.fabric):
+            return
+        with suppress(ActiveBrokerError):  # the next look tries again
+            node.request(ClaimName(hello.name), CLAIM)  # only a fabric that works may invite
+            probe(
+                address,
+                self._key,
+                KNOCKING,
+                Invitation(f"{node.transport.address},{node.entrances}"),
+            )
+            if hello.fabric != self._invited:
+                self._invited = hello.fabric
+                log.warning(
+                    "Broker %r at %s is in another fabric, and is invited to this one. It comes "
+                    "if it was started without --join; otherwise stop it, and let it join here.",
+                    hello.name,
+                    address,
+                )
+
+    def _hello(self, address: str) -> Hello | None:
+        with suppress(Unreachable, AccessDenied):
+            return probe(address, self._key, KNOCKING)
+        return None
+
+
+def _each(addresses: str) -> list[str]:
+    return [one for one in map(str.strip, addresses.split(",")) if one]
+
+
+def patiently(join: Callable[[], T]) -> T:
+    """Try to join for `REJOINING` seconds."""
+    end = time.monotonic() + REJOINING
+    while True:
+        try:
+            return join()
+        except (Unreachable, DeadlineExceeded) as error:
+            if time.monotonic() >= end:
+                raise
+            log.info("not in the fabric yet: %s", error)
+            time.sleep(LOOK_UP)
