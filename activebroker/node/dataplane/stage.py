@@ -136,6 +136,11 @@ class Stage:
         """Whether the predicate alone decides, so that the filter need not run."""
         return self.spec.envelope is None or self.spec.envelope.exact
 
+    @property
+    def sequences(self) -> bool:
+        """Whether it is a sequencer: it runs no filter, and saves all before it passes it on."""
+        return self.committing is not None and self.exact
+
     def put(self, free: list[tuple[InFlow, Item | Mark | FlowEnded]]) -> None:
         """Take what the inlet lets through."""
         self._quiet = False
@@ -213,6 +218,9 @@ class Stage:
             return None
         while (change := self._change(beside)) is None and self._next() and self.outlet.ready:
             flow, item = self.inbox.items[0]
+            if self.sequences and self.saving.in_use and not isinstance(item, Mark):
+                self._put_in_sequence()
+                return self.pump(beside)  # which takes the checkpoint, and then waits for it
             if not self._passes(item):
                 return self._work() if self.replica is None or self.replica.may_run() else None
             self.inbox.items.popleft()
@@ -259,6 +267,22 @@ class Stage:
             self.outlet.mark(item)
             return
         self._emit([_renamed(item, self.spec.prefix) if self.spec.prefix else item])
+        self._passed(flow, item)
+
+    def _put_in_sequence(self) -> None:
+        """Take the next items as output, up to a bound. They leave when they are saved."""
+        assert self.committing is not None
+        taken = 0
+        while taken < WORK_BYTES and self._next():
+            flow, item = self.inbox.items[0]
+            if isinstance(item, Mark):
+                break
+            self.inbox.items.popleft()
+            self.committing.made([item], None)
+            self._passed(flow, item)
+            taken += size_of(item)
+
+    def _passed(self, flow: InFlow | None, item: Item) -> None:
         if isinstance(item, Chunk):
             self.taken_events += item.batch.num_rows
             self.inbox.give_back(flow, item)
@@ -431,11 +455,11 @@ class Stage:
         return self.inbox.take_all()
 
     def _passes(self, item: Item | Mark) -> bool:
-        """Whether an item goes on untouched. At a relay or a branch every item does: where a
-        predicate raises, the subscribers' filters report it."""
+        """Whether an item goes on untouched. At a relay, a branch or a sequencer every item does:
+        where a predicate raises, the subscribers' filters report it."""
         if isinstance(item, Mark):
             return True
-        certain = isinstance(item, StreamEnded) or item.certain
+        certain = isinstance(item, StreamEnded) or item.certain or self.sequences
         return self.spec.envelope is None or bool(self.spec.prefix) or (self.exact and certain)
 
     def _work(self) -> Effect:

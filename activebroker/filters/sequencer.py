@@ -1,0 +1,26 @@
+"""The envelope of a sequencer, which puts the events of all suppliers of a channel in one order."""
+
+from __future__ import annotations
+
+from activebroker.events import ANY, EventType, describe
+from activebroker.filters.analysis import analyse
+from activebroker.filters.filter import Everything
+from activebroker.filters.payload import Envelope, FilterSpec, pack, signed
+
+
+def pack_sequencer(type: EventType, *, key: bytes) -> Envelope:
+    """It passes on all that it is sent, in the order of arrival, once that is saved."""
+    # It reads no event, so its place needs no class of the user's.
+    spec = FilterSpec.of(Everything)
+    return signed(
+        pack(spec, ANY, analyse(spec, ANY), key=key),
+        key,
+        name="sequencer",
+        output=describe(type),
+        shared=True,
+        commits=True,
+        exact=True,
+        only_looks=False,
+        in_step=False,
+        outputs=None,
+    )
