@@ -20,6 +20,7 @@ from activebroker.fabric.failures import FailureLog
 from activebroker.fabric.membership import PUBLISHING
 from activebroker.fabric.since import Since
 from activebroker.fabric.subscription import Batches
+from activebroker.protocol.specs import Ordering
 from activebroker.runtime import Gap, WhenSlow
 from activebroker.spark import SparkPlace
 from predicate_extract import Extraction, Predicate
@@ -219,6 +220,10 @@ class Channel(Wrapper[blocking.Channel]):
     @property
     def routing(self) -> str:
         return self.sync.routing
+
+    @property
+    def order(self) -> Ordering:
+        return self.sync.order
 
     @property
     def extraction(self) -> Extraction | None:

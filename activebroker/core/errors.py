@@ -78,7 +78,7 @@ class InvalidSubscription(ActiveBrokerError, ValueError):
 
 
 class InvalidOption(ActiveBrokerError, ValueError):
-    """An option of a Spark query that the connector does not know, or whose value does not fit."""
+    """An option of a channel or of a Spark query that is unknown, or whose value does not fit."""
 
 
 class SlowConsumer(ActiveBrokerError):

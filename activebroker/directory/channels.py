@@ -31,8 +31,11 @@ from activebroker.directory.names import (
     free_name,
     open_names,
     place_named,
+    serving,
+    source_named,
 )
 from activebroker.directory.parts import (
+    CONSUMER,
     FIXED_PLACES,
     SUPPLIER,
     Channel,
@@ -59,7 +62,7 @@ from activebroker.protocol.requests import (
     Subscribe,
     Unsubscribe,
 )
-from activebroker.protocol.specs import LOG, Since
+from activebroker.protocol.specs import BY_SUPPLIER, CAUSAL, LOG, Since
 from activebroker.routing.policies import AUTO, check_policy
 
 log = logging.getLogger(__name__)
@@ -98,10 +101,23 @@ class Channels:
                     + " Give an event type to create it: channel(name, YourDataclass), or "
                     "channel(name, object) for any picklable object."
                 )
-            channel = self._graph.channels[body.name] = Root(body.name, body.type)
+            channel = Root(body.name, body.type, order=body.order or BY_SUPPLIER)
+            self._graph.channels[body.name] = channel
+            if channel.order == CAUSAL:
+                yield from self._give_sequencer(channel, body)
             self._routing.adopt(channel, body.routing)
         else:
             channel = channel_named(self._graph, body.name)
+            if channel.known_as != body.name:
+                raise NameTaken(
+                    f"{body.name!r} is the sequencer of channel {channel.known_as!r}: open that "
+                    "channel, or choose another name."
+                )
+            if body.order not in (None, order := channel.info.order):
+                raise InvalidOption(
+                    f"Channel {body.name!r} has the order {order!r}, not {body.order!r}: open it "
+                    "without order=, or close it first."
+                )
             if body.routing not in (None, AUTO, has := channel.info.routing):
                 raise InvalidOption(
                     f"Channel {body.name!r} has the routing {has!r}, not {body.routing!r}: open it "
@@ -110,7 +126,31 @@ class Channels:
         if body.type is not None:
             add_version(channel, body.type)
         return channel.info
-        yield []
+
+    def _give_sequencer(self, channel: Root, body: OpenChannel) -> Change:
+        """Derive the sequencer of a new channel. If that fails, there is no channel either.
+
+        It is the fixed sequencer of Défago et al., "Total order broadcast and multicast
+        algorithms" (2004), section 4.1. What is published after an event was received comes to it
+        after that event, so its order is causal.
+        """
+        # Filters at "supplier" will run beside it: better not where the directory is.
+        node = min(brokers(self._members), key=self._context.is_vital, default=self._context.me)
+        at = node if self._members[node].is_broker else CONSUMER
+        name = free_name(self._graph, f"{channel.name}.sequencer")
+        try:
+            if body.sequencer is None:
+                raise InvalidOption(
+                    f"Expected a sequencer to create channel {channel.name!r} with causal order, "
+                    "got none. Use the same activebroker release in all processes."
+                )
+            yield from self.derive(Derive(channel.name, name, body.sequencer, at, node))
+        except ActiveBrokerError:
+            self._graph.channels.pop(channel.name, None)
+            raise
+        sequencer = self._graph.channels[name]
+        assert isinstance(sequencer, Derived)
+        channel.sequencer, sequencer.versions = sequencer, channel.versions
 
     def close(self, body: CloseChannel) -> Change:
         yield from self._endings.close(channel_named(self._graph, body.name))
@@ -159,7 +199,7 @@ class Channels:
         return None
 
     def subscribe(self, body: Subscribe) -> Change:
-        channel = channel_named(self._graph, body.channel)
+        channel = source_named(self._graph, body.channel)
         if body.since is not None:
             channel = self._log_of(channel, body.since)
         inlet = Inlet(body.inlet, body.node, body.interest, log=body.since)
@@ -173,10 +213,10 @@ class Channels:
         except ActiveBrokerError:
             yield from self._wiring.remove_inlet(channel, body.inlet)
             raise
-        return channel.name
+        return channel.known_as
 
     def find_log(self, body: FindLog) -> Change:
-        log = self._log_of(channel_named(self._graph, body.channel), Since())
+        log = self._log_of(source_named(self._graph, body.channel), Since())
         asked = [(each.node, ReportLog(each.id, body.of)) for each in log.stages.values()]
         for found in (yield from self._wiring.tidy(asked)):
             if found is not None:
@@ -190,6 +230,11 @@ class Channels:
         """The log that keeps a channel's events, or the channel itself, if it is a log."""
         for each in (channel, *self._graph.children(channel)):
             if isinstance(each, Derived) and each.home and not each.closed:
+                if since.seqs and each.root.order == CAUSAL:
+                    raise InvalidSubscription(
+                        f"Channel {each.root.name!r} has causal order, one for all suppliers: give "
+                        "since as a position or a time, not by supplier."
+                    )
                 if since.seqs and isinstance(each.parent, Derived):
                     raise InvalidSubscription(
                         f"The events of channel {each.parent.name!r} have the sequence numbers of "
@@ -197,14 +242,14 @@ class Channels:
                     )
                 return each
         raise InvalidSubscription(
-            f"Channel {channel.name!r} has no log, which since=, positions() and publish_once() "
-            "need: keep its events with channel.log(path, at=broker)."
+            f"Channel {channel.known_as!r} has no log, which since=, positions() and "
+            "publish_once() need: keep its events with channel.log(path, at=broker)."
         )
 
     def unsubscribe(self, body: Unsubscribe) -> Change:
         channel = self._graph.channels.get(body.channel)
         if channel is not None:
-            yield from self._wiring.remove_inlet(channel, body.inlet)
+            yield from self._wiring.remove_inlet(serving(channel), body.inlet)
         return None
 
     # --- derived channels ---------------------------------------------------------------------
@@ -213,7 +258,7 @@ class Channels:
         parent = (
             junction_for(self._context, body)
             if body.branches
-            else channel_named(self._graph, body.channel)
+            else source_named(self._graph, body.channel)
         )
         nodes, engine = place_named(self._members, parent, body.at, body.node)
         if body.log is not None:
@@ -224,7 +269,7 @@ class Channels:
                 )
             engine = LOG
         check_place(body.envelope, parent, body.at)
-        name = body.name or free_name(self._graph, f"{parent.name}.{body.envelope.name}")
+        name = body.name or free_name(self._graph, f"{parent.known_as}.{body.envelope.name}")
         known = self._graph.channels.get(name)
         if known is not None and not known.closed:
             if isinstance(known, Derived) and self._adopts(known, body):
@@ -233,7 +278,7 @@ class Channels:
             if (
                 isinstance(known, Derived)
                 and body.log is not None
-                and (known.parent.name, known.home, known.log) == (body.channel, body.at, body.log)
+                and (known.info.parent, known.home, known.log) == (body.channel, body.at, body.log)
             ):
                 return known.info
             if isinstance(known, Root) or known.owned or known.lease is None:
@@ -285,7 +330,7 @@ class Channels:
     def _adopts(self, known: Derived, body: Derive) -> bool:
         """Whether a process asks for a channel that an earlier process of its name derived."""
         ours = not known.owned and known.owner == body.node
-        branches = tuple((each.parent.name, each.envelope) for each in known.branches)
+        branches = tuple((each.parent.known_as, each.envelope) for each in known.branches)
         known_as = known.info.parent, known.envelope, known.log, branches
         return ours and known_as == (body.channel, body.envelope, body.log, body.branches)
 

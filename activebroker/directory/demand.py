@@ -34,6 +34,8 @@ def hindrance(channel: Derived) -> str:
     envelope = channel.envelope
     if channel.home:
         return "a log keeps all events"
+    if channel.is_sequencer:
+        return "a sequencer puts all events in order"
     if channel.junction:
         return "a filter with several parents wants these of this one"
     if envelope.outputs is None and envelope.stateful:

@@ -20,6 +20,7 @@ from activebroker.directory.endings import Endings
 from activebroker.directory.leases import Leases
 from activebroker.directory.membership import Membership
 from activebroker.directory.moves import Moves
+from activebroker.directory.names import serving
 from activebroker.directory.parts import SUPPLIER, Derived
 from activebroker.directory.placing import Placing
 from activebroker.directory.reconfiguration import reconfigure
@@ -257,14 +258,14 @@ class Directory:
                 joins = isinstance(body, OpenSupplier) and each.returning
                 if (whole or joins) and self._recoveries.waits(each.name):
                     return f"The filter of channel {each.name!r} waits for a place to go on"
-            if isinstance(channel, Derived):
+            if isinstance(source := serving(channel), Derived):
                 beside = isinstance(body, Derive) and body.at == SUPPLIER
-                if channel.returning and (beside or isinstance(body, Reconfigure)):
+                if source.returning and (beside or isinstance(body, Reconfigure)):
                     return f"Channel {name!r} is still on its way to its suppliers"
-                if beside and self._recoveries.waits(name):
-                    return f"The filter of channel {name!r} waits for a place to go on"
+                if beside and self._recoveries.waits(source.name):
+                    return f"The filter of channel {source.name!r} waits for a place to go on"
                 # A parent that is recovered at one place cannot feed a filter at several.
-                above, follows = channel.parent, isinstance(body, Move) and body.to == SUPPLIER
+                above, follows = source.parent, isinstance(body, Move) and body.to == SUPPLIER
                 if follows and isinstance(above, Derived) and above.returning:
                     return f"Channel {above.name!r} is still on its way to its suppliers"
             if isinstance(body, OpenSupplier):

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from activebroker.core.errors import ActiveBrokerError, InvalidFilter, Unreachable
 from activebroker.directory.context import Context
-from activebroker.directory.names import channel_named, free_name
+from activebroker.directory.names import channel_named, free_name, source_named
 from activebroker.directory.parts import Derived, Junction
 from activebroker.directory.requests import Change
 from activebroker.directory.wiring import Wiring
@@ -43,7 +43,7 @@ def connect_branches(
     join.branches = junction.branches
     try:
         for name, envelope in body.branches:
-            parent = channel_named(graph, name)
+            parent = source_named(graph, name)
             branch = Derived(
                 free_name(graph, f"{join.name}/{name}"),
                 parent.type,

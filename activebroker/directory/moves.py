@@ -9,7 +9,13 @@ from activebroker.directory.ahead import copy_ahead
 from activebroker.directory.checkpoints import Checkpoints
 from activebroker.directory.context import Context, Done
 from activebroker.directory.endings import Endings
-from activebroker.directory.names import channel_named, check_place, place_named, supplier_named
+from activebroker.directory.names import (
+    channel_named,
+    check_place,
+    place_named,
+    source_named,
+    supplier_named,
+)
 from activebroker.directory.parts import (
     CONSUMER,
     SPARK,
@@ -99,9 +105,9 @@ class Moves:
         copy_ahead(self._context, planned.channel, nodes, streams, until, copied)
 
     def move(self, body: Move) -> Change:
-        """Move a derived channel's filter, and then its branches, if it has several parents. Raises
-        MoveFailed, or an error about the request."""
-        channel = channel_named(self._graph, body.channel)
+        """Move a derived channel's filter, and then its branches, if it has several parents; or the
+        sequencer of a channel. Raises MoveFailed, or an error about the request."""
+        channel = source_named(self._graph, body.channel)
         yield from self._move(channel, body)
         for branch in channel.branches if isinstance(channel, Derived) else ():
             if (yield from self._queue.catch_up()):

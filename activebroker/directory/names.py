@@ -16,9 +16,10 @@ from activebroker.directory.parts import (
     Derived,
     Junction,
     Outlet,
+    Root,
 )
 from activebroker.filters import Envelope
-from activebroker.protocol.specs import Member
+from activebroker.protocol.specs import CAUSAL, Member
 
 
 def channel_named(graph: Graph, name: str) -> Channel:
@@ -34,6 +35,23 @@ def channel_named(graph: Graph, name: str) -> Channel:
             f"its events: derive a channel of your own from {channel.parent.name!r}."
         )
     return channel
+
+
+def serving(channel: Channel) -> Channel:
+    """The channel whose outlets serve those who want a channel's events: its sequencer, if it has
+    one. So nobody gets an event that has no place in the order yet."""
+    return (channel.sequencer if isinstance(channel, Root) else None) or channel
+
+
+def source_named(graph: Graph, name: str) -> Channel:
+    """What is `serving` the open channel of this name. Raises UnknownChannel, or Closed."""
+    source = serving(channel_named(graph, name))
+    if isinstance(source, Derived) and source.is_sequencer and (source.closed or source.stopped):
+        raise Closed(
+            f"Channel {source.known_as!r} has lost its sequencer, and delivers nothing any more: "
+            "close the channel, and open it again."
+        )
+    return source
 
 
 def place_named(
@@ -53,6 +71,16 @@ def place_named(
 def check_place(envelope: Envelope, parent: Channel, at: str) -> None:
     """Raise InvalidFilter if a filter of this kind cannot run at a place, below this parent."""
     joins = isinstance(parent, Junction)
+    if parent.root.order == CAUSAL and at == SPARK:
+        raise InvalidFilter(
+            f"Channel {parent.root.name!r} has causal order, which Spark jobs do not keep: choose "
+            "a broker, or let Spark's executors reach the fabric."
+        )
+    if isinstance(parent, Root) and parent.order == CAUSAL and at == SUPPLIER:
+        raise InvalidFilter(
+            f"The sequencer of channel {parent.name!r} is one for all suppliers, and so cannot "
+            "run at 'supplier': choose a broker, or 'consumer'."
+        )
     if envelope.shared and at == SUPPLIER:
         what = "has several parents" if joins else "is shared (one instance for all suppliers)"
         raise InvalidFilter(

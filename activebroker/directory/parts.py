@@ -17,6 +17,8 @@ from activebroker.filters.joins import branch_prefix
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.requests import Distribute
 from activebroker.protocol.specs import (
+    BY_SUPPLIER,
+    CAUSAL,
     DIRECT,
     ChannelInfo,
     Checkpoint,
@@ -26,6 +28,7 @@ from activebroker.protocol.specs import (
     LogSpec,
     Offset,
     Offsets,
+    Ordering,
     Since,
     StageSpec,
     later,
@@ -164,6 +167,11 @@ class _Channel:
     # events of the same class share this list.
     versions: list[TypeDescription] = field(default_factory=list)
 
+    @property
+    def known_as(self) -> str:
+        """The name by which users take its events."""
+        return self.name
+
     def outlet(self, supplier: str) -> Outlet | None:
         """The outlet of a supplier, in the supplier's own process."""
         outlets = self.outlets.values()
@@ -191,6 +199,9 @@ class Root(_Channel):
     routing: str = DIRECT
     chosen: str = ""  # why, if the fabric has chosen that policy
     routes: Routes | None = None  # unless it is direct
+    order: Ordering = BY_SUPPLIER
+    # With causal order: its only subscriber, from which all others take its events.
+    sequencer: Derived | None = None
 
     @property
     def root(self) -> Root:
@@ -198,7 +209,7 @@ class Root(_Channel):
 
     @property
     def info(self) -> ChannelInfo:
-        return ChannelInfo(self.name, self.type, None, self.routing)
+        return ChannelInfo(self.name, self.type, None, self.routing, self.order)
 
     def forget_filter(self, name: str) -> None:
         self.subscribers.pop(name, None)
@@ -304,12 +315,21 @@ class Derived(_Channel):
     @property
     def prefix(self) -> str:
         """What a branch puts before the names of its streams."""
-        return branch_prefix(self.parent.name) if self.junction else ""
+        return branch_prefix(self.parent.known_as) if self.junction else ""
+
+    @property
+    def is_sequencer(self) -> bool:
+        """Whether it puts the events of its parent in causal order."""
+        return isinstance(self.parent, Root) and self.parent.order == CAUSAL
+
+    @property
+    def known_as(self) -> str:
+        return self.parent.name if self.is_sequencer else self.name
 
     @property
     def harmless(self) -> bool:
         """Whether its stages run no code of users, and so cause no deaths."""
-        return bool(self.home or self.junction)
+        return bool(self.home or self.junction) or self.is_sequencer
 
     @property
     def root(self) -> Root:
@@ -318,7 +338,7 @@ class Derived(_Channel):
     @property
     def info(self) -> ChannelInfo:
         parent = self.branches[0].parent if self.branches else self.parent
-        return ChannelInfo(self.name, self.type, parent.name)
+        return ChannelInfo(self.name, self.type, parent.known_as, order=self.root.order)
 
     @property
     def recovers(self) -> bool:

@@ -30,7 +30,7 @@ from activebroker.protocol.orders import (
     SendMarks,
 )
 from activebroker.protocol.requests import SwitchChannel
-from activebroker.protocol.specs import later
+from activebroker.protocol.specs import CAUSAL, later
 
 
 def switch(context: Context, wiring: Wiring, body: SwitchChannel) -> Change:
@@ -85,6 +85,11 @@ class _Switching:
 
     def _check(self) -> None:
         old, new, body = self._old, self._new, self._body
+        if old.root.order == CAUSAL:  # a switch cuts each supplier's stream at a point of its own
+            raise InvalidSubscription(
+                f"Channel {old.root.name!r} has causal order, which a switch would not keep: "
+                "subscribe anew."
+            )
         inlet = old.inlets.get(body.inlet)
         if inlet is None or inlet.node != body.node or body.new_inlet in new.inlets:
             raise Closed(f"The subscription to channel {old.name!r} was closed.")

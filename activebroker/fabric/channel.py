@@ -12,6 +12,7 @@ from activebroker.core.errors import (
     EventRefused,
     InvalidFilter,
     InvalidName,
+    InvalidOption,
     InvalidSubscription,
     LogUnavailable,
     NameTaken,
@@ -41,7 +42,7 @@ from activebroker.protocol.requests import (
     Subscribe,
     Unsubscribe,
 )
-from activebroker.protocol.specs import LogSpec
+from activebroker.protocol.specs import CAUSAL, LogSpec, Ordering
 from activebroker.runtime import EventQueue, Gap, PublishBuffer, SlowPolicy, WhenSlow
 from activebroker.spark import SparkPlace
 from predicate_extract import Extraction, Predicate
@@ -55,6 +56,7 @@ class Channel(Bound):
 
     `extraction` is what the analysis found in a derived channel's filter: its predicate, whether
     that is exact, and why not. `routing` is the channel's policy; a derived one's is "direct".
+    `order` is "supplier" or "causal"; a derived channel has that of its parent, if it has only one.
     """
 
     def __init__(
@@ -64,12 +66,14 @@ class Channel(Bound):
         type: EventType,
         parent: str | None,
         routing: str,
+        order: Ordering,
         extraction: Extraction | None = None,
     ) -> None:
         self.name = name
         self.type = type
         self.parent = parent
         self.routing = routing
+        self.order = order
         self.extraction = extraction
         self._membership = membership
         self._derived: tuple[FilterSpec, EventType] | None = None  # set by `derive`
@@ -108,9 +112,14 @@ class Channel(Bound):
         batch. Each batch is a stream of its own: a filter that is not `shared` begins with a new
         instance. Its sequence numbers begin at `(number + 1) << 32`.
 
-        Raises InvalidName, EventRefused, NameTaken, and as `positions` and `Supplier.flush` do;
-        after an error, it is safe to call this again.
+        Raises InvalidName, EventRefused, NameTaken, InvalidOption on a channel with causal order,
+        and as `positions` and `Supplier.flush` do; after an error, it is safe to call this again.
         """
+        if self.order == CAUSAL:  # its log is below its sequencer, which acknowledges earlier
+            raise InvalidOption(
+                f"Channel {self.name!r} has causal order, and its log cannot tell which batches it "
+                "has: publish with a supplier, or create the channel without order=."
+            )
         check_text(supplier, "supplier")
         if type(number) is not int or not 0 <= number < BATCHES:
             raise InvalidName(f"A batch has a number from 0 to {BATCHES - 1:,}, got {number!r}.")
@@ -229,7 +238,8 @@ class Channel(Bound):
 
         `at` is where the filter runs: "supplier", "consumer" (this process), a broker's name, or a
         SparkPlace; "spark" is SparkPlace(). If a process cannot run the filter at "supplier", it
-        runs in this process, or at the next place that can.
+        runs in this process, or at the next place that can. On a channel with causal order,
+        "supplier" is the place of its sequencer.
 
         The channel lives as long as this process is in the fabric or the channel has consumers
         (subscriptions or derived channels), and `lease` seconds more, by default those of the
@@ -401,7 +411,7 @@ class Channel(Bound):
         return replicas.values[name]
 
     def move(self, to: str | SparkPlace, *, timeout: float = 30.0) -> None:
-        """Move this channel's filter to another place while events flow.
+        """Move this channel's filter, or its sequencer, to another place while events flow.
 
         Returns when the filter runs at the new place. Consumers see every event once and in order.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import atexit
 import logging
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import Any, get_args
 
 import msgspec
 import pyarrow as pa
@@ -13,8 +13,10 @@ import pyarrow as pa
 from activebroker.balancing.splitting import split_moves
 from activebroker.core.errors import (
     ActiveBrokerError,
+    InvalidOption,
     MoveFailed,
     check_text,
+    suggestion,
 )
 from activebroker.events import EventType, describe, type_of
 from activebroker.fabric.balancing import Balancing
@@ -24,8 +26,9 @@ from activebroker.fabric.closing import Closing
 from activebroker.fabric.hosting import EmbeddedHost, Host, JoinedHost
 from activebroker.fabric.joining import derive_from
 from activebroker.fabric.membership import PATIENCE, Membership
+from activebroker.filters.sequencer import pack_sequencer
 from activebroker.protocol.requests import OpenChannel, TellStory
-from activebroker.protocol.specs import DIRECT
+from activebroker.protocol.specs import CAUSAL, DIRECT, Ordering
 from activebroker.routing.policies import check_policy
 from activebroker.spark import SparkPlace
 from derivation.balance import Balance, Policy
@@ -70,7 +73,12 @@ class Fabric(Closing, Bound):
         return self._membership.address
 
     def channel(
-        self, name: str, type: type | pa.Schema | None = None, *, routing: str | None = None
+        self,
+        name: str,
+        type: type | pa.Schema | None = None,
+        *,
+        routing: str | None = None,
+        order: Ordering | None = None,
     ) -> Channel:
         """Open a channel; it is created with the first type given.
 
@@ -83,16 +91,36 @@ class Fabric(Closing, Bound):
         brokers that there are now. It is set when the channel is created, by default as the
         fabric's. See docs/routing.md.
 
-        Raises UnknownChannel, ChannelTypeConflict, EventTypeError, InvalidOption, Closed.
+        `order` is set when the channel is created, too. With "supplier", the default, the events of
+        each supplier come in order. With "causal", all consumers also see the events of all
+        suppliers in one order, in which an event comes after all that its publisher had received
+        of this channel (Cugola et al., "The JEDI event-based infrastructure", 2001). The events
+        pass a sequencer at a broker, and are not routed. See docs/causal-order.md.
+
+        Raises UnknownChannel, ChannelTypeConflict, EventTypeError, InvalidOption, NameTaken,
+        Closed; Unreachable or DeadlineExceeded if the broker for a sequencer does not answer.
         """
+        if order is not None and order not in get_args(Ordering):
+            raise InvalidOption(
+                f"Expected order='supplier' or order='causal', got {order!r}."
+                + suggestion(str(order), get_args(Ordering))
+            )
         if routing is not None:
             check_policy(routing)
         event_type: EventType | None = None
         if type is not None:
             event_type = type_of(type)
             self._membership.register(event_type)
-        opening = OpenChannel(name, None if event_type is None else describe(event_type), routing)
+        described = sequencer = None
+        if event_type is not None:
+            described = describe(event_type)
+            if order == CAUSAL:
+                sequencer = pack_sequencer(event_type, key=self._membership.signing_key)
+        opening = OpenChannel(name, described, routing, order, sequencer)
         channel = Channel(self._membership, *self._membership.open_channel(opening))
+        if order is None and type is not None and channel.order == CAUSAL:
+            # After the fabric is lost, this process may be the first to create the channel again.
+            return self.channel(name, type, routing=routing, order=CAUSAL)
         if event_type is not None and event_type != channel.type:
             channel.type = event_type  # this process's version
         return channel

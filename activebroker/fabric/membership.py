@@ -52,7 +52,7 @@ from activebroker.protocol.requests import (
     ReportStatus,
     SwitchChannel,
 )
-from activebroker.protocol.specs import ChannelInfo, LogInfo
+from activebroker.protocol.specs import ChannelInfo, LogInfo, Ordering
 from activebroker.protocol.status import Status
 from activebroker.runtime import EventQueue, PublishBuffer, Runtime, Succession
 from activebroker.spark import SparkPlace
@@ -73,6 +73,7 @@ class Described(NamedTuple):
     type: EventType
     parent: str | None
     routing: str
+    order: Ordering
 
 
 class Membership:
@@ -190,9 +191,8 @@ class Membership:
 
     def _described(self, info: ChannelInfo) -> Described:
         self._program.knows(info.name, info.parent)
-        return Described(
-            info.name, self._runtime.registry.resolve(info.type), info.parent, info.routing
-        )
+        type_ = self._runtime.registry.resolve(info.type)
+        return Described(info.name, type_, info.parent, info.routing, info.order)
 
     def derive_elsewhere(self, body: Move | Offload | Distribute) -> None:
         """Ask for a move or an offload; copying ahead and each of the two phases may take the

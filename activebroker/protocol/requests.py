@@ -11,6 +11,7 @@ from activebroker.protocol.specs import (
     LogInfo,
     LogSpec,
     Member,
+    Ordering,
     Request,
     Since,
 )
@@ -48,6 +49,8 @@ class OpenChannel(Request, frozen=True):
     name: str
     type: TypeDescription | None  # None: only open it, with the type that it has
     routing: str | None = None  # None: the policy that it has, or the fabric's
+    order: Ordering | None = None  # None: the order that it has, or that by supplier
+    sequencer: Envelope | None = None  # to make a channel with causal order
 
     answer = ChannelInfo
 

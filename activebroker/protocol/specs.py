@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Final, Literal
 
 import msgspec
 
@@ -19,6 +19,10 @@ UNPLACED = ""  # instead of a node's name: the place of a filter that waits for 
 DIRECT = "direct"  # the routing policy in which every outlet feeds its subscribers itself
 REGISTRAR = "registrar"  # the node with the directory, where brokers replicate that
 LOG = "log"  # the engine of the stage that keeps a channel's events on disk
+
+Ordering = Literal["supplier", "causal"]  # of a channel's events
+BY_SUPPLIER: Final = "supplier"
+CAUSAL: Final = "causal"
 
 
 class Request(Message, frozen=True):
@@ -46,6 +50,7 @@ class ChannelInfo(msgspec.Struct, frozen=True):
     type: TypeDescription
     parent: str | None
     routing: str = DIRECT
+    order: Ordering = BY_SUPPLIER
 
 
 class LogSpec(msgspec.Struct, frozen=True):

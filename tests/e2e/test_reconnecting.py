@@ -155,6 +155,27 @@ def test_a_restarted_broker_costs_no_event(broker: Broker, at: str) -> None:
     assert filtered == plain[::2]
 
 
+@pytest.mark.slow
+def test_a_channel_comes_back_with_its_causal_order(broker: Broker) -> None:
+    """Also by a process that has not asked for that order."""
+    with ab.connect(broker.address, KEY) as creator:
+        creator.channel("numbers", object, order="causal")
+    with ab.connect(broker.address, KEY) as fabric:
+        numbers = fabric.channel("numbers", object)
+        events, supplier = numbers.subscribe(timeout=PATIENCE), numbers.supplier("S")
+        supplier.publish(1)
+        supplier.flush(acknowledged=True)
+        assert next(iter(events)).content == 1
+        before = fabric._membership._runtime
+        broker.die()
+        broker.start()
+        eventually(lambda: fabric._membership._runtime is not before)
+        assert fabric.channel("numbers").order == "causal"
+        supplier.publish(2)
+        numbers.close()
+        assert [each.content for each in events] == [2]
+
+
 def test_a_subscription_that_has_switched_comes_back_to_its_new_channel(broker: Broker) -> None:
     with ab.connect(broker.address, KEY) as fabric:
         numbers = fabric.channel("numbers", object)

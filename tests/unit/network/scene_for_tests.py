@@ -15,6 +15,7 @@ from activebroker.directory.parts import Derived
 from activebroker.events import Event, encode
 from activebroker.events.wire import describe
 from activebroker.filters import FIFOFilter
+from activebroker.filters.sequencer import pack_sequencer
 from activebroker.node.inputs import InletClosed
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.requests import (
@@ -32,12 +33,17 @@ from activebroker.protocol.requests import (
 from activebroker.simulation.checkers import nothing_left
 from activebroker.simulation.handles import Answered, Intake
 from activebroker.simulation.host import Host
-from activebroker.simulation.reference import ITEM, Item, envelope_of
+from activebroker.simulation.reference import ITEM, KEY, Item, envelope_of
 from activebroker.simulation.scenario import Options
 from activebroker.simulation.world import World
 
 FOUND_LOST = 20.0  # seconds after which a death is known, and what it took with it goes on
 COUNTED = ["0/1", "1/2", "2/3", "3/4", "4/5", "5/6"]  # what Count makes of six events
+
+
+def causally(name: str) -> OpenChannel:
+    """The request for a channel with causal order."""
+    return OpenChannel(name, describe(ITEM), None, "causal", pack_sequencer(ITEM, key=KEY))
 
 
 class Source:
@@ -79,7 +85,7 @@ def _shown(event: Event) -> str:
 
 class Scene:
     """Hosts hub (keeps the directory), east, west, atlanta and dallas (brokers); a channel x.
-    `options` are those of the simulation."""
+    `causal`: its order. `options` are those of the simulation."""
 
     def __init__(
         self,
@@ -87,6 +93,7 @@ class Scene:
         patience: float = 20.0,
         clients: Sequence[str] = ("east", "west"),
         brokers: Sequence[str] = ("atlanta", "dallas"),
+        causal: bool = False,
         **options: Any,
     ) -> None:
         setting = Options(slowest=0.05, jitter=1.0, work=0.02, **options)
@@ -96,7 +103,7 @@ class Scene:
         self.net.begin()
         self.patience = patience
         self._inlets = itertools.count(1_000_000)
-        self.ask("hub", OpenChannel("x", describe(ITEM)))
+        self.ask("hub", causally("x") if causal else OpenChannel("x", describe(ITEM)))
 
     def host(self, name: str) -> Host:
         return self.net.hosts[name]
