@@ -298,6 +298,8 @@ class Fabric(ClosingWrapper[blocking.Fabric]):
 
     channel = making(blocking.Fabric.channel, Channel)
     status = awaited(blocking.Fabric.status)
+    routers = awaited(blocking.Fabric.routers)
+    attach = awaited(blocking.Fabric.attach)
     split = awaited(blocking.Fabric.split)
     stop_broker = awaited(blocking.Fabric.stop_broker)
     balance = opening(blocking.Fabric.balance, Balancing)

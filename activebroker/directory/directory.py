@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from functools import partial
 
 from activebroker.core.errors import Unreachable
+from activebroker.directory.attaching import Attaching
 from activebroker.directory.channels import Channels
 from activebroker.directory.checkpoints import Checkpoints
 from activebroker.directory.context import PATIENCE, Context, Done, Outside
@@ -21,7 +22,7 @@ from activebroker.directory.leases import Leases
 from activebroker.directory.membership import Membership
 from activebroker.directory.moves import Moves
 from activebroker.directory.names import serving
-from activebroker.directory.parts import SUPPLIER, Derived
+from activebroker.directory.parts import SUPPLIER, Derived, Root
 from activebroker.directory.placing import Placing
 from activebroker.directory.reconfiguration import reconfigure
 from activebroker.directory.recoveries import Recoveries
@@ -48,6 +49,7 @@ from activebroker.protocol.messages import (
     ToDirectory,
 )
 from activebroker.protocol.requests import (
+    Attach,
     ChangeRequest,
     ClaimName,
     CloseChannel,
@@ -99,6 +101,7 @@ class Directory:
         self._moves = Moves(context, wiring, queue, self._checkpoints, endings)
         self.routing = routing = Routing(context)
         self._trees = Trees(context, queue, self._moves, routing)
+        self._attaching = Attaching(context, queue, endings, routing, self._trees)
         placing = Placing(context, wiring, queue, self._moves, endings, self._recoveries)
         self._channels = Channels(context, wiring, endings, placing, self._leases, routing)
         self._membership = Membership(context, queue, endings, self._leases, routing)
@@ -110,7 +113,10 @@ class Directory:
         """
         match body:
             case ReportStatus():
-                report(self.context, self._stories, done, self._trees.lack_broker())
+                lacks, clients = self._trees.lack_broker(), self.routing.clients()
+                report(self.context, self._stories, done, lacks, clients)
+            case Attach():
+                self._attaching.attach(body, self._whole, done)
             case TellStory(channel):
                 self._stories.tell(channel, done)
             case ReadShared(channel):
@@ -198,6 +204,8 @@ class Directory:
                 self._queue.submit(end, lambda result, error: None, obstacle, math.inf)
             case "returned":
                 self._queue.submit(self._wiring.await_no_more(name), lambda result, error: None)
+            case "paths":
+                self._attaching.wait_no_more(int(name))
             case "recover":
                 go_on = self._endings.go_on(name)
                 self._queue.submit(go_on, lambda result, error: None, patience=math.inf)
@@ -222,8 +230,12 @@ class Directory:
 
     def _grow_trees(self) -> None:
         for root, change in list(self._trees.review()):
-            obstacle = self._obstacle(CloseChannel(root.name))  # it needs the whole channel, too
+            obstacle = self._whole(root)
             self._queue.submit(change, lambda result, error: None, obstacle, math.inf, root.name)
+
+    def _whole(self, root: Root) -> Obstacle:
+        """What a change of relays has to wait for: it needs the whole channel, as closing does."""
+        return self._obstacle(CloseChannel(root.name))
 
     def _obstacle(self, body: ChangeRequest) -> Obstacle:
         """What a request has to wait for: a channel changes only while none of its filters

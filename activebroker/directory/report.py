@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
-from msgspec import structs
+from msgspec import UNSET, structs
 
 from activebroker.directory.context import Context, Done
 from activebroker.directory.demand import wants, why_no_less
@@ -16,6 +17,7 @@ from activebroker.protocol.orders import ReportNode
 from activebroker.protocol.specs import REGISTRAR
 from activebroker.protocol.status import (
     ChannelStatus,
+    ClientStatus,
     MemberStatus,
     NodeStatus,
     RelayStatus,
@@ -26,7 +28,13 @@ from activebroker.protocol.status import (
 PATIENCE = 2.0  # seconds for a node to answer; one that does not is shown without counters
 
 
-def report(context: Context, stories: Stories, done: Done, lacks_broker: bool = False) -> None:
+def report(
+    context: Context,
+    stories: Stories,
+    done: Done,
+    lacks_broker: bool = False,
+    clients: Sequence[ClientStatus] = (),
+) -> None:
     """Ask all nodes for their counters, and give `done` the status."""
     graph, now = context.graph, context.now
     members = {name: each for name, each in context.members.items() if name != REGISTRAR}
@@ -42,6 +50,7 @@ def report(context: Context, stories: Stories, done: Done, lacks_broker: bool = 
         nodes,
         lacks_broker,
         context.living_registrars,
+        list(clients) or UNSET,
     )
     names = tuple(members)
 

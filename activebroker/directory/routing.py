@@ -13,17 +13,19 @@ from collections import Counter
 from collections.abc import Container
 from typing import NamedTuple
 
-from activebroker.core.errors import ActiveBrokerError
+from activebroker.core.errors import ActiveBrokerError, InvalidOption, UnknownPlace, Unreachable
 from activebroker.directory.context import Context, Done
+from activebroker.directory.names import broker_named
 from activebroker.directory.parts import Outlet, Root
 from activebroker.directory.routes import Routes, rest_of
 from activebroker.protocol.requests import Subscribe
 from activebroker.protocol.routing import ClientsChanged, RoutesChanged
-from activebroker.protocol.specs import DIRECT
+from activebroker.protocol.specs import DIRECT, Member
+from activebroker.protocol.status import ClientStatus
 from activebroker.routing.policies import AUTO, choose
 
 log = logging.getLogger(__name__)
-WAIT = 2.0  # seconds that a new subscription waits for its paths
+WAIT = 2.0  # seconds that a new subscription, or a change of router, waits for its paths
 
 
 class Growth(NamedTuple):
@@ -39,7 +41,7 @@ class Routing:
         self._context = context
         self._graph = context.graph
         self._members = context.members
-        self._homes: dict[str, str] = {}
+        self.homes: dict[str, str] = {}  # by process: its router
         # By policy and channel. They outlive a channel until its routers have heard of its end.
         self.routes: dict[tuple[str, str], Routes] = {}
         self._roots: dict[str, Root] = {}
@@ -57,6 +59,50 @@ class Routing:
             root.routes = self._routes(root.routing, root.name)
             self._roots[root.name] = root
             self._attach()
+
+    def attach(self, node: str, router: str | None) -> str:
+        """Make a process the client of a broker; None: of the least loaded one. Returns its name.
+
+        Raises UnknownPlace, InvalidOption for a broker, Unreachable if the process is lost.
+        """
+        if (member := self._members.get(node)) is None:
+            raise Unreachable(f"{node!r} is not in the fabric any more.")
+        if member.is_broker:
+            raise InvalidOption(
+                f"{node!r} is a broker, and so its own router: attach a process that has joined "
+                "by connect()."
+            )
+        if router is None:
+            router = self._least_loaded(member)
+        self.homes[node] = broker_named(self._members, router)
+        self.changed(None)
+        return router
+
+    def suppliers_for(self, node: str) -> list[tuple[Root, Outlet]]:
+        """The suppliers of routed channels that are in a process, or serve its subscriptions."""
+        return [
+            (root, own)
+            for root in self._roots.values()
+            for subscribes in [node in _subscribing(root)]
+            for own in root.outlets.values()
+            if subscribes or own.node == node
+        ]
+
+    def has_paths(self, root: Root, own: Outlet) -> bool:
+        """Whether the routers have found the ways from a supplier to all subscriptions."""
+        assert root.routes is not None
+        return all(root.routes.path(own.node, each) is not None for each in _subscribing(root))
+
+    def clients(self) -> list[ClientStatus]:
+        """The processes that have another one as their router."""
+        roots = self._roots.values()
+        suppliers = Counter(own.node for root in roots for own in root.outlets.values())
+        subscriptions = Counter(node for root in roots for node in _subscribing(root))
+        return [
+            ClientStatus(node, router, suppliers[node], subscriptions[node])
+            for node, router in self.homes.items()
+            if node != router
+        ]
 
     def reported(self, broker: str, body: RoutesChanged) -> None:
         if self._members[broker].is_broker:
@@ -99,8 +145,8 @@ class Routing:
 
     def lost(self, node: str) -> None:
         """A process is no member any more."""
-        for name in [name for name, home in self._homes.items() if node in (name, home)]:
-            del self._homes[name]
+        for name in [name for name, home in self.homes.items() if node in (name, home)]:
+            del self.homes[name]
         for key, routes in list(self.routes.items()):
             routes.forget(node)
             self._drop_unused(*key)
@@ -133,7 +179,7 @@ class Routing:
     # --- inside -------------------------------------------------------------------------------
 
     def _routes(self, policy: str, channel: str) -> Routes:
-        return self.routes.setdefault((policy, channel), Routes(self._homes))
+        return self.routes.setdefault((policy, channel), Routes(self.homes))
 
     def _tell_brokers(self, root: Root) -> None:
         """Tell them what has changed about their clients."""
@@ -155,23 +201,45 @@ class Routing:
     def _attach(self) -> None:
         """A broker is its own. Another process keeps its broker while that lives; it gets the one
         of its zone with the fewest clients, of any zone if there is none."""
-        members, homes = self._members, self._homes
+        members, homes = self._members, self.homes
         brokers = [each for each in members.values() if each.is_broker]
         homes.update((each.name, each.name) for each in brokers)
         clients = Counter(homes.values())
         for each in members.values() if brokers else ():
             if each.name not in homes:
-                near = [one.name for one in brokers if one.zone == each.zone]
-                choice = near or [one.name for one in brokers]
+                choice = _near(brokers, each.zone)
                 home = min(choice, key=lambda name: (clients[name], name == self._context.me))
                 homes[each.name] = home
                 clients[home] += 1
 
+    def _least_loaded(self, member: Member) -> str:
+        """Its own share does not count, or a process would leave its router each time it asks."""
+        brokers = [each for each in self._members.values() if each.is_broker]
+        if not brokers:
+            raise UnknownPlace("A router is a broker, and this fabric has none: start one first.")
+        others = [each for each in self.clients() if each.name != member.name]
+
+        def load(router: str) -> tuple[int, int, bool]:
+            its = [each.suppliers + each.subscriptions for each in others if each.router == router]
+            return sum(its), len(its), router != self.homes.get(member.name)
+
+        return min(_near(brokers, member.zone), key=load)
+
     def _clients(self, root: Root) -> dict[str, tuple[bool, bool]]:
         """By broker: whether it has suppliers, and subscribers."""
-        nodes = [each.node for each in root.inlets.values() if each.makes is None]
+        nodes = _subscribing(root)
         nodes += [each.node for each, _ in self.coming.values() if each.channel == root.name]
-        subscribing = {self._homes.get(each): None for each in nodes}
-        supplying = {self._homes.get(each.node): None for each in root.outlets.values()}
+        subscribing = {self.homes.get(each): None for each in nodes}
+        supplying = {self.homes.get(each.node): None for each in root.outlets.values()}
         brokers = filter(None, {**supplying, **subscribing})
         return {each: (each in supplying, each in subscribing) for each in brokers}
+
+
+def _subscribing(root: Root) -> list[str]:
+    """The process of each subscription of a channel."""
+    return [each.node for each in root.inlets.values() if each.makes is None]
+
+
+def _near(brokers: list[Member], zone: str) -> list[str]:
+    """The brokers of a zone; all, if it has none."""
+    return [each.name for each in brokers if each.zone == zone] or [each.name for each in brokers]

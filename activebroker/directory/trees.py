@@ -54,7 +54,7 @@ class Trees:
         own.tree = body
         self._trees[own.id] = channel.root, own
         if not body.again:
-            yield from self._grow(channel.root, own)
+            yield from self.grow(channel.root, own)
 
     def review(self) -> Iterator[tuple[Root, Change]]:
         """After a change: the changes that let trees grow, each with its channel."""
@@ -84,12 +84,8 @@ class Trees:
             self._routing.changed(None)
         return len(self._rests) < before
 
-    def _grow_unasked(self, root: Root, own: Outlet) -> Change:
-        self._growing.remove(own.id)
-        with suppress(ActiveBrokerError):  # it is logged, and tried again
-            yield from self._grow(root, own)
-
-    def _grow(self, root: Root, own: Outlet) -> Change:
+    def grow(self, root: Root, own: Outlet) -> Change:
+        """Give a supplier's tree the relays that it lacks. Raises as `Moves.hand_over` does."""
         supplier = own.supplier or ""
         while growth := self._lacks(root, own):
             below, broker, takes = growth
@@ -102,6 +98,11 @@ class Trees:
                 self._rests[broker] = self._context.now + REST
                 raise
             yield from self._queue.catch_up()
+
+    def _grow_unasked(self, root: Root, own: Outlet) -> Change:
+        self._growing.remove(own.id)
+        with suppress(ActiveBrokerError):  # it is logged, and tried again
+            yield from self.grow(root, own)
 
     def _lacks(self, root: Root, own: Outlet) -> Growth | None:
         if own.id not in root.outlets:

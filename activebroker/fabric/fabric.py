@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import atexit
 import logging
+import math
+import time
 from collections.abc import Iterable, Sequence
-from typing import Any, get_args
+from typing import TYPE_CHECKING, Any, get_args
 
 import msgspec
 import pyarrow as pa
@@ -32,6 +34,9 @@ from activebroker.protocol.specs import CAUSAL, DIRECT, Ordering
 from activebroker.routing.policies import check_policy
 from activebroker.spark import SparkPlace
 from derivation.balance import Balance, Policy
+
+if TYPE_CHECKING:
+    from activebroker.observe import Router
 
 log = logging.getLogger(__name__)
 LEASE = 60.0  # seconds that a derived channel lives without its owner and without consumers
@@ -152,6 +157,39 @@ class Fabric(Closing, Bound):
         """Members, channels, and every node's counters, as plain data."""
         status: dict[str, Any] = msgspec.to_builtins(self._membership.status(timeout))
         return status
+
+    def routers(self, over: float = 1.0) -> list[Router]:
+        """The brokers as routers, to choose one for `attach`.
+
+        Each has a `name` and a `zone`; its `clients`, by name; the numbers of their `suppliers` and
+        `subscriptions` of routed channels; and `events_in` and `events_out`, a second. These two
+        are measured for `over` seconds, which the call takes; with 0 they are None.
+
+        Raises InvalidOption, Closed.
+        """
+        from activebroker.observe import report  # with its tables, it is slow to import
+
+        if not (isinstance(over, int | float) and 0 <= over < math.inf):
+            raise InvalidOption(f"over is in seconds, from 0 on, not {over!r}.")
+        found = report(self.status(), at=time.monotonic())
+        if over:
+            time.sleep(over)
+            found = report(self.status(), at=time.monotonic(), earlier=found)
+        return found.routers
+
+    def attach(self, router: str | None = None, *, timeout: float = PATIENCE) -> str:
+        """Make this process the client of another broker, while events flow; return its name.
+
+        From then on its events of routed channels leave and come by that broker. None is lost,
+        repeated or out of order. Without `router` it is the broker of this process's zone whose
+        other clients have the fewest suppliers and subscriptions. The process keeps its router
+        while that lives. See docs/routing.md.
+
+        Raises UnknownPlace, InvalidName, InvalidOption in a broker's own process, and Closed.
+        After MoveFailed, and DeadlineExceeded after `timeout` seconds, the process has the new
+        router all the same, and its events go there later.
+        """
+        return self._membership.attach(router, timeout)
 
     def story(self, channel: Channel | str) -> dict[str, Any]:
         """How the last move or offload of a channel, or of an earlier one of its name, went or

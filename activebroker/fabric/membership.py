@@ -40,6 +40,7 @@ from activebroker.fabric.spark_brokers import SparkPlaces
 from activebroker.filters import Envelope
 from activebroker.protocol.messages import CallBody, FailuresReported
 from activebroker.protocol.requests import (
+    Attach,
     CloseChannel,
     Derive,
     Dismiss,
@@ -172,6 +173,18 @@ class Membership:
             if time.monotonic() > end:
                 raise DeadlineExceeded(f"Broker {name!r} has not left within {CLOSING:g} s.")
             time.sleep(0.01)
+
+    def attach(self, router: str | None, timeout: float) -> str:
+        """See `Fabric.attach`."""
+        if router is not None:
+            check_text(router, "router")
+
+        def attach() -> str:
+            chosen: str = self.request(Attach(self.node, router), timeout)
+            self._program.router = chosen
+            return chosen
+
+        return self.steadily(attach, time_left(timeout))
 
     def open_channel(self, body: OpenChannel) -> Described:
         def open_channel() -> Described:

@@ -18,7 +18,14 @@ from activebroker.core.errors import (
     Unreachable,
 )
 from activebroker.protocol.messages import CallBody
-from activebroker.protocol.requests import Derive, Distribute, OpenChannel, OpenSupplier, Subscribe
+from activebroker.protocol.requests import (
+    Attach,
+    Derive,
+    Distribute,
+    OpenChannel,
+    OpenSupplier,
+    Subscribe,
+)
 from activebroker.runtime import EventQueue, PublishBuffer, Runtime
 
 log = logging.getLogger(__name__)
@@ -34,6 +41,7 @@ class Program:
         self.suppliers: dict[int, PublishBuffer] = {}
         self.trees: dict[int, Distribute] = {}  # by the keys of `suppliers`
         self.subscriptions: dict[int, EventQueue] = {}  # by their first inlets
+        self.router = ""  # the broker that it has chosen, if any
         self._opened: dict[str, OpenChannel] = {}
         self._derived: dict[str, Derive] = {}  # parents before children
         self._parents: dict[str, str | None] = {}  # the first of several
@@ -73,6 +81,8 @@ class Program:
 
         Raises Unreachable and DeadlineExceeded.
         """
+        if self.router:  # if that broker is away, the process is given another one
+            _ask(runtime, Attach(runtime.name, self.router), lambda error: log.info("%s", error))
         for opening in self._opened.values():
             _ask(runtime, opening, lambda error: log.error("%s", error))
         until = time.monotonic() + RETURNING

@@ -9,6 +9,7 @@ from activebroker.observe.report import (
     Node,
     Part,
     Report,
+    Router,
     report,
 )
 from activebroker.observe.story import story_table
@@ -25,6 +26,7 @@ __all__ = [
     "Node",
     "Part",
     "Report",
+    "Router",
     "explanation",
     "hops",
     "placement",

@@ -9,6 +9,7 @@ from msgspec import structs
 from msgspec.structs import asdict
 
 from activebroker.matching import Interest
+from activebroker.protocol.specs import DIRECT
 from activebroker.protocol.status import (
     ChannelStatus,
     EndedMove,
@@ -141,6 +142,23 @@ class Flow(msgspec.Struct, frozen=True):
     per_second: Rates | None = None
 
 
+class Router(msgspec.Struct, frozen=True):
+    """A broker as a router. `clients` are the processes whose router it is; `suppliers` and
+    `subscriptions` are theirs, of routed channels.
+
+    `events_in` and `events_out` are what its relays of routed channels take and send in a second,
+    for any client; None without an earlier report. A relay or flow that is new does not count yet.
+    """
+
+    name: str
+    zone: str
+    clients: list[str]
+    suppliers: int
+    subscriptions: int
+    events_in: float | None = None
+    events_out: float | None = None
+
+
 class Report(msgspec.Struct, frozen=True):
     """All that `Fabric.status()` tells, at the time `at` (seconds)."""
 
@@ -152,6 +170,7 @@ class Report(msgspec.Struct, frozen=True):
     ended_moves: list[EndedMove]
     flows: list[Flow]
     registrars: list[str] = []  # the brokers with a copy of the directory
+    routers: list[Router] = []
 
 
 def report(
@@ -196,6 +215,40 @@ def report(
         ended_moves=told.ended_moves,
         flows=flows,
         registrars=told.registrars,
+        routers=[
+            router if earlier is None else _with_traffic(router, told, derivations, flows)
+            for router in _routers(told, observer)
+        ],
+    )
+
+
+def _routers(told: Status, observer: str | None) -> list[Router]:
+    clients = [each for each in told.clients or () if each.name != observer]
+    return [
+        Router(
+            broker.name,
+            broker.zone,
+            [each.name for each in its],
+            sum(each.suppliers for each in its),
+            sum(each.subscriptions for each in its),
+        )
+        for broker in told.members
+        if broker.broker
+        for its in [[each for each in clients if each.router == broker.name]]
+    ]
+
+
+def _with_traffic(
+    router: Router, told: Status, stages: list[Derivation], flows: list[Flow]
+) -> Router:
+    routed = (each for each in told.channels if each.routing != DIRECT)
+    relays = {r.outlet for each in routed for r in each.relays if r.node == router.name}
+    taken = [each.per_second for each in stages if each.id in relays]  # it has its outlet's id
+    sent = [each.per_second for each in flows if each.outlet in relays]
+    return structs.replace(
+        router,
+        events_in=sum((rates["taken_events"] for rates in taken if rates), 0.0),
+        events_out=sum((rates["sent_events"] for rates in sent if rates), 0.0),
     )
 
 

@@ -18,6 +18,7 @@ from activebroker.observe.report import (
     Node,
     Rates,
     Report,
+    Router,
 )
 from activebroker.protocol.specs import DIRECT
 from activebroker.protocol.status import EndedMove
@@ -32,6 +33,8 @@ def tables(report: Report) -> RenderableType:
         parts.append(_instead(instead))
     if routed := [each for each in report.channels if each.routing != DIRECT or each.chosen]:
         parts.append(_routed(routed))
+    if any(each.clients for each in report.routers):
+        parts.append(_routers(report.routers))
     if report.derivations:
         parts.append(_derivations(report.derivations))
     if report.moves:
@@ -113,6 +116,17 @@ def _routed(channels: list[Channel]) -> Table:
         ("channel", "policy", "chosen since", "relays"),
         ((each.name, each.routing, each.chosen, hops(each)) for each in channels),
     )
+
+
+def _routers(routers: list[Router]) -> Table:
+    headings = ("name", "zone", ">clients", ">suppliers", ">subscriptions", ">in/s", ">out/s")
+
+    def row(each: Router) -> tuple[str, ...]:
+        counts = len(each.clients), each.suppliers, each.subscriptions
+        numbers = *counts, each.events_in, each.events_out
+        return each.name, each.zone, *("" if n is None else _count(n) for n in numbers)
+
+    return _table("Routers", headings, map(row, routers))
 
 
 def _derivations(derivations: list[Derivation]) -> Table:

@@ -168,6 +168,16 @@ class Distribute(Request, frozen=True):
     equal: bool = False  # one level, and as many consumers at each relay as at the supplier
 
 
+class Attach(Request, frozen=True):
+    """Make a process the client of another router. It is answered, with that broker's name, when
+    the relays of its routed channels have been laid anew."""
+
+    node: str
+    router: str | None = None  # None: the least loaded broker of its zone
+
+    answer = str
+
+
 class ReportStatus(Request, frozen=True):
     """Answer with the whole fabric: members, channels, and every node's counters."""
 
@@ -188,8 +198,8 @@ class ReadShared(Request, frozen=True):
     answer = tuple[bytes | None, list[bytes]]
 
 
-# Requests that the directory answers at once: they change nothing in the picture.
-Question = ClaimName | Dismiss | ReportStatus | TellStory | ReadShared
+# Requests that the directory takes up at once. What they change in the picture waits for its turn.
+Question = Attach | ClaimName | Dismiss | ReportStatus | TellStory | ReadShared
 
 # Requests that the directory carries out one after another.
 ChangeRequest = (

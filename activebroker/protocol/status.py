@@ -80,6 +80,15 @@ class MemberStatus(msgspec.Struct, frozen=True):
     zone: str = ""
 
 
+class ClientStatus(msgspec.Struct, frozen=True):
+    """A process with its router, and what it has of routed channels."""
+
+    name: str
+    router: str
+    suppliers: int
+    subscriptions: int
+
+
 class StagePlace(msgspec.Struct, frozen=True):
     id: int
     node: str
@@ -159,3 +168,4 @@ class Status(msgspec.Struct, frozen=True):
     nodes: dict[str, NodeStatus]  # by name
     lacks_broker: bool = False  # a tree of relays would take one more
     registrars: list[str] = []  # the living brokers with a copy of the directory, if it has copies
+    clients: list[ClientStatus] | msgspec.UnsetType = msgspec.UNSET  # if any process has a router

@@ -57,7 +57,8 @@ def _of_kind(kind: int, scenario: Scenario) -> Scenario:
             kind - 1,
         )
     if (policy := ROUTED.get(kind)) is not None:
-        return routed(random.Random(f"routed {scenario.seed}"), scenario, policy)
+        scenario = routed(random.Random(f"routed {scenario.seed}"), scenario, policy)
+        return attaching(random.Random(f"attaching {scenario.seed}"), scenario)
     if kind == REPLICATED:
         rng = random.Random(f"replicated {scenario.seed}")
         policy = rng.choice([*ROUTED.values(), *[None] * 16])
@@ -75,6 +76,18 @@ def routed(rng: random.Random, scenario: Scenario, policy: str) -> Scenario:
         scenario = _of_any_kind(scenario)
     options = replace(scenario.options, routing=policy, zones=rng.choice((1, 2, 2, 3)))
     return replace(scenario, options=options)
+
+
+def attaching(rng: random.Random, scenario: Scenario) -> Scenario:
+    """Processes change their routers, about when something else is done or fails."""
+    turn = 10 * scenario.options.slowest + 0.02
+    times = [each.at for each in scenario.steps] + [each.at for each in scenario.faults] * 4
+    steps = list(scenario.steps)
+    for _ in range(rng.choice((0, 1, 2, 4))):
+        at = max(0.0, rng.choice(times) + rng.uniform(-turn, turn))
+        who, least = rng.randrange(64), int(rng.random() < 0.2)
+        steps.append(Step(at, "attach", 0, who, least, rng.randrange(64)))
+    return replace(scenario, steps=tuple(sorted(steps, key=lambda step: step.at)))
 
 
 def _of_any_kind(scenario: Scenario) -> Scenario:

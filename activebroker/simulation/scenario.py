@@ -37,6 +37,7 @@ Do = Literal[
     "move",
     "offload",
     "distribute",
+    "attach",
     "split",
     "reconfigure",
     "close supplier",
@@ -101,9 +102,9 @@ class Step:
     intercept hooks, from `JOURNALED` on one with a StateDict; its new parameter; 1 for a slow
     consumer, with the bit `FROM_ITS_BEGIN` for one that takes all that a log has; 1 for a supplier
     that ended before, to open again; how many processes an offload is for, 0 for all; the fan-out
-    of a tree; the filter that a consumer switches to, 0 for a channel that is there.
-    `place`: of a derivation. `times`: batches published, in `over` seconds. For the steps of
-    filters that commit their output, see `committed.py`.
+    of a tree; the filter that a consumer switches to, 0 for a channel that is there; 1 for the
+    least loaded router. `place`: of a derivation, or a router. `times`: batches published, in
+    `over` seconds. For the steps of filters that commit their output, see `committed.py`.
     """
 
     at: float

@@ -18,6 +18,7 @@ from activebroker.events.wire import describe
 from activebroker.node.inputs import InletClosed
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.requests import (
+    Attach,
     CloseChannel,
     CloseSupplier,
     Derive,
@@ -128,6 +129,8 @@ class Users:
                 self._offload(step)
             case "distribute":
                 self._distribute(step)
+            case "attach":
+                self._attach(step)
             case "split":
                 self._split(host, step)
             case "reconfigure":
@@ -427,6 +430,14 @@ class Users:
                 self._close(each)
 
     # --- brokers ------------------------------------------------------------------------------
+
+    def _attach(self, step: Step) -> None:
+        """A process that supplies or subscribes changes its router."""
+        hosts = [each.host for each in self._ready()] + [c.host for c in self.consumers if c.there]
+        clients = [each for each in hosts if each.has_users and not each.member.is_broker]
+        if (host := pick(clients, step.object)) is not None and not host.paused:
+            to = None if step.choice else pick(self.brokers, step.place)
+            self.ask(f"attaches to {to or 'the least loaded router'}", host, Attach(host.name, to))
 
     def _split(self, host: Host, step: Step) -> None:
         broker = pick(self.brokers, step.object)

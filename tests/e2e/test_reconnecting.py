@@ -487,3 +487,12 @@ def test_a_broker_that_is_killed_time_and_again(
         while (told := sink.line()).isdigit():
             pass
         assert told == f"end {published} [] 0"  # none is missing, none came twice
+
+
+@pytest.mark.slow
+def test_a_process_asks_for_its_router_again(broker: Broker) -> None:
+    with ab.connect(broker.address, KEY) as fabric:
+        fabric.attach("hub")  # without a routed channel, no process is given a router
+        broker.die()
+        broker.start()
+        assert [each.clients for each in fabric.routers(over=0)] == [[fabric.node]]

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any
 
 import pytest
-from brokers_for_tests import Brokers, OnRay, Plain, until
+from brokers_for_tests import Brokers, OnRay, Plain, joining, until
+from rich.console import Console
 
 import activebroker as ab
+from activebroker.observe import report, tables
 from activebroker.routing.policies import POLICIES
 
 STEP = 300  # events of each supplier between two changes
@@ -23,6 +27,12 @@ each_policy = pytest.mark.parametrize("policy", POLICIES)
 @dataclass(frozen=True)
 class Tick:
     n: int
+
+
+@dataclass(frozen=True)
+class Page:
+    n: int
+    text: bytes
 
 
 class Numbered(ab.FIFOFilter):
@@ -40,8 +50,9 @@ class Numbered(ab.FIFOFilter):
 def keep_the_contract(
     join: Callable[[int], ab.Fabric], policy: str, consumers: int, brokers: Brokers | None = None
 ) -> None:
-    """Two suppliers publish while subscriptions begin, a filter moves, a supplier offloads, a
-    subscription switches and, among `brokers`, one on the way is killed."""
+    """Two suppliers publish while subscriptions begin, processes change their routers, a filter
+    moves, a supplier offloads, a subscription switches and, among `brokers`, one on the way is
+    killed."""
     name = f"ticks by {policy}"
     fabrics = [join(n) for n in range(1 + consumers)]
     first, *others = (each.channel(name, Tick, routing=policy) for each in fabrics)
@@ -62,6 +73,20 @@ def keep_the_contract(
         victim = next(each["node"] for each in relays() if each["node"] != "atlanta")
         os.kill(brokers.pid(victim), signal.SIGKILL)
 
+    def attach(fabric: ab.Fabric, suppliers: set[str]) -> None:
+        """The relays of these suppliers next to the process come to be at another router."""
+        node = fabric.node
+        new = next(each.name for each in reversed(fabric.routers(0)) if node not in each.clients)
+        assert fabric.attach(new) == new
+        assert [each.name for each in fabric.routers(0) if node in each.clients] == [new]
+
+        def beside() -> set[tuple[str, str]]:
+            near = (each for each in relays() if node in (each["feeder"], *each["consumers"]))
+            return {(each["supplier"], each["node"]) for each in near}
+
+        if brokers is not None and policy != "direct":
+            until(lambda: beside() == {(each, new) for each in suppliers}, f"{new} is on the way")
+
     def publish() -> None:
         for n in range(published, published + STEP, 10):
             for supplier in suppliers:
@@ -70,6 +95,8 @@ def keep_the_contract(
     if brokers is not None and policy != "direct":
         until(lambda: {each["supplier"] for each in relays()} == {"A", "B"}, "there are relays")
     changes: list[Callable[[], object]] = [
+        lambda: attach(fabrics[0], {"A"}),
+        lambda: attach(fabrics[2], {"A", "B"}),  # it only subscribes
         lambda: numbered.move(to="dallas"),
         lambda: suppliers[0].offload(to="dallas"),
         lambda: switched.update(switching.switch(lambda tick: tick.n % 2 == 1)),
@@ -118,6 +145,41 @@ def test_embedded(fabric: ab.Fabric, policy: str) -> None:
 @each_policy
 def test_three_brokers(brokers: Brokers, policy: str) -> None:
     among(brokers, policy, consumers=3)
+
+
+def test_routers_and_mistakes_about_them(fabric: ab.Fabric) -> None:
+    router = fabric.attach()
+    fabric.channel("ticks", Tick, routing="zones").subscribe()
+    (ours,) = (each for each in fabric.routers(over=0.01) if each.clients)
+    assert (ours.name, ours.subscriptions, ours.events_in) == (router, 1, 0.0)
+    with (console := Console(width=200)).capture() as shown:
+        console.print(tables(report(fabric.status(), at=0.0)))
+    assert re.search(rf"Routers.*{router} +1 +0 +1 ", shown.get(), re.DOTALL)
+    with pytest.raises(ab.errors.InvalidOption, match="over is in seconds"):
+        fabric.routers(-1)
+    with pytest.raises(ab.errors.InvalidName, match="router: expected a text"):
+        fabric.attach(ours)  # type: ignore[arg-type]
+
+
+@pytest.mark.slow
+def test_a_supplier_whose_router_dies_queues_within_a_bound_and_goes_on(brokers: Brokers) -> None:
+    with joining(brokers) as source, ab.connect(brokers.address, brokers.key) as sink:
+        source.attach("dallas")
+        supplier = source.channel("queued", Page, routing="zones").supplier()
+        events = sink.channel("queued", Page).subscribe()
+        until(lambda: source.status()["channels"][-1]["relays"], "there are relays")
+        os.kill(pid := brokers.pid("dallas"), signal.SIGSTOP)
+        try:
+            with pytest.raises(ab.errors.DeadlineExceeded):
+                for n in range(2000):  # 128 MB; the consumer takes nothing yet, either
+                    supplier.publish(Page(n, bytes(1 << 16)), timeout=0.2)
+        finally:
+            os.kill(pid, signal.SIGKILL)
+        came = [event.content.n for event in islice(events, supplier.published)]
+        assert came == [*range(n)]
+        supplier.publish(Page(n, b""))
+        assert next(iter(events)).content.n == n
+    brokers.pid("dallas")  # it is back, for other tests
 
 
 NAMES = ["atlanta", "dallas", *(f"broker {n}" for n in range(10))]

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 from scene_for_tests import FOUND_LOST, Scene, Sink
 from sizes_for_tests import share
 
-from activebroker.core.errors import InvalidOption
+from activebroker.core.errors import InvalidOption, UnknownPlace
 from activebroker.directory.routes import Routes
 from activebroker.events.wire import describe
+from activebroker.node.dataplane.subscribers import RETAINED
 from activebroker.node.routers import Routers
-from activebroker.protocol.requests import OpenChannel
+from activebroker.observe import Report, report
+from activebroker.protocol.requests import Attach, OpenChannel, ReportStatus
 from activebroker.protocol.routing import Route
 from activebroker.simulation.apart import AIMED, ROUTED
 from activebroker.simulation.drawing import draw
@@ -83,6 +86,115 @@ def test_brokers_on_the_way_die_one_by_one(policy: str) -> None:
         )
     scene.finish(*sinks)
     assert [each.traces for each in sinks] == [[*map(str, range(8))]] * 11
+
+
+@pytest.mark.slow(sample=4)
+@each_policy
+@pytest.mark.parametrize("client", ["c0", "c1"], ids=["supplier", "consumer"])
+def test_a_client_changes_its_router_while_events_flow(policy: str, client: str) -> None:
+    scene = twelve(policy)
+    source = scene.supplier("c0", "A")
+    sinks = [scene.subscribe(each, "x") for each in CLIENTS[1:5]]
+    first = routes(scene).homes[client]
+    for router in ("b7", routes(scene).homes["c2"], "hub", first):
+        answer = scene.begin(client, Attach(client, router))
+        while not answer.done:
+            source.publish(0)
+            scene.net.run_for(0.1)
+        assert answer.result == router
+        assert passed(scene, sinks[0])[0 if client == "c0" else -1] == router
+        scene.settle()
+        ways = [passed(scene, each) for each in sinks]
+        assert ways == [routes(scene).path("c0", each.host.name) for each in sinks]
+        relays = [tuple(r.at for r in e.lineage) for e in scene.directory.graph.relays.values()]
+        assert sorted(relays) == sorted({way[: n + 1] for way in ways for n in range(len(way))})
+        running = [host.name for host in scene.net.alive() for _ in host.node.plane.stages]
+        assert sorted(running) == sorted(each[-1] for each in relays), "the others have ended"
+    scene.finish(*sinks)
+    assert [each.traces for each in sinks] == [[*map(str, range(source.published))]] * 4
+
+
+def test_the_least_loaded_router_is_that_whose_other_clients_have_least() -> None:
+    scene = Scene(routing="zones", clients=CLIENTS[:4])
+    for client, router in zip(CLIENTS, ("atlanta", "dallas", "hub", "hub"), strict=False):
+        scene.ask(client, Attach(client, router))
+    for client in ("c0", "c0", "c2", "c2", "c2", "c3"):
+        scene.subscribe(client, "x")
+    scene.supplier("c1", "A")
+    assert [scene.ask("c3", Attach("c3")) for _ in range(2)] == ["dallas", "dallas"]
+    assert scene.ask("c2", Attach("c2")) == "hub"
+    scene.finish()
+
+
+def test_the_least_loaded_router_is_of_the_zone() -> None:
+    scene = twelve("zones")
+    members = scene.directory.members
+    far = next(each for each in BROKERS if members[each].zone != members["c0"].zone)
+    scene.ask("c0", Attach("c0", far))
+    assert members[scene.ask("c0", Attach("c0"))].zone == members["c0"].zone
+
+
+def test_mistakes_about_routers() -> None:
+    scene = Scene(routing="zones")
+    with pytest.raises(UnknownPlace, match="Did you mean 'dallas'"):
+        scene.ask("east", Attach("east", "dalas"))
+    with pytest.raises(UnknownPlace, match="no broker 'west'"):
+        scene.ask("east", Attach("east", "west"))
+    with pytest.raises(InvalidOption, match="its own router"):
+        scene.ask("dallas", Attach("dallas", "atlanta"))
+
+
+def test_a_relay_for_all_consumers_stays_where_it_was_asked_to_be() -> None:
+    scene = Scene(routing="zones")
+    source = scene.supplier("east", "A")
+    scene.offload(source, "dallas")
+    scene.ask("east", Attach("east", "hub"))
+    scene.ask("east", Attach("east", "atlanta"))
+    assert [each.at for each in scene.directory.graph.relays.values()] == ["dallas"]
+    scene.finish()
+
+
+def test_the_metrics_of_routers_follow_the_events() -> None:
+    scene = Scene(routing="hierarchical")
+    scene.ask("east", Attach("east", "hub"))
+    source = scene.supplier("east", "A")
+    sinks = [scene.subscribe("west", "x") for _ in range(2)]
+
+    def look(at: float, earlier: Report | None = None) -> Report:
+        scene.settle()
+        return report(msgspec.to_builtins(scene.ask("hub", ReportStatus())), at=at, earlier=earlier)
+
+    for router, idle in ("atlanta", "dallas"), ("dallas", "atlanta"):
+        scene.ask("west", Attach("west", router))
+        before = look(0.0)
+        source.publish(*[0] * 6)
+        rows = {each.name: msgspec.structs.astuple(each)[2:] for each in look(2.0, before).routers}
+        assert rows == {
+            "hub": (["east"], 1, 0, 3.0, 3.0),
+            router: (["west"], 0, 2, 3.0, 6.0),
+            idle: ([], 0, 0, 0.0, 0.0),
+        }
+    scene.finish(*sinks)
+
+
+def test_a_supplier_keeps_its_events_within_a_bound_until_it_has_another_router() -> None:
+    scene = Scene(routing="zones")
+    scene.ask("east", Attach("east", "atlanta"))
+    source, sink = scene.supplier("east", "A"), scene.subscribe("west", "x")
+    scene.settle()
+    scene.net.kill("atlanta")
+    for _ in range(12):
+        source.publish(0, blob=1 << 20)
+    scene.net.run_for(0.5)
+    (relay,) = source.host.node.plane.outlets[source.outlet].subscribers.values()
+    assert source.supply.waiting and 0 < relay.retained_bytes <= RETAINED + (1 << 20)
+    scene.net.run_for(FOUND_LOST)
+    assert passed(scene, sink) == ("dallas",) and len(sink.traces) == 12
+    assert routes(scene).homes["east"] == "hub"
+    scene.ask("east", Attach("east", "hub"))  # the same router, which the events have missed
+    assert passed(scene, sink)[0] == "hub"
+    scene.finish(sink)
+    assert sink.traces == [*map(str, range(12))]
 
 
 @pytest.mark.parametrize(
