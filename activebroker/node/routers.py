@@ -19,7 +19,7 @@ from activebroker.core.errors import ProtocolError
 from activebroker.node.context import Context
 from activebroker.node.links.peers import Peers
 from activebroker.protocol.routing import ClientsChanged, Route, RoutesChanged, ToRouter
-from activebroker.routing.policies import POLICIES
+from activebroker.routing.policies import POLICIES, ROUTERS
 from activebroker.routing.router import Router
 from activebroker.routing.vocabulary import (
     Advertised,
@@ -101,7 +101,7 @@ class Routers:
         if (me := self._brokers.get(self._context.here)) is None:
             return  # it is no broker, or has left
         if policy not in self._routers:
-            self._routers[policy] = POLICIES[policy](me[0])
+            self._routers[policy] = ROUTERS[policy](me[0])
             self._give(policy, NeighboursUp(tuple(each for each, _ in self._brokers.values())))
         changed: dict[str, None] = {}
         # No `Watch` is needed: the directory watches all brokers.
@@ -127,7 +127,7 @@ class Routers:
 
 @cache
 def _decoder(policy: str) -> msgspec.msgpack.Decoder[Message]:
-    if policy not in POLICIES:
+    if policy not in ROUTERS:
         raise ProtocolError(f"There is no routing policy {policy!r} in this release.")
-    kinds = Subscriptions, Advertisements, *POLICIES[policy].messages
+    kinds = Subscriptions, Advertisements, *POLICIES[policy.partition("/")[0]].messages
     return msgspec.msgpack.Decoder(reduce(or_, kinds))

@@ -7,6 +7,7 @@ import random
 from collections.abc import Iterator
 from dataclasses import replace
 
+from activebroker.routing.policies import VARIANTS
 from activebroker.simulation.chains import chained
 from activebroker.simulation.registrars import replicated
 from activebroker.simulation.scenario import (
@@ -57,6 +58,8 @@ def _of_kind(kind: int, scenario: Scenario) -> Scenario:
             kind - 1,
         )
     if (policy := ROUTED.get(kind)) is not None:
+        variants = [each for each in VARIANTS if each.startswith(f"{policy}/")]
+        policy = random.Random(f"variant {scenario.seed}").choice([policy] * 3 + variants)
         scenario = routed(random.Random(f"routed {scenario.seed}"), scenario, policy)
         return attaching(random.Random(f"attaching {scenario.seed}"), scenario)
     if kind == REPLICATED:

@@ -18,10 +18,10 @@ from rich.console import Console
 
 import activebroker as ab
 from activebroker.observe import report, tables
-from activebroker.routing.policies import POLICIES
+from activebroker.routing.policies import ROUTERS
 
 STEP = 300  # events of each supplier between two changes
-each_policy = pytest.mark.parametrize("policy", POLICIES)
+each_policy = pytest.mark.parametrize("policy", ROUTERS)
 
 
 @dataclass(frozen=True)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from functools import partial
+from typing import Any
+
 import msgspec
 import pytest
 from scene_for_tests import FOUND_LOST, Scene, Sink
@@ -15,6 +18,8 @@ from activebroker.node.routers import Routers
 from activebroker.observe import Report, report
 from activebroker.protocol.requests import Attach, OpenChannel, ReportStatus
 from activebroker.protocol.routing import Route
+from activebroker.routing.policies import ROUTERS, VARIANTS
+from activebroker.routing.rendezvous.router import Replication
 from activebroker.simulation.apart import AIMED, ROUTED
 from activebroker.simulation.drawing import draw
 from activebroker.simulation.reference import ITEM
@@ -22,7 +27,7 @@ from activebroker.simulation.run import run
 
 BROKERS = [f"b{n}" for n in range(1, 12)]  # and the hub
 CLIENTS = [f"c{n}" for n in range(12)]
-each_policy = pytest.mark.parametrize("policy", ROUTED.values())
+each_policy = pytest.mark.parametrize("policy", [*ROUTED.values(), *VARIANTS])
 
 
 def twelve(policy: str) -> Scene:
@@ -59,6 +64,41 @@ def test_events_take_the_paths_of_the_routers(policy: str, early: int) -> None:
     assert len(scene.directory.graph.out_of(source.outlet)) == 1, "and leaves its supplier once"
     scene.finish(*sinks)
     assert [each.traces for each in sinks] == [["0", "1"]] * 11
+
+
+def all_paths(policy: str) -> list[tuple[str, ...] | None]:
+    """From three suppliers to all other clients."""
+    scene = twelve(policy)
+    for each in CLIENTS[:3]:
+        scene.supplier(each, each)
+    for each in CLIENTS[3:]:
+        scene.subscribe(each, "x")
+    scene.settle()
+    return [routes(scene).path(one, other) for one in CLIENTS[:3] for other in CLIENTS[3:]]
+
+
+@pytest.mark.slow
+def test_each_option_that_is_offered_makes_other_paths() -> None:
+    found = [tuple(all_paths(each)) for each in ("rendezvous", *VARIANTS)]
+    assert all(map(all, found)) and len(set(found)) == len(found)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("policy", "options"),
+    [
+        ("hierarchical", {"advertisements": False}),
+        ("rendezvous", {"attributes": False}),
+        ("rendezvous", {"merges": True}),
+        ("rendezvous/exchange", {"replication": Replication.EXCHANGE_ADVERTISEMENTS}),
+    ],
+)
+def test_options_that_are_not_offered_make_the_same_paths(
+    policy: str, options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    before = all_paths(policy)
+    monkeypatch.setitem(ROUTERS, policy, partial(ROUTERS[policy], **options))
+    assert all(before) and all_paths(policy) == before
 
 
 def test_a_process_is_the_client_of_a_broker_of_its_zone() -> None:
