@@ -18,11 +18,12 @@ from activebroker.directory.context import Context, Done
 from activebroker.directory.names import broker_named
 from activebroker.directory.parts import Outlet, Root
 from activebroker.directory.routes import Routes, rest_of
+from activebroker.matching import EVERYTHING
 from activebroker.protocol.requests import Subscribe
 from activebroker.protocol.routing import ClientsChanged, RoutesChanged
 from activebroker.protocol.specs import DIRECT, Member
 from activebroker.protocol.status import ClientStatus
-from activebroker.routing.policies import AUTO, choose
+from activebroker.routing.policies import AUTO, Audience, choose
 
 log = logging.getLogger(__name__)
 WAIT = 2.0  # seconds that a new subscription, or a change of router, waits for its paths
@@ -53,7 +54,9 @@ class Routing:
         root.routing = policy or self._members[self._context.me].routing
         if root.routing == AUTO:
             zones = [each.zone for each in self._members.values() if each.is_broker]
-            root.routing, root.chosen = choose(zones)
+            root.routing, root.chosen = choose(
+                zones, [*filter(None, map(_audience, self._graph.roots))]
+            )
             log.info("channel %r has the routing %r: %s", root.name, root.routing, root.chosen)
         if root.routing != DIRECT:
             root.routes = self._routes(root.routing, root.name)
@@ -238,6 +241,13 @@ class Routing:
 def _subscribing(root: Root) -> list[str]:
     """The process of each subscription of a channel."""
     return [each.node for each in root.inlets.values() if each.makes is None]
+
+
+def _audience(root: Root) -> Audience | None:
+    """None if the channel has no subscription."""
+    inlets = [each for each in root.inlets.values() if each.makes is None]
+    selects = 2 * sum(each.interest != EVERYTHING for each in inlets) > len(inlets)
+    return Audience(len({each.node for each in inlets}), selects) if inlets else None
 
 
 def _near(brokers: list[Member], zone: str) -> list[str]:

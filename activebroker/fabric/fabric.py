@@ -93,8 +93,9 @@ class Fabric(Closing, Bound):
 
         `routing` says how events get from suppliers to subscriptions: "direct", or from broker to
         broker by "hierarchical", "rendezvous", "ring_tree" or "zones"; "auto" chooses by the
-        brokers that there are now. It is set when the channel is created, by default as the
-        fabric's. See docs/routing.md, also for options such as "rendezvous/subscribe_to_all".
+        brokers and subscriptions that there are now. It is set when the channel is created, by
+        default as the fabric's. See docs/routing.md, also for options such as
+        "rendezvous/subscribe_to_all".
 
         `order` is set when the channel is created, too. With "supplier", the default, the events of
         each supplier come in order. With "causal", all consumers also see the events of all

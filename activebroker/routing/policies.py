@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
+from typing import NamedTuple
 
 from activebroker.core.errors import InvalidOption, suggestion
 from activebroker.protocol.specs import DIRECT
@@ -12,6 +13,7 @@ from activebroker.routing.hierarchical.router import HierarchicalRouter
 from activebroker.routing.rendezvous.router import RendezvousRouter, Replication
 from activebroker.routing.ring_tree.router import RingTreeRouter
 from activebroker.routing.router import Router
+from activebroker.routing.vocabulary import Broker
 from activebroker.routing.zones.router import ZonesRouter
 
 POLICIES: dict[str, type[Router]] = {
@@ -24,7 +26,7 @@ POLICIES: dict[str, type[Router]] = {
 REPLICAS = 3  # of a rendezvous
 # The papers' options that change the paths of a real channel, as "policy/option". Rendezvous that
 # exchange advertisements make the same paths as those that exchange subscriptions.
-VARIANTS: dict[str, partial[Router]] = {
+VARIANTS = {
     f"rendezvous/{option}": partial(RendezvousRouter, replicas=REPLICAS, replication=replication)
     for option, replication in (
         ("subscribe_to_all", Replication.SUBSCRIBE_TO_ALL),
@@ -32,9 +34,17 @@ VARIANTS: dict[str, partial[Router]] = {
         ("exchange", Replication.EXCHANGE_SUBSCRIPTIONS),
     )
 }
-ROUTERS: dict[str, type[Router] | partial[Router]] = {**POLICIES, **VARIANTS}
+ROUTERS: dict[str, Callable[[Broker], Router]] = {**POLICIES, **VARIANTS}
 AUTO = "auto"
-MANY = 8  # brokers
+MANY = 8  # brokers, or channels
+FEW = 24  # processes that a supplier serves well by itself
+
+
+class Audience(NamedTuple):
+    """Who subscribes to a channel."""
+
+    processes: int
+    selects: bool  # most subscriptions have a predicate
 
 
 def check_policy(name: object) -> None:
@@ -46,8 +56,9 @@ def check_policy(name: object) -> None:
         )
 
 
-def choose(zones: Sequence[str]) -> tuple[str, str]:
-    """The policy for a fabric whose brokers are in these zones, and why; see docs/routing.md.
+def choose(zones: Sequence[str], audiences: Sequence[Audience] = ()) -> tuple[str, str]:
+    """The policy for a new channel, and why; see docs/routing.md. `zones` has the zone of each
+    broker. The channel is taken to be like those that have subscriptions: `audiences`.
 
     >>> choose(["east", "east", "west"])
     ('zones', 'its brokers are in 2 zones, and an event crosses once from one to another')
@@ -56,6 +67,16 @@ def choose(zones: Sequence[str]) -> tuple[str, str]:
         return "zones", (
             f"its brokers are in {count} zones, and an event crosses once from one to another"
         )
-    if len(zones) >= MANY:
+    if len(zones) < MANY:
+        return DIRECT, f"it has fewer than {MANY} brokers, and one hop is the fastest way"
+    if not audiences:
         return "rendezvous", f"its {len(zones)} brokers can share the work of sending"
-    return DIRECT, f"it has fewer than {MANY} brokers, and one hop is the fastest way"
+    busy = [each for each in audiences if each.processes > FEW]
+    if 2 * len(busy) < len(audiences):
+        return DIRECT, f"most channels have {FEW} consumers at most, which a supplier serves itself"
+    many = f"more than {FEW} consumers"
+    if len(busy) >= MANY:
+        return "rendezvous", f"{len(busy)} channels have {many}, and each gets a tree of its own"
+    if 2 * sum(each.selects for each in busy) > len(busy):
+        return "hierarchical", f"a few channels have {many}, which want different events"
+    return "ring_tree", f"a few channels have {many}, which want all events"

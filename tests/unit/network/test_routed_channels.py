@@ -13,16 +13,18 @@ from sizes_for_tests import share
 from activebroker.core.errors import InvalidOption, UnknownPlace
 from activebroker.directory.routes import Routes
 from activebroker.events.wire import describe
+from activebroker.matching import Interest
 from activebroker.node.dataplane.subscribers import RETAINED
 from activebroker.node.routers import Routers
 from activebroker.observe import Report, report
-from activebroker.protocol.requests import Attach, OpenChannel, ReportStatus
+from activebroker.protocol.requests import Attach, OpenChannel, ReportStatus, Subscribe
 from activebroker.protocol.routing import Route
+from activebroker.routing import policies
 from activebroker.routing.policies import ROUTERS, VARIANTS
 from activebroker.routing.rendezvous.router import Replication
 from activebroker.simulation.apart import AIMED, ROUTED
 from activebroker.simulation.drawing import draw
-from activebroker.simulation.reference import ITEM
+from activebroker.simulation.reference import ITEM, Some, envelope_of
 from activebroker.simulation.run import run
 
 BROKERS = [f"b{n}" for n in range(1, 12)]  # and the hub
@@ -271,6 +273,27 @@ def test_a_channel_keeps_its_routing_until_it_is_closed() -> None:
         scene.settle()
         assert passed(scene, sink)
     scene.finish()
+
+
+def test_auto_looks_at_the_subscriptions_that_there_are(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(policies, "MANY", 3)
+    monkeypatch.setattr(policies, "FEW", 1)
+    scene = Scene()
+
+    def chosen(name: str) -> object:
+        return scene.ask("east", OpenChannel(name, describe(ITEM), "auto")).routing
+
+    assert chosen("without subscriptions") == "rendezvous"
+    scene.subscribe("west", "x")
+    scene.subscribe("west", "x")
+    assert chosen("with one process") == "direct"
+    scene.subscribe("east", "x")
+    assert chosen("with two") == "ring_tree"
+    some = Interest(envelope_of(Some).predicate)
+    for inlet in range(2_000_000, 2_000_004):
+        scene.host("east").open_inlet(inlet, None)
+        scene.ask("east", Subscribe("x", "east", inlet, interest=some))
+    assert chosen("with predicates") == "hierarchical"
 
 
 def test_a_fabric_without_routed_channels_has_no_routers(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,7 +8,7 @@ from activebroker.core.errors import ProtocolError
 from activebroker.matching import EVERYTHING
 from activebroker.routing.hierarchical.overlay import parent
 from activebroker.routing.hierarchical.router import HierarchicalRouter
-from activebroker.routing.policies import POLICIES, choose
+from activebroker.routing.policies import POLICIES, Audience, choose
 from activebroker.routing.ring_tree.messages import Guard, Place
 from activebroker.routing.ring_tree.router import BYPASS, TREE, RingTreeRouter
 from activebroker.routing.vocabulary import (
@@ -125,3 +125,21 @@ def test_a_message_that_the_policy_does_not_have(policy: str) -> None:
 )
 def test_auto(zones: list[str], policy: str) -> None:
     assert choose(zones)[0] == policy
+
+
+SMALL, SELECTING, BROAD = Audience(24, True), Audience(25, True), Audience(25, False)
+
+
+@pytest.mark.parametrize(
+    ("audiences", "policy", "why"),
+    [
+        ([SMALL, SMALL, BROAD], "direct", "24 consumers at most"),
+        ([BROAD] * 8, "rendezvous", "8 channels have more than 24"),
+        ([SMALL, *[SELECTING] * 7], "hierarchical", "want different events"),
+        ([SMALL, SELECTING, BROAD], "ring_tree", "want all events"),
+    ],
+)
+def test_auto_by_the_pattern(audiences: list[Audience], policy: str, why: str) -> None:
+    chosen, reason = choose([""] * 8, audiences)
+    assert chosen == policy and why in reason
+    assert choose([""] * 7, audiences)[0] == "direct"
