@@ -31,8 +31,9 @@ class Rejoining:
         self._users = users
         self._world = users.world
 
-    def departed(self, host: Host, left: Legacy) -> None:
-        """A node has left behind all that it had: its process joins again."""
+    def departed(self, host: Host, left: Legacy, before: Legacy | None = None) -> None:
+        """A node has left behind all that it had: its process joins again. `before` is what earlier
+        nodes have left; their events are back in the suppliers' buffers already."""
         world = self._world
         world.counts["hosts departed"] += 1
         world.note("fault", host.name, "departs")
@@ -42,7 +43,7 @@ class Rejoining:
                 supplier.supply.put_back(left.unacknowledged_of(name, supplier.name))
         world.end_process(host)
         host.rejoining = True
-        self._later(host, left)
+        self._later(host, left if before is None else before.then(left))
 
     def _later(self, host: Host, left: Legacy) -> None:
         self._world.soon(AGAIN, lambda _: self._attempt(host, left))
@@ -89,7 +90,7 @@ class Rejoining:
     def _give_up(self, host: Host, left: Legacy, reason: str) -> None:
         """An attempt has failed: leave behind what this node has, and what those before had."""
         if host.alive:
-            self.departed(host, left.then(host.node.departed(reason)))
+            self.departed(host, host.node.departed(reason), left)
 
     def _laid(self, host: Host, left: Legacy) -> Iterator[Asked]:
         """What is asked of the fabric, in order; not what users ask for meanwhile."""
