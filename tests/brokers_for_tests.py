@@ -132,7 +132,9 @@ class Plain:
                 self._spawn(name, "--join", self.address)
 
     def _say(self, seconds: float) -> None:
-        for process in self._running.values():
+        for name in self._running:
+            self.pid(name)  # it may be starting again
+            process = self._running[name]
             assert process.stdin is not None and process.stdout is not None
             process.stdin.write(f"{seconds}\n")
             process.stdin.flush()
@@ -190,6 +192,7 @@ class OnRay:
             peers.LOST_AFTER = seconds
 
         for name in self.fabric._ray._actors:
+            self.pid(name)  # it may be starting again
             self.ask(name, set_it)
 
 

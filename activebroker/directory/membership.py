@@ -18,6 +18,7 @@ from activebroker.core.errors import (
 from activebroker.directory.context import PATIENCE, Context, Done
 from activebroker.directory.endings import Endings
 from activebroker.directory.leases import Leases
+from activebroker.directory.names import brokers
 from activebroker.directory.parts import Derived
 from activebroker.directory.requests import Change, RequestQueue
 from activebroker.directory.routing import Routing
@@ -160,14 +161,14 @@ class Membership:
     def dismiss(self, name: str, done: Done) -> None:
         """Ask a broker to leave. It does so by itself, with what its process has to end."""
         members = self._members.values()
-        brokers = [each.name for each in members if each.is_broker and not self._is_last(each)]
-        if name in brokers:
+        may_go = [each.name for each in members if each.is_broker and not self._is_last(each)]
+        if name in may_go:
             self._context.call(name, StepDown(), PATIENCE, done)
             return
         why = " It has the directory, and ends with the fabric." * self._context.is_vital(name)
         done(
             None,
-            UnknownPlace(f"There is no broker {name!r} to stop.{why}" + suggestion(name, brokers)),
+            UnknownPlace(f"There is no broker {name!r} to stop.{why}" + suggestion(name, may_go)),
         )
 
     def hands_over(self, name: str) -> bool:
@@ -194,11 +195,11 @@ class Membership:
 
     def ended(self, node: str) -> None:
         """The process of a member has ended, so take it for lost at once. If it is the only broker
-        beside this node, it may be started again, and has as long for that as a silent one."""
+        beside the directory's, it may be started again, and has as long for that as a silent one."""
         if (member := self._members.get(node)) is None:
             return
-        brokers = {each.name for each in self._members.values() if each.is_broker}
-        if not member.is_broker or brokers - {node, self._me}:
+        others = (name for name in brokers(self._members) if name != node)
+        if not member.is_broker or not all(map(self._context.is_vital, others)):
             self._outside.expel(node)
 
     def _see_off(self, name: str) -> None:

@@ -211,7 +211,7 @@ class Routing:
         for each in members.values() if brokers else ():
             if each.name not in homes:
                 choice = _near(brokers, each.zone)
-                home = min(choice, key=lambda name: (clients[name], name == self._context.me))
+                home = min(choice, key=lambda name: (clients[name], self._context.is_vital(name)))
                 homes[each.name] = home
                 clients[home] += 1
 
