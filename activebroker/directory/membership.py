@@ -195,7 +195,7 @@ class Membership:
 
     def ended(self, node: str) -> None:
         """The process of a member has ended, so take it for lost at once. If it is the only broker
-        beside the directory's, it may be started again, and has as long for that as a silent one."""
+        beside the directory's, it may come back, and has as long for that as a silent one."""
         if (member := self._members.get(node)) is None:
             return
         others = (name for name in brokers(self._members) if name != node)
