@@ -33,7 +33,8 @@ class Brokers(Protocol):
         ...
 
     def lost_after(self, seconds: float) -> Any:
-        """In this block the directory takes for lost who is silent for so long."""
+        """In this block the directory takes for lost who is silent for so long. Only for a single
+        broker: copies of a directory have to agree on that."""
         ...
 
 
@@ -132,14 +133,12 @@ class Plain:
                 self._spawn(name, "--join", self.address)
 
     def _say(self, seconds: float) -> None:
-        for name in self._running:
-            self.pid(name)  # it may be starting again
-            process = self._running[name]
-            assert process.stdin is not None and process.stdout is not None
-            process.stdin.write(f"{seconds}\n")
-            process.stdin.flush()
-            while process.stdout.readline() != f"lost after {seconds}\n":
-                assert process.poll() is None
+        (process,) = self._running.values()
+        assert process.stdin is not None and process.stdout is not None
+        process.stdin.write(f"{seconds}\n")
+        process.stdin.flush()
+        while process.stdout.readline() != f"lost after {seconds}\n":
+            assert process.poll() is None
 
 
 BROKER = """
@@ -191,9 +190,8 @@ class OnRay:
 
             peers.LOST_AFTER = seconds
 
-        for name in self.fabric._ray._actors:
-            self.pid(name)  # it may be starting again
-            self.ask(name, set_it)
+        (name,) = self.fabric._ray._actors
+        self.ask(name, set_it)
 
 
 def _member(brokers: Brokers, name: str, pid: Callable[[], int]) -> int:

@@ -39,7 +39,7 @@ class Context:
         self.graph = Graph(outside.era)
         self.members: dict[str, Member] = {me.name: me}
         self.registrars: tuple[Member, ...] = ()  # the brokers that replicate this node, if any do
-        self.leaving: dict[str, None] = {}  # members that have asked to
+        self.excused: dict[str, None] = {}  # from having a copy: they leave, or theirs has differed
 
     @property
     def living_registrars(self) -> list[str]:
@@ -48,7 +48,7 @@ class Context:
     def replicas(self, like: Member) -> list[Member]:
         """The brokers that may have a copy beside this one. Those of another release would not
         keep it alike."""
-        staying = (each for each in self.members.values() if each.name not in self.leaving)
+        staying = (each for each in self.members.values() if each.name not in self.excused)
         return [each for each in staying if each.replica and each.replica == like.replica]
 
     def is_vital(self, node: str) -> bool:

@@ -43,6 +43,7 @@ from activebroker.directory.wiring import Wiring
 from activebroker.protocol.flows import FlowDropped
 from activebroker.protocol.messages import (
     CheckpointTaken,
+    CopyDiffered,
     FlowRefused,
     OutletDrained,
     PeerSuspected,
@@ -191,7 +192,7 @@ class Directory:
         self._sharing.review()
         if self._trees.rested():
             self._grow_trees()
-        if self.routing.coming or self.context.leaving:
+        if self.routing.coming or self.context.excused:
             self._queue.go_on()
 
     def timer_fired(self, kind: str, name: str) -> None:
@@ -321,6 +322,8 @@ class Directory:
                 self._sharing.told(source, body)
             case PeerSuspected():
                 self._membership.judge(source, body)
+            case CopyDiffered():
+                self.context.excused[source] = None
             case RoutesChanged():
                 self.routing.reported(source, body)
                 self._grow_trees()

@@ -129,7 +129,7 @@ class Membership:
         if isinstance(body, Join):
             self._joining[body.member.name] = body.member
         elif body.name in self._members:
-            self._context.leaving[body.name] = None
+            self._context.excused[body.name] = None
 
     def join(self, body: Join) -> Change:
         member = body.member
@@ -203,7 +203,7 @@ class Membership:
             self._outside.expel(node)
 
     def _see_off(self, name: str) -> None:
-        self._context.leaving.pop(name, None)
+        self._context.excused.pop(name, None)
         for pair in [pair for pair in self._answered if name in pair]:
             del self._answered[pair]
         if self._members.pop(name, None) is not None:

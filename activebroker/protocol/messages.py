@@ -131,6 +131,11 @@ class PeerSuspected(Message, frozen=True):
     heard: bool  # False: never
 
 
+class CopyDiffered(Message, frozen=True):
+    """A broker to the directory: its copy of that is not like the leader's, and it is to have
+    none."""
+
+
 class OutletDrained(Message, frozen=True):
     """A node to the directory: an outlet has ended, and retains nothing any more."""
 
@@ -191,6 +196,7 @@ ToDirectory = (
     | OutletDrained
     | FlowRefused
     | PeerSuspected
+    | CopyDiffered
     | JoinHome
     | ToHome
     | RoutesChanged

@@ -26,6 +26,10 @@ def foremost(nodes: Iterable[Node]) -> Registrar | None:
     return max(filter(None, copies), key=lambda each: each.digest[0], default=None)
 
 
+def differs(node: Node) -> bool:
+    return isinstance(node, ReplicatedNode) and node.replica.differs
+
+
 def leader(nodes: Iterable[Node]) -> Node | None:
     leading = (each for each in _replicas(nodes) if each.replica.raft.leads)
     return max(leading, key=lambda each: each.replica.raft.term, default=None)

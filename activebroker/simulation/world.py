@@ -137,6 +137,8 @@ class World(Surroundings):
 
     def _watch_registrar(self, host: Host) -> None:
         copy, (count, since) = registrars.foremost([host.node]), self._progress
+        if self.inspect is not None and registrars.differs(host.node):
+            raise Stuck(f"the copy of the directory at {host.name} differs from the leader's")
         if self.env.now - since > STALLED:
             for name in self.hosts:
                 self.silence.excuse(name, self.env.now)

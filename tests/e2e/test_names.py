@@ -6,11 +6,12 @@ import os
 import signal
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import churn_for_tests as churn
 import pytest
-from brokers_for_tests import Brokers, joining
+from brokers_for_tests import Brokers, OnRay, Plain, joining
 from field_for_tests import Party, freeze, thaw
 from processes_for_tests import Programs
 
@@ -88,12 +89,25 @@ except ab.ActiveBrokerError as error:
 """
 
 
-ON_RAY = pytest.mark.ray
+ON_RAY = [pytest.mark.ray, pytest.mark.xdist_group("ray")]
+
+
+@pytest.fixture
+def single(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Brokers]:
+    if request.param == "plain":
+        with closing(Plain(tmp_path, "atlanta")) as plain:
+            yield plain
+        return
+    from ray_deploy import RayFabric
+
+    request.getfixturevalue("ray_cluster")
+    with RayFabric(["atlanta"]) as fabric:
+        yield OnRay(fabric)
 
 
 @pytest.mark.slow(sample=6)
 @pytest.mark.parametrize(
-    ("brokers", "end", "listen", "name"),
+    ("single", "end", "listen", "name"),
     [
         ("plain", "killed", "listens", "sensor"),
         ("plain", "killed", "", ""),
@@ -102,17 +116,17 @@ ON_RAY = pytest.mark.ray
         pytest.param("ray", "killed", "listens", "sensor", marks=ON_RAY),
         pytest.param("ray", "frozen", "", "", marks=ON_RAY),
     ],
-    indirect=["brokers"],
+    indirect=["single"],
 )
 def test_a_process_that_does_not_answer_loses_its_names_at_once(
-    tmp_path: Path, brokers: Brokers, end: str, listen: str, name: str
+    tmp_path: Path, single: Brokers, end: str, listen: str, name: str
 ) -> None:
     """Those of the node and of its supplier; one that was only frozen is told so."""
-    device = DEVICE, brokers.address, listen, name
+    device = DEVICE, single.address, listen, name
     with (
-        brokers.lost_after(1e9),  # nobody is found lost for being silent
-        Programs(tmp_path, brokers.key) as programs,
-        joining(brokers) as fabric,
+        single.lost_after(1e9),  # nobody is found lost for being silent
+        Programs(tmp_path, single.key) as programs,
+        joining(single) as fabric,
     ):
         first = programs.run(*device)
         readings = fabric.channel("readings", object)

@@ -24,15 +24,9 @@ import os, threading
 import ray
 from ray_deploy import RayFabric
 
-def pid_of(actor):
-    "Of a broker, which now takes for lost who is silent for five seconds."
-    from activebroker.node.links import peers
-    peers.LOST_AFTER = 5.0
-    return os.getpid()
-
 fabric = RayFabric(["hub", "dallas"])
 actors = fabric._ray._actors.values()
-pids = ray.get([each.__ray_call__.remote(pid_of) for each in actors])
+pids = ray.get([each.__ray_call__.remote(lambda actor: os.getpid()) for each in actors])
 numbers = fabric.channel("numbers", object)
 numbered = numbers.derive(lambda number: number % 2 == 0, at="dallas", name="even")
 back = numbers.subscribe(timeout=60)
@@ -101,6 +95,6 @@ def test_a_driver_that_stood_still_is_back_and_one_that_was_killed_ends_its_fabr
             events = other.channel("later numbers", object).subscribe(timeout=PATIENCE)
             brokers = [psutil.Process(pid) for pid in pids]
             driver.kill()
-            with pytest.raises(Unreachable, match="The fabric's directory at 'hub'"):
+            with pytest.raises(Unreachable, match="The fabric's directory at .*'hub'"):
                 next(iter(events))
             assert psutil.wait_procs(brokers, timeout=PATIENCE)[1] == []

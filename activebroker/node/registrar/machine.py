@@ -52,6 +52,10 @@ NEWS: dict[Kind, type[News]] = {
 }
 
 
+class Differs(ActiveBrokerError):
+    """A copy of the registrar is not like the leader's any more."""
+
+
 class Registrar:
     """Its time is the sum of the seconds in its commands: it stands still without a leader, and
     nobody is taken for lost because of that.
@@ -73,7 +77,7 @@ class Registrar:
         self._elect((founder,))
 
     def apply(self, entry: Entry, store: Store) -> list[Output]:
-        """Raises ActiveBrokerError if this copy is not like the leader's any more."""
+        """Raises Differs."""
         outputs: list[Output] = []
         for input in self._inputs(entry):
             try:
@@ -127,7 +131,7 @@ class Registrar:
 
     def _happened(self, command: Command) -> Iterator[Input]:
         if command.digest[0] == self.digest[0] and command.digest != self.digest:
-            raise ActiveBrokerError(
+            raise Differs(
                 "This broker's copy of the directory is not like the leader's any more. Do all "
                 "brokers run the same releases of activebroker and Python?"
             )

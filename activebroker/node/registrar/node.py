@@ -34,6 +34,7 @@ from activebroker.node.registrar.messages import (
 )
 from activebroker.node.registrar.replica import Replica
 from activebroker.node.store import Store
+from activebroker.protocol.messages import CopyDiffered
 from activebroker.protocol.requests import ClaimName
 from activebroker.protocol.specs import REGISTRAR, Member
 from activebroker.replication.messages import Install, RaftMessage
@@ -86,7 +87,8 @@ class ReplicatedNode(Node):
         removes it, and hears of that like any member."""
         raft, known = self.replica.raft, self.known
         removed = self.name not in known.voters and known.index >= raft.journal.changed
-        return not self.orphaned and (raft.leads or (raft.is_voter and not removed))
+        is_out = self.orphaned or self.replica.differs
+        return not is_out and (raft.leads or (raft.is_voter and not removed))
 
     def handle(self, input: Input, now: float) -> list[Effect]:
         self._now = now
@@ -183,7 +185,10 @@ class ReplicatedNode(Node):
         elif letter.to == self._me.incarnation and self._me.replica:
             for name, block in zip(letter.blocks, buffers, strict=False):
                 self.replica.store.blocks[name] = bytes(block)
+            differed = self.replica.differs
             self._carry_out(self.replica.handle(Received(sender, body), self._now))
+            if self.replica.differs and not differed:
+                self._send(REGISTRAR, CopyDiffered())  # it leaves with the next tick
 
     def _meet_stranger(self, letter: Letter) -> None:
         """A process of another fabric writes: one of us has the address that a broker had."""

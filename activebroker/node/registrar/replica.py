@@ -9,13 +9,13 @@ from collections.abc import Sequence
 import msgspec
 
 from activebroker.directory.context import REPLICAS
-from activebroker.node.registrar.machine import Output, Registrar
+from activebroker.node.registrar.machine import Differs, Output, Registrar
 from activebroker.node.registrar.messages import Command, Kind, Parts
 from activebroker.node.store import Store
 from activebroker.protocol.specs import Member
 from activebroker.replication import raft
 from activebroker.replication.journal import NOTHING
-from activebroker.replication.messages import Snapshot, Voters
+from activebroker.replication.messages import Entry, Snapshot, TakeOver, Voters
 from activebroker.replication.raft import Raft, Send
 
 log = logging.getLogger(__name__)
@@ -34,6 +34,7 @@ class Replica:
         self.store = store
         state = None if founds is None else founds.snapshot()
         self.raft = Raft(me, NOTHING if state is None else Snapshot(1, 0, (me,), state))
+        self.differs = False  # from then on it only keeps the log, until it is removed
         self.compacts_from = COMPACT
         self._tried_with = 0  # bytes of entries, when there could be no snapshot
         self._proposed_at = 0.0
@@ -45,6 +46,12 @@ class Replica:
 
     def handle(self, input: raft.Input, now: float) -> list[Send | Output]:
         """Give the log an input, and the registrar what that commits."""
+        if (
+            self.differs
+            and isinstance(input, raft.Received)
+            and isinstance(input.message, TakeOver)
+        ):
+            return []
         before = self.raft.leads
         effects = self._give(input, now)
         if (led := self.led) is None:
@@ -89,14 +96,23 @@ class Replica:
                     effects.append(effect)
                 case raft.Restore(snapshot):
                     self.registrar = Registrar.restore(snapshot.state)
-                case raft.Apply(entry):
-                    assert self.registrar is not None  # every log begins with a snapshot
-                    outputs = self.registrar.apply(entry, self.store)
-                    effects += outputs if self.raft.leads else ()
-                    if entry.voters and self.raft.leads:
-                        names = ", ".join(repr(each.name) for each in entry.voters)
-                        log.info("the directory is at %s", names)
+                case raft.Apply(entry) if not self.differs:
+                    effects += self._apply(entry)
         return effects
+
+    def _apply(self, entry: Entry) -> list[Output]:
+        assert self.registrar is not None  # every log begins with a snapshot
+        try:
+            outputs = self.registrar.apply(entry, self.store)
+        except Differs as error:
+            if self.raft.leads:
+                raise
+            log.error("%s It goes on without a copy.", error)
+            self.differs = True
+            return []
+        if entry.voters and self.raft.leads:
+            log.info("the directory is at %s", ", ".join(repr(each.name) for each in entry.voters))
+        return outputs if self.raft.leads else []
 
     def _change_voters(self, led: Registrar, now: float) -> list[Send | Output]:
         if not self.raft.may_change:

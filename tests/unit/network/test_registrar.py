@@ -9,7 +9,7 @@ import pytest
 from scene_for_tests import COUNTED, FOUND_LOST, Scene
 from sizes_for_tests import share
 
-from activebroker.core.errors import ActiveBrokerError, ProtocolError, UnknownPlace
+from activebroker.core.errors import ProtocolError, UnknownPlace
 from activebroker.events.wire import describe
 from activebroker.node.inputs import FrameArrived
 from activebroker.node.registrar.machine import Registrar
@@ -174,14 +174,19 @@ def test_a_picture_that_is_too_deep_for_a_snapshot_ends_nobody(
     assert "too long to save" in caplog.text
 
 
-def test_a_copy_that_differs_ends_its_broker() -> None:
-    scene = replicated()
+@pytest.mark.parametrize(("brokers", "then"), [(2, ["hub"]), (3, ["hub", "atlanta", "denver"])])
+def test_a_copy_that_differs_is_given_up(
+    brokers: int, then: list[str], caplog: pytest.LogCaptureFixture
+) -> None:
+    scene = replicated(brokers=brokers)
+    scene.net.inspect = None
     scene.net.run_for(1.0)
     copy = replica(scene, "dallas").registrar
     assert copy is not None
     del copy.node.peers.links["east"]
-    with pytest.raises(ActiveBrokerError, match="not like the leader's"):
-        scene.net.run_for(5.0)
+    scene.net.run_for(5.0)
+    assert "not like the leader's" in caplog.text and scene.net.hubs == then
+    assert scene.places(scene.derive(Count, at="dallas")) == ["dallas"]
 
 
 EAST = Member("east", "east", False, 1)
