@@ -238,6 +238,7 @@ Body = (
     | OutletDrained
     | FlowRefused
     | PeerSuspected
+    | CopyDiffered
     | ClientsChanged
     | ToRouter
     | RoutesChanged

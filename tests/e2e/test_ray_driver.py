@@ -95,6 +95,6 @@ def test_a_driver_that_stood_still_is_back_and_one_that_was_killed_ends_its_fabr
             events = other.channel("later numbers", object).subscribe(timeout=PATIENCE)
             brokers = [psutil.Process(pid) for pid in pids]
             driver.kill()
-            with pytest.raises(Unreachable, match="The fabric's directory at .*'hub'"):
+            with pytest.raises(Unreachable, match=r"The fabric's directory at .*'hub'"):
                 next(iter(events))
             assert psutil.wait_procs(brokers, timeout=PATIENCE)[1] == []
