@@ -102,7 +102,7 @@ class BrokerActor:
                     self.stop(leave=True)
                     ray.kill(ray.get_runtime_context().current_actor)
                 keeper.look()
-        except ActiveBrokerError as error:
+        except (ActiveBrokerError, RayError) as error:
             log.warning("broker %r is in no fabric any more: %s", self._name, error)
 
     def _others(self) -> str:

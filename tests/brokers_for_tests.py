@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+import socket
 import subprocess
 import sys
 import threading
@@ -55,6 +56,8 @@ class Plain:
         self._closed = False
         self._running: dict[str, subprocess.Popen[str]] = {}
         first, *others = names
+        with socket.create_server(("127.0.0.1", 0)) as free:  # a port to come back at
+            self._listens[first] = f"tcp://127.0.0.1:{free.getsockname()[1]}"
         self.address = self._start(first)
         for name in others:
             address = self._start(name, "--join", self.address)
@@ -71,7 +74,7 @@ class Plain:
         """Once it has ended: at its address, and as before without `--join`."""
         name, process = next(iter(self._running.items()))
         with process:
-            self._listens[name] = self.address
+            process.wait(PATIENCE)
         self._start(name)
 
     @contextmanager
@@ -98,7 +101,7 @@ class Plain:
             if (found := re.search(r"listens at (tcp://\S+)", line)) is not None:
                 if self._keeps_first:  # each comes back at its address, and all are ways in
                     self._listens[name] = found.group(1)
-                return ",".join(self._listens.values()) or found.group(1)
+                return ",".join(self._listens.values())
         assert self._closed, f"broker {name!r} has ended"
         return ""
 

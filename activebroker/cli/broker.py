@@ -17,7 +17,7 @@ from activebroker.fabric import find_key
 from activebroker.fabric.hosting import step_down
 from activebroker.fabric.keeping import LOOK_UP, Keeper
 from activebroker.protocol.specs import DIRECT
-from activebroker.routing.policies import POLICIES
+from activebroker.routing.policies import ROUTERS
 from activebroker.runtime import Runtime
 
 log = logging.getLogger(__name__)
@@ -79,7 +79,7 @@ def broker(
         typer.Option(
             metavar="POLICY",
             help=f"Of the first broker: the routing of channels that name none: "
-            f"{', '.join(POLICIES)} or auto.",
+            f"{', '.join(ROUTERS)} or auto.",
         ),
     ] = DIRECT,
     key: Annotated[

@@ -32,14 +32,15 @@ from activebroker.transport import Hello, Invitation, ZeroMQTransport, probe
 log = logging.getLogger(__name__)
 LOOK_UP = 0.5  # seconds between two calls of `Keeper.look`, and between attempts to join
 REJOINING = 60.0  # seconds in which a broker tries to join
-T = TypeVar("T")
 CLAIM = 3.0  # seconds for the directory to show that it works
+T = TypeVar("T")
 
 
 class Keeper:
     """Starts a broker, with the arguments of `serve`. `node` is the present one of its nodes.
 
-    `others` gives addresses of brokers that the node may not know, with commas between them.
+    `others` gives the addresses of the other brokers, with commas between them, where these change
+    with each start. Then nobody is invited: a broker that is started again asks for them, too.
 
     Raises as `serve` does; if a broker at `join` answers and its fabric does not, only after
     `REJOINING` seconds.
@@ -52,15 +53,15 @@ class Keeper:
         key: str,
         join: str | None = None,
         replace: bool = False,
-        others: Callable[[], str] = str,
+        others: Callable[[], str] | None = None,
         **options: Any,
     ) -> None:
         self._name, self._options = name, options
         self._listen, self._key, self._join, self._others = listen, key, join or "", others
-        # By the addresses of `join`, the one to be looked at next first: who was seen there.
-        self._seen: dict[str, Member | None] = dict.fromkeys(_each(self._join))
-        self._invited = 0  # the last fabric whose broker was
-        self._founder = join is None  # of the present fabric, without being told of another
+        # Who was seen at each address of `join`; the address to look at next comes first.
+        self._seen: dict[str, Member | None] = {} if others else dict.fromkeys(_each(self._join))
+        self._invited = 0  # the fabric of the last broker that was invited
+        self._may_be_invited = join is None and not listen.endswith("*")
         if join is None:
             self.node = self._serve(listen)
         else:
@@ -78,7 +79,7 @@ class Keeper:
         always end the other. Raises Unreachable or DeadlineExceeded if no fabric takes it."""
         node, transport = self.node, self.node.transport
         assert isinstance(transport, ZeroMQTransport)
-        if self._founder and transport.invitation is not None:
+        if self._may_be_invited and transport.invitation is not None:
             log.warning("The fabric that had a broker at this address goes on. This one joins it.")
             self._join_or_found(transport.invitation.entrances)
         elif not node.orphaned:
@@ -94,12 +95,14 @@ class Keeper:
         return serve(self._name, listen, self._key, **how, **self._options)
 
     def _entrances(self) -> str:
-        each = _each(",".join([self._others(), self.node.entrances, self._join]))
+        each = _each(
+            ",".join([self._others() if self._others else "", self.node.entrances, self._join])
+        )
         return ",".join(one for one in dict.fromkeys(each) if one != self.node.transport.address)
 
     def _join_anew(self, entrances: str) -> Runtime:
         node = self._serve(self._listen, join_address=entrances, again=True)
-        self._founder = False
+        self._may_be_invited = False
         return node
 
     def _join_or_found(self, entrances: str) -> None:
@@ -124,19 +127,14 @@ class Keeper:
             return
         del self._seen[address]
         hello = self._hello(address)
-        self._seen[address] = (
-            node.member(hello.name) if hello and hello.fabric == own.fabric else None
-        )
-        if hello is None or hello.fabric in (0, own.fabric):
+        is_ours = hello is not None and hello.fabric == own.fabric
+        self._seen[address] = node.member(hello.name) if hello and is_ours else None
+        if hello is None or is_ours or not hello.fabric:
             return
+        invitation = Invitation(f"{node.transport.address},{node.entrances}")
         with suppress(ActiveBrokerError):  # the next look tries again
             node.request(ClaimName(hello.name), CLAIM)  # only a fabric that works may invite
-            probe(
-                address,
-                self._key,
-                KNOCKING,
-                Invitation(f"{node.transport.address},{node.entrances}"),
-            )
+            probe(address, self._key, KNOCKING, invitation)
             if hello.fabric != self._invited:
                 self._invited = hello.fabric
                 log.warning(
