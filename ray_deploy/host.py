@@ -11,6 +11,7 @@ import logging
 import os
 import secrets
 import threading
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -26,6 +27,7 @@ from activebroker.core.errors import (
     Unreachable,
     suggestion,
 )
+from activebroker.directory.context import REPLICAS
 from activebroker.fabric import JoinedHost
 from activebroker.fabric.hosting import OnFailures, step_down
 from activebroker.fabric.keeping import LOOK_UP, Keeper, patiently
@@ -169,12 +171,19 @@ class RayHost:
         Raises Unreachable where the cluster cannot be reached or an actor does not start, Closed
         where the fabric has ended.
         """
+        is_new = self._joined is None
         if self._joined is None:
             self._open()
             self._joined = JoinedHost(self.address, self.key)
         else:
             self._check_lives()
-        return self._joined.open(on_failures, succession)
+        runtime = self._joined.open(on_failures, succession)
+        if (node := runtime.replicated) is not None and is_new and len(self._actors) >= REPLICAS:
+            # The fabric is to outlive any broker from its first moment on.
+            end = time.monotonic() + STOP
+            while len(node.known.voters) < REPLICAS and time.monotonic() < end:
+                time.sleep(0.01)
+        return runtime
 
     def _open(self) -> None:
         self._session = session.use(self._cluster_address)

@@ -14,7 +14,7 @@ from typing import Any
 import hypothesis
 import pytest
 import sizes_for_tests
-from brokers_for_tests import Brokers, OnRay, Plain, joining
+from brokers_for_tests import Brokers, OnRay, Plain, joining, until
 from xdist.scheduler import LoadGroupScheduling
 
 import activebroker as ab
@@ -236,6 +236,8 @@ def brokers(request: pytest.FixtureRequest) -> Brokers:
 def joined(brokers: Brokers) -> Iterator[ab.Fabric]:
     """This process in the fabric of those."""
     with joining(brokers) as fabric:
+        wanted = {"atlanta", "dallas", "houston"}  # one that the last test has killed comes back
+        until(lambda: all(map(fabric._membership.is_member, wanted)), "all brokers are there")
         yield fabric
 
 

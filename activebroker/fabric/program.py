@@ -30,7 +30,7 @@ from activebroker.runtime import EventQueue, PublishBuffer, Runtime
 
 log = logging.getLogger(__name__)
 PATIENCE = 60.0  # seconds that the directory may take to answer
-RETURNING = 10.0  # seconds for the brokers of a fabric that has restarted to join it again
+RETURNING = 10.0  # seconds for the others to join a fabric again that has restarted
 LOOK_UP = 0.1  # seconds between attempts
 
 
@@ -84,27 +84,24 @@ class Program:
         if self.router:  # if that broker is away, the process is given another one
             _ask(runtime, Attach(runtime.name, self.router), lambda error: log.info("%s", error))
         for opening in self._opened.values():
-            _ask(runtime, opening, lambda error: log.error("%s", error))
+            _ask(runtime, opening, _unopened)
+        # Brokers, and the processes that make channels and logs, may not be back yet.
         until = time.monotonic() + RETURNING
         for deriving in self._derived.values():
-            # Its broker may have lost the fabric, too, and not be back yet.
-            _insist(runtime, deriving, UnknownPlace, until, _underived)
+            _insist(runtime, deriving, until, _underived)
         for queue in list(self.subscriptions.values()):
             inlet = queue.inlet
             runtime.open_inlet(inlet, queue)
             subscribing = Subscribe(
                 queue.channel, runtime.name, inlet, None, queue.interest, runtime.had(inlet)
             )
-            if (since := queue.since) is None:
-                _ask(runtime, subscribing, queue.end)
-                continue
-            since = structs.replace(since, had=runtime.received(inlet))
-            subscribing = structs.replace(subscribing, since=since)
-            # The process that has made the log may not be back yet.
-            _insist(runtime, subscribing, UnknownChannel, until, queue.end)
+            if (since := queue.since) is not None:
+                since = structs.replace(since, had=runtime.received(inlet))
+                subscribing = structs.replace(subscribing, since=since)
+            _insist(runtime, subscribing, until, queue.end)
         for buffer in list(self.suppliers.values()):
             opening_one = OpenSupplier(buffer.channel, buffer.supplier, runtime.name, again=True)
-            outlet = _ask(runtime, opening_one, buffer.fail)
+            outlet = _insist(runtime, opening_one, until, buffer.fail)
             if outlet is not None:
                 runtime.publish_to(outlet, buffer)
                 if (tree := self.trees.get(id(buffer))) is not None:
@@ -131,20 +128,24 @@ def _ask(runtime: Runtime, body: CallBody, refused: Callable[[ActiveBrokerError]
 def _insist(
     runtime: Runtime,
     body: CallBody,
-    passing: type[ActiveBrokerError],
     until: float,
     refused: Callable[[ActiveBrokerError], object],
-) -> None:
-    """Ask again until a monotonic time, as long as the answer is an error that may pass."""
+) -> Any:
+    """Ask again until a monotonic time, as long as a place or a channel is missing."""
     while True:
         refusals: list[ActiveBrokerError] = []
-        _ask(runtime, body, refusals.append)
+        answer = _ask(runtime, body, refusals.append)
         if not refusals:
-            return
-        if not isinstance(refusals[0], passing) or time.monotonic() > until:
+            return answer
+        if not isinstance(refusals[0], UnknownPlace | UnknownChannel) or time.monotonic() > until:
             refused(refusals[0])
-            return
+            return None
         time.sleep(LOOK_UP)
+
+
+def _unopened(error: ActiveBrokerError) -> None:
+    if not isinstance(error, UnknownChannel):  # else it is another process's to make
+        log.error("%s", error)
 
 
 def _underived(error: ActiveBrokerError) -> None:

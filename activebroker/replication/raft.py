@@ -69,8 +69,9 @@ class Reconfigured(NamedTuple):
     """The voters that there are to be: one more or less. A single voter may add any number, since
     no other can lead without knowing of them.
 
-    It has to be said until they are so. It is ignored unless the replica `may_change`, and new
-    voters are first sent the log, so that no entry waits for that (section 4.2.1).
+    It has to be said until they are so. It is ignored unless the replica `may_change`. First a
+    majority of them has to answer, or the log would stop; and new voters are sent the log, so that
+    no entry waits for that (section 4.2.1).
     """
 
     voters: Voters
@@ -135,6 +136,8 @@ class Raft:
         self._voted: Member | None = None  # in this term
         self._votes: set[Member] = set()
         self._followers: dict[Member, Follower] = {}
+        self._wanted: Voters = ()  # by the last `Reconfigured` of this leader
+        self._wanted_at = 0.0
         self._effects: list[Effect] = []
 
     @property
@@ -156,6 +159,12 @@ class Raft:
     def is_ahead(self) -> bool:
         """Whether a follower lacks entries that are committed."""
         return any(each.has < self.committed for each in self._followers.values())
+
+    def is_silent(self, follower: Member) -> bool:
+        return (
+            follower in self._followers
+            and self._now - self._followers[follower].heard_at > PATIENCE
+        )
 
     def handle(self, input: Input, now: float) -> list[Effect]:
         """Take one input at `now` (seconds); return effects in order."""
@@ -252,12 +261,12 @@ class Raft:
     def _count(self, voter: Member) -> None:
         self._votes.add(voter)
         if self._is_majority(self._votes):
-            self.role = Role.LEADER
+            self.role, self._wanted = Role.LEADER, ()
             self._lead(self.journal.voters())
             self._append(Entry(self.term))
 
-    def _is_majority(self, members: set[Member]) -> bool:
-        voters = self.journal.voters()
+    def _is_majority(self, members: set[Member], of: Voters = ()) -> bool:
+        voters = of or self.journal.voters()
         return 2 * sum(each in members for each in voters) > len(voters)
 
     # --- the leader ---------------------------------------------------------------------------
@@ -271,10 +280,16 @@ class Raft:
 
     def _reconfigure(self, voters: Voters) -> None:
         before, journal = self.journal.voters(), self.journal
-        self._lead((*before, *voters))
-        new = (self._followers[each] for each in voters if each not in before)
+        if voters != self._wanted:
+            self._wanted, self._wanted_at = voters, self._now
+            self._lead((*before, *voters))
+            for each in self._followers if voters != before else ():
+                self._replicate(each, beat=True)
+        followers = self._followers
+        answer = (each for each in followers if followers[each].heard_at > self._wanted_at)
         enough = max(journal.snapshot.index, journal.last - AHEAD)
-        if voters != before and all(each.has >= enough for each in new):
+        behind = (each for each in followers if each not in before and followers[each].has < enough)
+        if voters != before and self._is_majority({self.me, *answer}, voters) and not any(behind):
             self._lead(voters)
             self._append(Entry(self.term, voters=voters))
 
@@ -317,6 +332,8 @@ class Raft:
             self._advance()
         else:  # sent again with the next entry or heartbeat: many refusals may be on their way
             follower.sent = max(follower.has, min(follower.sent, index))
+            if follower.sent < self.journal.snapshot.index:
+                self._replicate(sender)  # a snapshot, which is not sent twice in a row
 
     def _advance(self) -> None:
         """Commit what a majority has. An entry of an earlier term may still be replaced even then,

@@ -17,7 +17,9 @@ import sys
 from activebroker.runtime import Runtime
 
 def fail(self):
-    raise ZeroDivisionError("planted")
+    if self.transport.hello.fabric:  # it has started
+        raise ZeroDivisionError("planted")
+    return 0.01
 
 Runtime._patience = fail
 """

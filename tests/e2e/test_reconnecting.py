@@ -176,6 +176,21 @@ def test_a_channel_comes_back_with_its_causal_order(broker: Broker) -> None:
         assert [each.content for each in events] == [2]
 
 
+def test_who_has_opened_a_channel_without_its_type_waits_for_its_maker(broker: Broker) -> None:
+    with ab.connect(broker.address, KEY) as maker:
+        maker.channel("numbers", object)
+    with ab.connect(broker.address, KEY, name="early") as fabric:
+        numbers = fabric.channel("numbers")
+        events, supplier = numbers.derive(even).subscribe(timeout=PATIENCE), numbers.supplier("S")
+        broker.die()
+        broker.start()
+        eventually(lambda: broker.runtime.member("early"))
+        with ab.connect(broker.address, KEY) as maker:
+            maker.channel("numbers", object)
+        supplier.publish_batch([1, 2])
+        assert next(iter(events)).content == 2
+
+
 def test_a_subscription_that_has_switched_comes_back_to_its_new_channel(broker: Broker) -> None:
     with ab.connect(broker.address, KEY) as fabric:
         numbers = fabric.channel("numbers", object)

@@ -122,6 +122,20 @@ def test_the_first_broker_dies_and_then_its_successor(three: Brokers) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.ray
+def test_on_ray_the_first_broker_may_be_stopped_and_the_last_not(ray_cluster: Any) -> None:
+    from ray_deploy import RayFabric
+
+    with RayFabric(NAMES) as fabric:
+        assert len(fabric.status()["registrars"]) == 3
+        fabric.stop_broker("atlanta")
+        fabric.stop_broker("houston")
+        with pytest.raises(UnknownPlace, match=r"'dallas' to stop\. It keeps the directory"):
+            fabric.stop_broker("dallas")
+        assert fabric.status()["registrars"] == ["dallas"]
+
+
+@pytest.mark.slow
 def test_one_leader_after_the_other_is_stopped_and_started(tmp_path: Path) -> None:
     with closing(Plain(tmp_path, *NAMES, keeps_first=True)) as plain:
         outlive(plain, ["stop"] * 3)

@@ -190,6 +190,11 @@ class ReplicatedNode(Node):
             if self.replica.differs and not differed:
                 self._send(REGISTRAR, CopyDiffered())  # it leaves with the next tick
 
+    def _members_changed(self, members: tuple[Member, ...]) -> None:
+        super()._members_changed(members)
+        if len(voters := self.known.voters) == 1 and voters[0] not in self.peers.members:
+            self._lose(REGISTRAR)  # the last broker with a copy has left
+
     def _meet_stranger(self, letter: Letter) -> None:
         """A process of another fabric writes: one of us has the address that a broker had."""
         if not isinstance(letter.body, FromRegistrar):

@@ -4,7 +4,7 @@ copies."""
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 
@@ -59,8 +59,8 @@ class Replica:
         if not before:
             self._proposed_at = now
             log.info("broker %r answers for the directory", self.raft.me.name)
-        living = led.directory.context.living_registrars
-        if len(living) < REPLICAS and len(led.voters) > 1:
+        is_changing = len(led.voters) > 1 or isinstance(input, raft.Received)
+        if is_changing and len(led.directory.context.living_registrars) < REPLICAS:
             effects += self._change_voters(led, now)  # at once: one more death would stop the log
         return effects
 
@@ -117,7 +117,12 @@ class Replica:
     def _change_voters(self, led: Registrar, now: float) -> list[Send | Output]:
         if not self.raft.may_change:
             return []
-        voters = next_voters(led.voters, led.directory.context.replicas(self.raft.me), self.raft.me)
+        voters = next_voters(
+            led.voters,
+            led.directory.context.replicas(self.raft.me),
+            self.raft.me,
+            self.raft.is_silent,
+        )
         return self._give(raft.Reconfigured(voters), now)
 
     def _compact(self, registrar: Registrar, now: float) -> None:
@@ -137,7 +142,9 @@ class Replica:
                 del blocks[name]
 
 
-def next_voters(voters: Voters, brokers: Sequence[Member], leader: Member) -> Voters:
+def next_voters(
+    voters: Voters, brokers: Sequence[Member], leader: Member, is_silent: Callable[[Member], bool]
+) -> Voters:
     """The next step towards three voters that live, in different zones and on different machines
     if there is a choice.
 
@@ -154,7 +161,7 @@ def next_voters(voters: Voters, brokers: Sequence[Member], leader: Member) -> Vo
 
     followers = without(leader)
     if lost := [each for each in followers if each not in brokers]:
-        return without(lost[0])
+        return without(max(lost, key=is_silent))  # one that leaves may have to vote for that
     if leader not in brokers:
         return followers or with_spare(voters)
     if len(brokers) < REPLICAS:

@@ -120,6 +120,15 @@ def test_all_brokers_but_the_last_may_be_stopped(order: tuple[str, ...]) -> None
     assert sink.traces == COUNTED
 
 
+def test_a_voter_that_is_to_leave_stays_until_a_dead_one_is_removed() -> None:
+    scene = Scene(brokers=BROKERS[:2], replicated=True, noticed=0.0)  # found by its silence
+    scene.net.kill("dallas")
+    scene.net.run_for(5.0)
+    scene.ask("east", Dismiss("atlanta"))
+    scene.net.run_until(lambda: not scene.host("atlanta").alive)
+    assert scene.net.hubs == ["hub"] and scene.ask("east", OpenChannel("x", None)).name == "x"
+
+
 def test_the_first_broker_outlives_the_deaths_of_all_others() -> None:
     scene = replicated()
     source = scene.supplier("east", "A")

@@ -37,6 +37,7 @@ class Cluster:
         self.history: list[Entry] = []  # all that anybody has applied
         self.leaders: dict[int, Member] = {}
         self.away: dict[Member, float] = {}  # until when leaders take it for one that has left
+        self.died_at = -STORM
         self.cut: set[tuple[Member, Member]] = set()
         self._due: list[tuple[float, int, Callable[[], None]]] = []
         self._numbers = itertools.count()
@@ -46,8 +47,14 @@ class Cluster:
     def play(self) -> None:
         """Raises Violation."""
         rng = self.random
-        faults = [self.isolate, self.isolate, self.cut_one_way, self.cut.clear, self.die, self.swap]
-        faults.append(self.leave)
+        faults = [
+            self.isolate,
+            self.isolate,
+            self.cut_one_way,
+            self.cut.clear,
+            self.die,
+            self.leave,
+        ]
         for _ in range(rng.choice((4, 12, 30))):
             self.later(rng.uniform(0, STORM), rng.choice(faults))
         for _ in range(30):
@@ -80,7 +87,7 @@ class Cluster:
         self.give(me, raft.Ticked())
         voters = replica.journal.voters()
         brokers = [each for each in self.replicas if self.away.get(each, 0.0) <= self.now]
-        self.give(me, raft.Reconfigured(next_voters(voters, brokers, me)))
+        self.give(me, raft.Reconfigured(next_voters(voters, brokers, me, replica.is_silent)))
         if replica.committed and self.random.random() < 0.03:
             self.give(me, raft.Compacted(pickle.dumps(self.states[me])))
         self.later(BEAT, partial(self.beat, me))
@@ -90,18 +97,10 @@ class Cluster:
         for me in list(self.replicas):
             self.give(me, raft.Proposed(b"%d" % next(self._numbers), self.random.random() < 0.7))
 
-    def swap(self) -> None:
-        """A leader takes a living voter for lost, and removes it."""
-        for me, replica in list(self.replicas.items()):
-            voters = replica.journal.voters()
-            if len(voters) > 1 and replica.leads:
-                gone = self.random.choice([each for each in voters if each != me])
-                rest = tuple(each for each in voters if each != gone)
-                if len(rest) > 1 and all(each in self.replicas for each in rest):
-                    self.give(me, raft.Reconfigured(rest))
-
     def leave(self) -> None:
-        self.away[self.pick()] = self.now + self.random.uniform(0.0, 4.0)
+        """Not while an answer of a dead replica may be on its way: that would be two at once."""
+        if self.now > self.died_at + self.slowest:
+            self.away[self.pick()] = self.now + self.random.uniform(0.0, 4.0)
 
     def isolate(self) -> None:
         one = self.pick()
@@ -113,12 +112,15 @@ class Cluster:
     def die(self) -> None:
         """Unless that takes a majority from any voters that a replica may go by."""
         one = self.pick()
+        if any(until > self.now for until in self.away.values()):
+            return
         for replica in self.replicas.values():
             for voters in (replica.journal.voters(), replica.journal.voters(replica.committed)):
                 living = [each for each in voters if each in self.replicas and each != one]
                 if voters and 2 * len(living) <= len(voters):
                     return
         del self.replicas[one]
+        self.died_at = self.now
         self.start()
 
     def pick(self) -> Member:

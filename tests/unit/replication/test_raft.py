@@ -98,6 +98,7 @@ def test_a_new_leader_changes_no_voters_before_it_has_committed() -> None:
         ((A,), [A, B, C, D], (A, B, C)),
         ((A, B, C), [A, C], (A, C)),
         ((A, C), [A, C], (A,)),
+        ((A, B, C), [A], (A, B)),  # B leaves, and C is dead
         ((A, B, C), [B, C, D], (B, C)),  # the leader has left
         ((A,), [B], (A, B)),
         ((A, B), [B], (B,)),
@@ -113,4 +114,4 @@ def test_a_new_leader_changes_no_voters_before_it_has_committed() -> None:
 def test_the_next_voters(
     voters: tuple[Member, ...], brokers: list[Member], then: tuple[Member, ...]
 ) -> None:
-    assert next_voters(voters, brokers, A) == then
+    assert next_voters(voters, brokers, A, lambda each: each == C) == then

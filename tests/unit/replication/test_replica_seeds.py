@@ -23,7 +23,7 @@ PLANTS: dict[str, Mutation] = {
     "entries of a deposed leader stay": (Raft, "_take", "journal.term(index) != entry.term", "index > journal.last"),
     "the entry before is not compared": (Raft, "_take", "index > self.committed and journal.term(index) != term", "False"),
     "a stale leader serves alone": (Raft, "_advance", "has[(len(has) - 1) // 2]", "has[-1]"),
-    "what was sent counts as stored": (Raft, "_advance", "each.has", "each.sent"),
+    "what was sent counts as stored": (Raft, "_advance", "followers[each].has for", "followers[each].sent for"),
     "voters change before the last change is committed": (Raft, "handle", "if self.may_change", "if self.leads"),
     "what was lost is not sent again": (Raft, "_answered", "max(follower.has, min(follower.sent, index))", "follower.sent"),
 }  # fmt: skip
