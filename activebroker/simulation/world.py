@@ -294,11 +294,15 @@ class World(Surroundings):
         unanswered: Callable[[], None] | None = None,
     ) -> None:
         """A process that is about to join asks for its name; some broker answers it. If that dies
-        first, the claim is `unanswered`, by default `refused`."""
+        first, or loses its fabric, the claim is `unanswered`, by default `refused`."""
 
         def ask(_: Event) -> None:
             asker = self.asker
-            answer = asker.request(ClaimName(name, again=again), granted, refused)
+
+            def failed() -> None:
+                (unanswered if unanswered and is_orphan(asker.node) else refused)()
+
+            answer = asker.request(ClaimName(name, again=again), granted, failed)
 
             def look(_: Event) -> None:
                 if not answer.done and asker.alive:

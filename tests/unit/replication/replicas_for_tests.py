@@ -31,6 +31,7 @@ class Cluster:
         self.random = rng = random.Random(seed)
         self.loss, self.twice = rng.choice((0.0, 0.1, 0.3)), rng.choice((0.0, 0.3))
         self.slowest = rng.choice((0.01, 0.2, 1.5))
+        self.compacting = rng.choice((0.0, 0.03, 0.03))
         self.now = 0.0
         self.replicas: dict[Member, Raft] = {}
         self.states: dict[Member, list[Entry]] = {}
@@ -88,7 +89,7 @@ class Cluster:
         voters = replica.journal.voters()
         brokers = [each for each in self.replicas if self.away.get(each, 0.0) <= self.now]
         self.give(me, raft.Reconfigured(next_voters(voters, brokers, me, replica.is_silent)))
-        if replica.committed and self.random.random() < 0.03:
+        if replica.committed and self.random.random() < self.compacting:
             self.give(me, raft.Compacted(pickle.dumps(self.states[me])))
         self.later(BEAT, partial(self.beat, me))
 
