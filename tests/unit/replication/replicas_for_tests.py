@@ -10,6 +10,7 @@ import random
 from collections.abc import Callable
 from functools import partial
 
+from activebroker.directory.context import REPLICAS
 from activebroker.node.registrar.replica import next_voters
 from activebroker.protocol.specs import Member
 from activebroker.replication import raft
@@ -70,7 +71,9 @@ class Cluster:
         leading = [each for each in self.replicas.values() if each.leads]
         if len(leading) != 1 or not any(each.command for each in self.history[before:]):
             raise Violation(f"stuck: {len(leading)} leaders, and nothing new is committed")
-        for voter in leading[0].journal.voters():
+        if len(voters := leading[0].journal.voters()) != REPLICAS:
+            raise Violation(f"few: {len(voters)} voters")
+        for voter in voters:
             if self.states.get(voter) != self.history:
                 raise Violation(f"behind: {voter.name} lacks entries")
 

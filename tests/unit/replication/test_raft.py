@@ -13,6 +13,7 @@ from activebroker.replication.messages import (
     Entry,
     Install,
     Snapshot,
+    TakeOver,
     Vote,
 )
 from activebroker.replication.raft import (
@@ -89,6 +90,43 @@ def test_a_new_leader_changes_no_voters_before_it_has_committed() -> None:
     raft = leader()
     assert raft.handle(Reconfigured((A, C)), 2.0) == []
     assert raft.journal.voters() == (A, B, C)
+
+
+def settled() -> Raft:
+    """A leads, and all have its first entry."""
+    raft = leader()
+    for each in (B, C):
+        raft.handle(Received(each, Appended(raft.term, True, raft.journal.last)), 2.0)
+    return raft
+
+
+def test_an_entry_that_is_not_urgent_waits_for_the_heartbeat() -> None:
+    raft = settled()
+    assert raft.handle(Proposed(b"beat", urgent=False), 2.1) == []
+    append = Append(raft.term, (raft.term, 2), (Entry(raft.term, b"beat"),), 2)
+    assert raft.handle(Ticked(), 2.2) == [Send(B, append), Send(C, append)]
+
+
+def test_a_replica_that_is_to_become_a_voter_commits_nothing() -> None:
+    raft = settled()
+    raft.handle(Reconfigured((A, B, C, D)), 2.1)
+    raft.handle(Proposed(b"new"), 2.1)
+    assert raft.handle(Received(D, Appended(raft.term, True, 3)), 2.2) == []
+    assert raft.journal.voters() == (A, B, C)
+
+
+def test_a_leader_that_is_removed_counts_no_more_and_hands_over() -> None:
+    raft = settled()
+    raft.handle(Reconfigured((B, C)), 2.1)
+    for each in (B, C):
+        raft.handle(Received(each, Appended(raft.term, True, 2)), 2.2)
+    raft.handle(Reconfigured((B, C)), 2.2)
+    assert raft.handle(Received(B, Appended(raft.term, True, 3)), 2.3) == []
+    assert raft.handle(Received(C, Appended(raft.term, True, 3)), 2.3) == [
+        Apply(Entry(raft.term, voters=(B, C))),
+        Send(B, TakeOver(raft.term)),
+    ]
+    assert not raft.leads and not raft.is_voter
 
 
 @pytest.mark.parametrize(

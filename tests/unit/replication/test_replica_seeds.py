@@ -26,6 +26,8 @@ PLANTS: dict[str, Mutation] = {
     "what was sent counts as stored": (Raft, "_advance", "followers[each].has for", "followers[each].sent for"),
     "voters change before the last change is committed": (Raft, "handle", "if self.may_change", "if self.leads"),
     "what was lost is not sent again": (Raft, "_answered", "max(follower.has, min(follower.sent, index))", "follower.sent"),
+    "voters change though most of the next are silent": (Raft, "_reconfigure", " and self._is_majority({self.me, *answer}, voters)", ""),
+    "a leader that was removed goes on": (Raft, "_advance", "if not self.is_voter", "if False"),
 }  # fmt: skip
 
 
@@ -38,7 +40,7 @@ def test_seeds(request: pytest.FixtureRequest) -> None:
 @pytest.mark.parametrize("fault", PLANTS)
 def test_a_planted_fault(fault: str) -> None:
     with mutated(PLANTS[fault]):
-        for seed in range(200):
+        for seed in range(500):
             with suppress(IndexError):  # a fault that makes a replica raise is not found by a check
                 if violation(seed):
                     break
