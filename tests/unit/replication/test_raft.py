@@ -103,7 +103,7 @@ def settled() -> Raft:
 def test_an_entry_that_is_not_urgent_waits_for_the_heartbeat() -> None:
     raft = settled()
     assert raft.handle(Proposed(b"beat", urgent=False), 2.1) == []
-    append = Append(raft.term, (raft.term, 2), (Entry(raft.term, b"beat"),), 2)
+    append = Append(raft.term, (raft.term, 3), (Entry(raft.term, b"beat"),), 3)
     assert raft.handle(Ticked(), 2.2) == [Send(B, append), Send(C, append)]
 
 
@@ -111,7 +111,7 @@ def test_a_replica_that_is_to_become_a_voter_commits_nothing() -> None:
     raft = settled()
     raft.handle(Reconfigured((A, B, C, D)), 2.1)
     raft.handle(Proposed(b"new"), 2.1)
-    assert raft.handle(Received(D, Appended(raft.term, True, 3)), 2.2) == []
+    assert raft.handle(Received(D, Appended(raft.term, True, 4)), 2.2) == []
     assert raft.journal.voters() == (A, B, C)
 
 
@@ -119,10 +119,10 @@ def test_a_leader_that_is_removed_counts_no_more_and_hands_over() -> None:
     raft = settled()
     raft.handle(Reconfigured((B, C)), 2.1)
     for each in (B, C):
-        raft.handle(Received(each, Appended(raft.term, True, 2)), 2.2)
+        raft.handle(Received(each, Appended(raft.term, True, 3)), 2.2)
     raft.handle(Reconfigured((B, C)), 2.2)
-    assert raft.handle(Received(B, Appended(raft.term, True, 3)), 2.3) == []
-    assert raft.handle(Received(C, Appended(raft.term, True, 3)), 2.3) == [
+    assert raft.handle(Received(B, Appended(raft.term, True, 4)), 2.3) == []
+    assert raft.handle(Received(C, Appended(raft.term, True, 4)), 2.3) == [
         Apply(Entry(raft.term, voters=(B, C))),
         Send(B, TakeOver(raft.term)),
     ]
