@@ -16,7 +16,16 @@ from activebroker.core.errors import ProtocolError
 from activebroker.directory.deaths import Budget
 from activebroker.events import TypeRegistry
 from activebroker.node.effects import Effect, ForgetPeer, Knock, Legacy, SetTimer, Transmit
-from activebroker.node.inputs import FrameArrived, Input, PeerHeard, RequestMade, TimerFired
+from activebroker.node.inputs import (
+    BatchConsumed,
+    BatchPublished,
+    FrameArrived,
+    Input,
+    PeerHeard,
+    RequestMade,
+    TimerFired,
+    WorkDone,
+)
 from activebroker.node.links.link import HEARTBEAT_EVERY
 from activebroker.node.links.peers import LOST_AFTER
 from activebroker.node.node import Node
@@ -46,6 +55,7 @@ ASKED = 5  # of them
 HOLDS_OUT = 600.0  # seconds that a voter waits for a majority; others give up after `LOST_AFTER`
 MOST_BLOCKS = 1.5e9  # bytes that go with a snapshot, in one frame
 WARNS_EVERY = 60.0  # seconds
+DATA = frozenset((BatchPublished, BatchConsumed, WorkDone))
 KINDS = {kind: name for name, kind in NEWS.items()}
 
 
@@ -92,6 +102,32 @@ class ReplicatedNode(Node):
 
     def handle(self, input: Input, now: float) -> list[Effect]:
         self._now = now
+        if type(input) is FrameArrived:
+            is_data = input.head[:1] != MARK and input.source != REGISTRAR
+        else:
+            is_data = type(input) in DATA
+        if not is_data:
+            self._handle_control(input, now)
+        else:  # the way of events, which has to cost next to nothing
+            effects = super().handle(input, now)
+            for each in effects:
+                if type(each) is ForgetPeer or (type(each) is Transmit and each.peer == REGISTRAR):
+                    self._take(effects)
+                    break
+            else:
+                return effects
+        while self._inputs:
+            try:
+                self._take(super().handle(self._inputs.popleft(), now))
+            except ProtocolError as error:
+                log.error("node %r ignores a frame of the registrar: %s", self.name, error)
+        if not self._beats and self.replica.registrar is not None and self.is_voter:
+            self._beats = True
+            self._effects.append(SetTimer("beat", BEAT))
+        effects, self._effects = self._effects, []
+        return effects
+
+    def _handle_control(self, input: Input, now: float) -> None:
         if self._heard_at is None:
             self._heard_at = now
             self._carry_out(self.replica.beat(now))  # a founder leads at once
@@ -108,16 +144,6 @@ class ReplicatedNode(Node):
             case _:
                 self._notice(input)
                 self._take(super().handle(input, now))
-        while self._inputs:
-            try:
-                self._take(super().handle(self._inputs.popleft(), now))
-            except ProtocolError as error:
-                log.error("node %r ignores a frame of the registrar: %s", self.name, error)
-        if not self._beats and self.replica.registrar is not None and self.is_voter:
-            self._beats = True
-            self._effects.append(SetTimer("beat", BEAT))
-        effects, self._effects = self._effects, []
-        return effects
 
     # --- as a member --------------------------------------------------------------------------
 

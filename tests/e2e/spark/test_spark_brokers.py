@@ -140,7 +140,7 @@ class Stage:
     def __init__(self, programs: Programs, folder: Path) -> None:
         self._programs, self._log = programs, folder / "driver.log"
         _, self.address = programs.broker("hub", options=PATIENT)
-        programs.broker("spare", self.address)
+        programs.broker("spare", self.address, options=["--no-replicated"])
         self.fabric = ab.connect(self.address, KEY, name="here")
         self.trades = self.fabric.channel("trades", Trade)
         self.seen: list[tuple[float, int]] = []
