@@ -87,16 +87,18 @@ class Run:
         for worker in (self.consumer, self.supplier):
             worker.hear()
 
-    def blocks(self, node: str) -> dict[str, int]:
-        blocks: dict[str, int] = self.fabric.status()["nodes"][node]["blocks"]
+    def blocks(self, node: str | None = None) -> dict[str, int]:
+        """Of a node, or else of the directory."""
+        status = self.fabric.status()
+        blocks: dict[str, int] = (status if node is None else status["nodes"][node])["blocks"]
         return blocks
 
     def settle(self) -> None:
         """Until the whole state has been saved once, and the stream has caught up."""
-        before, begun = self.blocks("hub")["received"], time.monotonic()
+        before, begun = self.blocks()["received"], time.monotonic()
         self.supplier.tell("go")
         while (now := time.monotonic()) < begun + SETTLED:
-            saved = self.blocks("hub")["received"] - before >= self.megabytes * 10**6
+            saved = self.blocks()["received"] - before >= self.megabytes * 10**6
             self.consumer.tell((begun, now))
             behind = now - begun - self.consumer.hear().events / RATE
             time.sleep(3.0)
@@ -105,9 +107,9 @@ class Run:
         raise SystemExit(f"{self.name}: not saved, or not caught up, within {SETTLED:g} s")
 
     def watch(self) -> dict[str, Any]:
-        begun, before = time.monotonic(), self.blocks("hub")["received"]
+        begun, before = time.monotonic(), self.blocks()["received"]
         gaps = [gap_since(self.consumer, time.monotonic()) for _ in range(WATCHED)]
-        now = self.blocks("hub")
+        now = self.blocks()
         rate = (now["received"] - before) / (time.monotonic() - begun)
         return {"gaps": gaps, "bytes a second": rate, "kept": now["kept"]}
 
@@ -125,7 +127,7 @@ class Run:
         names = [f"{what} {number} of {self.name}" for what in ("doomed", "other")]
         doomed, other = (self.start(n, broker, self.key, n, self.fabric.address) for n in names)
         doomed.hear(), other.hear()
-        whole, lost = self.blocks("hub")["kept"], 0
+        whole, lost = self.blocks()["kept"], 0
         with ThreadPoolExecutor(1) as thread:
             moving = thread.submit(self.channel.move, names[0])
             while lost < whole / 4 and not moving.done():

@@ -52,13 +52,15 @@ def report(
         context.living_registrars,
         list(clients) or UNSET,
     )
-    names = tuple(members)
+    names = tuple(context.members)
 
     def answered(name: str) -> Done:
         def keep(result: Any, error: Exception | None) -> None:
             nodes[name] = result if error is None else NodeStatus(error=str(error))
             if len(nodes) == len(names):
-                done(status, None)
+                blocks = nodes[context.me].blocks
+                nodes.pop(REGISTRAR, None)
+                done(structs.replace(status, blocks=blocks), None)
 
         return keep
 

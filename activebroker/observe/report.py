@@ -11,6 +11,7 @@ from msgspec.structs import asdict
 from activebroker.matching import Interest
 from activebroker.protocol.specs import DIRECT
 from activebroker.protocol.status import (
+    BlockStatus,
     ChannelStatus,
     EndedMove,
     MemberStatus,
@@ -171,6 +172,7 @@ class Report(msgspec.Struct, frozen=True):
     flows: list[Flow]
     registrars: list[str] = []  # the brokers with a copy of the directory
     routers: list[Router] = []
+    blocks: BlockStatus = BlockStatus()  # of the directory
 
 
 def report(
@@ -215,6 +217,7 @@ def report(
         ended_moves=told.ended_moves,
         flows=flows,
         registrars=told.registrars,
+        blocks=told.blocks,
         routers=[
             router if earlier is None else _with_traffic(router, told, derivations, flows)
             for router in _routers(told, observer)

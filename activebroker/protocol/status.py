@@ -169,3 +169,4 @@ class Status(msgspec.Struct, frozen=True):
     lacks_broker: bool = False  # a tree of relays would take one more
     registrars: list[str] = []  # the living brokers with a copy of the directory, if it has copies
     clients: list[ClientStatus] | msgspec.UnsetType = msgspec.UNSET  # if any process has a router
+    blocks: BlockStatus = BlockStatus()  # of the directory

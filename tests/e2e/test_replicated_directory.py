@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import random
 import signal
 import threading
 import time
@@ -190,6 +191,39 @@ def test_two_copies_are_lost_at_once_and_a_new_fabric_takes_everybody(three: Bro
             leader(consuming)
             supplier.publish(2)
             assert [each.content for each in itertools.islice(events, 3)] == [0, 1, 2]
+
+
+class Hoard(ab.FIFOFilter):
+    """Keeps 64 KiB of each event, and forwards how many it has."""
+
+    def __init__(self) -> None:
+        self.state = ab.StateDict()
+
+    def enqueue(self, event: ab.Event) -> None:
+        self.state[event.content] = random.Random(event.content).randbytes(1 << 16)
+        super().enqueue(event.replace(len(self.state)))
+
+
+@pytest.mark.slow
+def test_a_new_voter_gets_the_blocks_of_a_large_state(tmp_path: Path) -> None:
+    """They are more than stay in memory. Each broker that has had them from the begin dies."""
+    with (
+        closing(Plain(tmp_path, *NAMES, keeps_first=True)) as plain,
+        ab.connect(plain.address, plain.key, reconnect=False) as fabric,
+    ):
+        numbers = fabric.channel("numbers", object)
+        supplier = numbers.supplier("S")
+        with numbers.derive(Hoard, at="houston").subscribe(timeout=60) as events:
+            supplier.publish_batch(list(range(800)))
+            supplier.flush(acknowledged=True)
+            assert fabric.status()["blocks"]["kept"] > 800 << 16
+            for name in NAMES:
+                leader(fabric)
+                os.kill(pid := plain.pid(name), signal.SIGKILL)
+                until(lambda name=name, pid=pid: plain.pid(name) != pid, "it is back")
+                supplier.publish(supplier.published)
+                supplier.flush(acknowledged=True)
+            assert [each.content for each in itertools.islice(events, 803)] == [*range(1, 804)]
 
 
 def tickets(consistency: Any) -> type[ab.FIFOFilter]:
