@@ -157,8 +157,9 @@ class Raft:
 
     @property
     def is_ahead(self) -> bool:
-        """Whether a follower lacks entries that are committed."""
-        return any(each.has < self.committed for each in self._followers.values())
+        """Whether a follower has yet to be sent committed entries, or to take the snapshot."""
+        followers, first = self._followers.values(), self.journal.snapshot.index
+        return any(each.sent < self.committed or each.has < first for each in followers)
 
     def is_silent(self, follower: Member) -> bool:
         return (
