@@ -180,12 +180,13 @@ def main() -> None:
     parser.add_argument("--megabytes", type=int, nargs="+", default=[100], help="of states (100)")
     parser.add_argument("--rounds", type=int, default=20, help="moves of each state (20)")
     parser.add_argument("--kills", type=int, default=10, help="with the first large state (10)")
+    parser.add_argument("--one-copy", action="store_true", help="of the directory, and not three")
     parser.add_argument("--json", type=Path, help="write the figures to this file")
     options = parser.parse_args()
     out, key = Console(), ab.generate_key()
     results: dict[int, dict[str, Any]] = {}
     with workers() as start:
-        address = start("hub", broker, key, "hub", None).hear()
+        address = start("hub", broker, key, "hub", None, "", not options.one_copy).hear()
         for place in PLACES:
             start(place, broker, key, place, address).hear()
         with ab.connect(address, key, name="operator") as fabric:

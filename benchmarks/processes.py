@@ -126,10 +126,16 @@ def alone(function: Callable[..., T], *arguments: Any) -> T:
 
 
 def broker(
-    pipe: Connection, key: str, name: str = "broker", join: str | None = None, zone: str = ""
+    pipe: Connection,
+    key: str,
+    name: str = "broker",
+    join: str | None = None,
+    zone: str = "",
+    replicated: bool = True,
 ) -> None:
-    """The role of a broker, which says its address; without `join` it keeps the directory."""
+    """The role of a broker, which says its address; without `join` it founds the directory."""
     where: dict[str, Any] = {"zone": zone} if zone else {}  # `versions.py` runs older releases
+    where |= {} if replicated else {"replicated": False}
     runtime = serve(name, "tcp://127.0.0.1:*", key, join_address=join, **where)
     pipe.send(runtime.transport.address)
     pipe.recv()
