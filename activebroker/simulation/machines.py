@@ -144,6 +144,11 @@ def is_member(hub: Node, member: Member) -> bool:
     return hub.directory is not None and hub.directory.members.get(member.name) == member
 
 
+def hands_over(hub: Node) -> bool:
+    """Whether a member waits to be relieved of its copy of the directory at `hub`."""
+    return hub.directory is not None and bool(hub.directory.context.excused)
+
+
 def leftovers(node: Node) -> dict[str, object]:
     """What is there once users have closed all they had opened: nothing, if all is well."""
     plane = node.plane

@@ -25,6 +25,7 @@ from activebroker.simulation.logs import MemoryLog
 from activebroker.simulation.machines import (
     Key,
     checkpointed,
+    hands_over,
     is_member,
     is_orphan,
     machines,
@@ -352,7 +353,7 @@ class World(Surroundings):
 
     def agreed(self) -> bool:
         """Whether all processes know who is in the fabric: themselves, at the least, and whoever
-        wants to join has. The directory knows who has died."""
+        wants to join has. The directory knows who has died, and nobody is about to leave."""
         hub = self.directory
 
         def knows(host: Host) -> bool:
@@ -361,7 +362,7 @@ class World(Surroundings):
             is_in = host.alive and not is_orphan(host.node)
             return is_member(hub, host.member) is is_in and host.joined >= is_in
 
-        return all(map(knows, self.hosts.values()))
+        return all(map(knows, self.hosts.values())) and not hands_over(hub)
 
     def _expelled(self, host: Host) -> None:
         """The process has been told that it is taken for lost: as good as dead, from now on."""

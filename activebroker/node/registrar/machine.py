@@ -99,6 +99,8 @@ class Registrar:
 
     def snapshot(self) -> bytes | None:
         """None while a change or a call is under way: these are generators and closures."""
+        if self.node.calls.pending:  # which pickle would find out only after much work
+            return None
         try:
             return pickle.dumps(self, pickle.HIGHEST_PROTOCOL)
         except (pickle.PicklingError, TypeError, AttributeError) as error:

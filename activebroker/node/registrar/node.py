@@ -249,7 +249,8 @@ class ReplicatedNode(Node):
     def _notice(self, input: Input) -> None:
         """What the transport says of peers is for the registrar, too."""
         if isinstance(input, PeerHeard):
-            self._heard[input.peer] = None
+            if self.replica.raft.leads:
+                self._heard[input.peer] = None
             if input.peer == self.known.leader.name:
                 self.peers.heard(REGISTRAR, self._now)
         elif isinstance(input, News):
