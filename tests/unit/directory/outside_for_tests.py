@@ -24,7 +24,9 @@ from activebroker.directory.routing import Routing
 from activebroker.directory.stories import Stories
 from activebroker.directory.wiring import Wiring
 from activebroker.protocol.messages import Body, CallBody
+from activebroker.protocol.orders import ReportNode
 from activebroker.protocol.specs import Member
+from activebroker.protocol.status import NodeStatus
 
 
 @dataclass
@@ -116,7 +118,8 @@ class Fabric:
     def answer_all(self) -> None:
         while self.calls:
             oldest = self.calls[0]
-            reply = self.replies.get((oldest.node, type(oldest.body)), {})
+            plain = NodeStatus() if isinstance(oldest.body, ReportNode) else {}
+            reply = self.replies.get((oldest.node, type(oldest.body)), plain)
             if callable(reply):
                 reply = reply()
             error = reply if isinstance(reply, ActiveBrokerError) else None

@@ -105,7 +105,7 @@ def test_who_keeps_the_directory_cannot_be_replaced(node: Node) -> None:
 
 
 def test_who_waits_to_join_has_its_name_already(fabric: Fabric) -> None:
-    fabric.membership.announced(fabric.member("d"))
+    fabric.membership.announced(Join(fabric.member("d")))
     ending = claim(fabric, "d")
     assert fabric.asked == [("d", ReportNode())]
     fabric.answer_all()
