@@ -143,7 +143,7 @@ def test_what_nobody_owns_has_no_bearer(
 
 
 def join(fabric: Fabric, member: Member) -> tuple[Member, ...]:
-    fabric.membership.announced(member)
+    fabric.membership.announced(Join(member))
     members: tuple[Member, ...] = fabric.carry_out(fabric.membership.join(Join(member)))
     return members
 
@@ -231,7 +231,7 @@ def test_who_is_lost_holds_nothing_at_once_and_is_taken_out_in_its_turn(
 
 
 def test_who_waited_to_join_and_is_lost_has_no_name(fabric: Fabric) -> None:
-    fabric.membership.announced(fabric.member("d"))
+    fabric.membership.announced(Join(fabric.member("d")))
     fabric.membership.lost("d")
     assert claim(fabric, "d").done
 
