@@ -23,7 +23,7 @@ from activebroker.core.errors import (
     DeadlineExceeded,
     Unreachable,
 )
-from activebroker.fabric.hosting import KNOCKING, PATIENCE, answering, serve
+from activebroker.fabric.hosting import KNOCKING, PATIENCE, answering, check_name, serve
 from activebroker.protocol.requests import ClaimName
 from activebroker.protocol.specs import Member
 from activebroker.runtime import Runtime
@@ -65,6 +65,7 @@ class Keeper:
         if join is None:
             self.node = self._serve(listen)
         else:
+            check_name(name)
             probe(answering(join, key), key, PATIENCE)  # a wrong address fails sooner
             self.node = patiently(lambda: self._serve(listen, join_address=join, replace=replace))
 

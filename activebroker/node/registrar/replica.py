@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from contextvars import ContextVar
 
 import msgspec
 
@@ -21,6 +22,12 @@ from activebroker.replication.raft import Raft, Send
 log = logging.getLogger(__name__)
 LONGEST_STEP = 1.0  # seconds of the registrar's time: if its leader stands still, so does the time
 COMPACT = 1 << 20  # bytes of entries, at least, before they give way to a snapshot
+
+# Only the leader's directory logs: a follower would repeat that, and a new one would tell old news.
+_follows = ContextVar("activebroker follows", default=False)
+for _name in list(logging.root.manager.loggerDict):
+    if _name.startswith("activebroker.directory."):
+        logging.getLogger(_name).addFilter(lambda _: not _follows.get())
 
 
 class Replica:
@@ -102,6 +109,7 @@ class Replica:
 
     def _apply(self, entry: Entry) -> list[Output]:
         assert self.registrar is not None  # every log begins with a snapshot
+        following = _follows.set(not self.raft.leads)
         try:
             outputs = self.registrar.apply(entry, self.store)
         except Differs as error:
@@ -110,6 +118,8 @@ class Replica:
             log.error("%s It goes on without a copy.", error)
             self.differs = True
             return []
+        finally:
+            _follows.reset(following)
         if entry.voters and self.raft.leads:
             log.info("the directory is at %s", ", ".join(repr(each.name) for each in entry.voters))
         return outputs if self.raft.leads else []

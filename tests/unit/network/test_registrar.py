@@ -146,6 +146,14 @@ def test_the_first_broker_outlives_the_deaths_of_all_others() -> None:
     assert sink.traces == COUNTED
 
 
+def test_a_death_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    scene = replicated()
+    with caplog.at_level(logging.WARNING, "activebroker.directory"):
+        scene.net.kill("west")
+        scene.net.run_for(FOUND_LOST)
+    assert caplog.text.count("process 'west' is lost") == 1
+
+
 def test_the_log_stays_short() -> None:
     scene = replicated()
     scene.subscribe("west", scene.derive(Count, at="atlanta"))
