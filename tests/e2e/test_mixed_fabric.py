@@ -54,7 +54,7 @@ class Counting(ab.FIFOFilter):
 
 class Packed(ab.FIFOFilter):
     def enqueue(self, event):
-        if event.content.price > limit(1) and six.PY3:
+        if event.content.price > limit(1) and six.ensure_binary(event.content.name):
             super().enqueue(event)
 
 FILTERS = {"exact": Exact, "counted": Counting, "packed": Packed}
