@@ -201,7 +201,8 @@ def test_a_copy_that_differs_is_given_up(
     copy = replica(scene, "dallas").registrar
     assert copy is not None
     del copy.node.peers.links["east"]
-    scene.net.run_for(5.0)
+    with caplog.at_level(logging.ERROR, "activebroker.node"):
+        scene.net.run_for(5.0)
     assert "not like the leader's" in caplog.text and set(scene.net.hubs) == set(then)
     assert scene.places(scene.derive(Count, at="dallas")) == ["dallas"]
 
