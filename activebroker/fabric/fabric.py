@@ -241,7 +241,7 @@ class Fabric(Closing, Bound):
     def stop_broker(self, name: str) -> None:
         """Let a broker leave the fabric, and end its process; its filters go on at others.
 
-        Raises UnknownPlace, also for the broker with the directory, and DeadlineExceeded.
+        Raises UnknownPlace, also if no other broker can take its directory; DeadlineExceeded.
         """
         self._membership.stop_broker(name)
 
