@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from activebroker.node.node import Node
-from activebroker.node.registrar.machine import Registrar
 from activebroker.node.registrar.node import ReplicatedNode
 from activebroker.simulation.scenario import Fault, FaultKind, Scenario
 
@@ -20,24 +19,15 @@ def _replicas(nodes: Iterable[Node]) -> list[ReplicatedNode]:
     return [each for each in nodes if isinstance(each, ReplicatedNode) and not each.orphaned]
 
 
-def foremost(nodes: Iterable[Node]) -> Registrar | None:
-    """The copy that has come furthest."""
-    copies = (each.replica.registrar for each in _replicas(nodes))
-    return max(filter(None, copies), key=lambda each: each.digest[0], default=None)
-
-
-def differs(node: Node) -> bool:
-    return isinstance(node, ReplicatedNode) and node.replica.differs
-
-
 def leader(nodes: Iterable[Node]) -> Node | None:
     leading = (each for each in _replicas(nodes) if each.replica.raft.leads)
     return max(leading, key=lambda each: each.replica.raft.term, default=None)
 
 
-def have_majority(nodes: Iterable[Node]) -> bool:
-    """Whether these can elect a leader: most of the voters that the longest log names."""
-    rafts = [each.replica.raft for each in _replicas(nodes)]
+def have_majority(nodes: Iterable[Node], *orphans: ReplicatedNode) -> bool:
+    """Whether these can elect a leader: most of the voters that the longest log names. Of the nodes
+    that have lost their fabric, only `orphans` count."""
+    rafts = [each.replica.raft for each in (*_replicas(nodes), *orphans)]
     journals = (each.journal for each in rafts)
     longest = max(journals, key=lambda each: each.position(each.last), default=None)
     voters = () if longest is None else longest.voters()

@@ -16,6 +16,7 @@ from activebroker.node.effects import Legacy
 from activebroker.node.inputs import FrameArrived, PeerEnded
 from activebroker.node.node import Node
 from activebroker.node.registrar.machine import Registrar
+from activebroker.node.registrar.node import ReplicatedNode
 from activebroker.protocol.requests import ClaimName, Join, Leave
 from activebroker.protocol.specs import Member, Offset
 from activebroker.simulation import registrars, story
@@ -32,7 +33,7 @@ from activebroker.simulation.machines import (
     plans,
 )
 from activebroker.simulation.network import Network, calm
-from activebroker.simulation.scenario import HUB, Options
+from activebroker.simulation.scenario import HUB, SHORT, Options
 from derivation.machine import Machine
 
 DRAINS = 1.0  # seconds, at most, until a process that has left ends
@@ -136,22 +137,30 @@ class World(Surroundings):
         members = (each.node for each in others if is_member(self.directory, each.member))
         return registrars.have_majority(members)
 
-    def _watch_registrar(self, host: Host) -> None:
-        copy, (count, since) = registrars.foremost([host.node]), self._progress
-        if self.inspect is not None and registrars.differs(host.node):
-            raise Stuck(f"the copy of the directory at {host.name} differs from the leader's")
+    def _watch_registrar(self, node: ReplicatedNode) -> None:
+        copy, (count, since) = node.replica.registrar, self._progress
+        if node.replica.differs and self.inspect is not None:
+            raise Stuck(f"the copy of the directory at {node.name} differs from the leader's")
         if self.env.now - since > STALLED:
             for name in self.hosts:
                 self.silence.excuse(name, self.env.now)
-        if copy is not None and copy.digest[0] > count:
+        if node.orphaned:
+            self._need_majority(node)
+        elif copy is not None and copy.digest[0] > count:
             self._registrar, self._progress = copy, (copy.digest[0], self.env.now)
-        elif is_orphan(host.node):
-            self._need_majority()
 
-    def _need_majority(self) -> None:
-        if self.options.replicated and not registrars.have_majority(h.node for h in self.alive()):
-            self.counts["majorities lost"] += 1
-            raise Over
+    def _need_majority(self, orphan: ReplicatedNode | None = None) -> None:
+        """The run ends with the majority. No voter may end it that hears enough of the others."""
+        nodes = [host.node for host in self.alive()]
+        if not self.options.replicated or registrars.have_majority(nodes):
+            return
+        if orphan is not None:
+            since = self.env.now - SHORT
+            heard = (each for each in nodes if self.silence.hears(since, orphan.name, each.name))
+            if registrars.have_majority(heard, orphan):
+                self.violated("majority", f"{orphan.name} ends the fabric: {orphan.orphaned}")
+        self.counts["majorities lost"] += 1
+        raise Over
 
     # --- time ---------------------------------------------------------------------------------
 
@@ -397,8 +406,8 @@ class World(Surroundings):
         """Look whether machines of derivations came, went, or are in another state."""
         if self.inspect is not None:
             self.violations += [each for each in self.inspect(host) if each not in self.violations]
-        if self.options.replicated:
-            self._watch_registrar(host)
+        if isinstance(host.node, ReplicatedNode):
+            self._watch_registrar(host.node)
         if self._crashed and host.name in self.hubs:
             self._count_crashes()
         if host.joined and not host.expelled and is_orphan(host.node):

@@ -87,6 +87,7 @@ class ReplicatedNode(Node):
         self._leaving: dict[str, None] = {}  # peers whose connections the registrar still needs
         self._now = 0.0
         self._heard_at: float | None = None  # the registrar
+        self._majority_at = -math.inf  # when most voters were last known to live
         self._warned_at = 0.0
         self._beats = False
         self._holds_out = True  # no voter seems to have been started anew
@@ -129,7 +130,7 @@ class ReplicatedNode(Node):
 
     def _handle_control(self, input: Input, now: float) -> None:
         if self._heard_at is None:
-            self._heard_at = now
+            self._heard_at = self._majority_at = now
             self._carry_out(self.replica.beat(now))  # a founder leads at once
         if self._beats and self._holds_out and now - self._heard_at < HOLDS_OUT:
             # A voter that gave up would take its copy with it, and perhaps the majority.
@@ -188,13 +189,16 @@ class ReplicatedNode(Node):
                 self.peers.greet(REGISTRAR, self._now)
                 self._take([*self.peers.flush(self._now)])
         for head, *buffers in filter(None, news.frames):
-            self._heard_at, self._holds_out, self.inherits = self._now, True, False
+            self._heard_at = self._majority_at = self._now
+            self._holds_out, self.inherits = True, False
             self._inputs.append(FrameArrived(head, buffers, REGISTRAR))
 
     def _read(self, letter: Letter, buffers: Sequence[Any]) -> None:
         sender, body = letter.sender, letter.body
         if self.orphaned and not isinstance(body, FromRegistrar):
             return
+        if QUIET < self._silence < HOLDS_OUT:
+            self._hope_for(sender)
         if letter.fabric != self.fabric and letter.fabric and self.fabric:
             self._meet_stranger(letter)
         elif isinstance(body, ToRegistrar):
@@ -228,11 +232,18 @@ class ReplicatedNode(Node):
         elif self.known.voters == (letter.sender.name,):
             self._give_up(-math.inf)
         elif letter.sender.name in self.known.voters:
-            self._give_up(self._now - self._silence)
+            self._give_up(self._majority_at)
+
+    def _hope_for(self, sender: Member) -> None:
+        """Two voters that hear each other are a majority, however long their election takes."""
+        voters = self.replica.raft.journal.voters()
+        if self.is_voter and self._me in voters and sender in voters:
+            self._majority_at = self._now
+            self.peers.heard(REGISTRAR, self._now)
 
     def _give_up(self, heard_at: float) -> None:
         """A voter has been started anew, so the majority may never be back: unless the registrar
-        speaks again, it is lost like any peer that was last heard at that time."""
+        or another voter speaks, it is lost like any peer that was last heard at that time."""
         self._holds_out = False
         if (link := self.peers.links.get(REGISTRAR)) is not None:
             link.heard_at = min(link.heard_at, heard_at)
@@ -262,7 +273,7 @@ class ReplicatedNode(Node):
         """A claim of a voter's name says that the voter is back, without its copy."""
         if name in self.known.voters and name != self.name:
             self.inherits = self.inherits or self.is_voter or len(self.known.voters) == 1
-            self._give_up(self._now - self._silence)
+            self._give_up(self._majority_at)
 
     def _beat(self) -> None:
         self._beats = False
