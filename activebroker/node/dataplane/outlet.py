@@ -154,7 +154,7 @@ class Outlet:
             flow,
             spec.id,
             acknowledged=dict(spec.began),
-            began=self.began(spec.subscriber, spec.served) or self._now(),
+            began=self._came(spec),
         )
         self.before.pop(spec.subscriber, None)
         if spec.resumes:
@@ -382,6 +382,12 @@ class Outlet:
         if self.supplier is None:
             return None
         return self.offsets.get(self.supplier, (self.stream, 0))
+
+    def _came(self, spec: FlowSpec) -> Offset | None:
+        """Where the stream of a supplier, or of a relay, was when a flow's subscriber came."""
+        if self.supplier is None and spec.subscriber not in self.subscribers:
+            return self.offsets.get(spec.supplier or "")
+        return self.began(spec.subscriber, spec.served) or self._now()
 
     def _finish(self) -> None:
         for flow_id, after in list(self._finishing.items()):

@@ -188,9 +188,9 @@ class Outlets:
             return None
         if outlet.supplier is not None:
             return outlet.began(spec.subscriber, spec.served)
-        relay = self._plane.stages.get(spec.outlet)  # if nothing has come yet: where it began
-        since = relay.inlet.since if relay is not None else {}
-        return before.get(spec.supplier, since.get(spec.supplier))
+        came = outlet.began(spec.subscriber) if spec.resumes else before.get(spec.supplier)
+        relay = self._plane.stages.get(spec.outlet)  # if nothing had come yet: where it began
+        return came or (relay.inlet.since.get(spec.supplier) if relay is not None else None)
 
     def _only_looks(self, spec: FlowSpec) -> bool:
         """Whether a flow leads to a filter at this node that only looks at events."""
