@@ -24,10 +24,12 @@ IMPOSSIBLE: dict[Covered, str] = {
     ("initiator", "COMPLETED", ANY): "is dropped when it ends",
     ("initiator", "FAILED", ANY): "is dropped when it ends",
     ("initiator", "ROLLED_BACK", ANY): "is dropped when it ends",
-    ("initiator", ANY, "crash"): "the hub, which keeps the directory, is not crashed",
+    ("initiator", ANY, "crash"): "the hub is not crashed while it has the only directory",
     ("origin", "RUNNING", ANY): "is prepared by the input that makes it",
     ("origin", "CANCELLED", ANY): "is dropped when it is cancelled",
 }
+# These are met all the same by the seeds with a replicated directory, and never count as missing.
+WITH_REPLICAS = ("initiator", "PREPARING", "crash"), ("initiator", "SWAPPING", "crash")
 
 
 def states(machine: str) -> tuple[str, ...]:
@@ -60,7 +62,7 @@ def missing(covered: Mapping[Covered, int]) -> tuple[Covered, ...]:
 
 def unforeseen(covered: Mapping[Covered, int]) -> tuple[Covered, ...]:
     """What runs have hit and the table does not hold: the lists here are wrong, or `covered` is."""
-    known = set(cells())
+    known = {*cells(), *WITH_REPLICAS}
     return tuple(cell for cell, count in covered.items() if count and cell not in known)
 
 
@@ -89,8 +91,8 @@ def coverage_table(covered: Mapping[Covered, int]) -> Table:
 
 
 def _cell(covered: Mapping[Covered, int], cell: Covered) -> Text:
-    if impossible(cell) is not None:
-        return Text(NEVER, style="dim")
     count = covered.get(cell, 0)
+    if impossible(cell) is not None and not count:
+        return Text(NEVER, style="dim")
     short = f"{count // 1000}k" if count > 9999 else str(count)  # nine columns fit a terminal
     return Text(short, style="" if count else "bold red")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from contextlib import nullcontext
 from itertools import permutations
 
 import pytest
@@ -12,18 +13,20 @@ from sizes_for_tests import share
 from activebroker.core.errors import ProtocolError, UnknownPlace
 from activebroker.events.wire import describe
 from activebroker.node.inputs import FrameArrived
+from activebroker.node.links.peers import LOST_AFTER
 from activebroker.node.registrar.machine import Registrar
 from activebroker.node.registrar.messages import MARK, FromRegistrar, ToRegistrar, seal
 from activebroker.node.registrar.node import ReplicatedNode
 from activebroker.node.registrar.replica import Replica
-from activebroker.protocol.requests import Dismiss, OpenChannel
+from activebroker.protocol.requests import ClaimName, Dismiss, OpenChannel
 from activebroker.protocol.specs import Member
 from activebroker.replication.messages import AskVote
-from activebroker.replication.raft import PATIENCE
+from activebroker.replication.raft import PATIENCE, Raft
 from activebroker.simulation.apart import AIMED, REPLICATED
 from activebroker.simulation.drawing import draw
 from activebroker.simulation.reference import ITEM, Count
 from activebroker.simulation.run import run
+from activebroker.simulation.world import Over
 
 BROKERS = "atlanta", "dallas", "denver", "houston"
 
@@ -86,6 +89,25 @@ def test_without_a_majority_the_rest_says_so_and_resumes(caplog: pytest.LogCaptu
     scene.host("atlanta").resume()
     scene.net.run_until(lambda: asked.done, 5.0)
     assert asked.error is None and {"x", "y"} <= scene.directory.graph.channels.keys()
+
+
+@pytest.mark.parametrize("heard", [True, False])
+def test_voters_give_up_for_a_restarted_one_only_if_they_do_not_hear_each_other(
+    heard: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    scene = replicated()
+    with monkeypatch.context() as patch:
+        patch.setattr(Raft, "_count", lambda raft, voter: None)  # no election succeeds
+        scene.net.kill("hub")
+        if not heard:
+            scene.net.silence.begins("atlanta", "dallas", scene.net.env.now, 60.0)
+            scene.net.network.cut("atlanta", "dallas", 60.0)
+        scene.begin("dallas", ClaimName("hub"))
+        with nullcontext() if heard else pytest.raises(Over):
+            scene.net.run_for(3 * LOST_AFTER)
+    assert not scene.net.violations and bool(scene.host("dallas").node.orphaned) is not heard
+    if heard:
+        assert scene.ask(leader(scene), OpenChannel("x", None)).name == "x"
 
 
 def test_all_three_may_stand_still_together() -> None:

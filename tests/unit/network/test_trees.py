@@ -47,6 +47,23 @@ def test_a_chain_outlives_its_brokers(dead: tuple[str, ...], milliseconds: int) 
     assert near.traces == far.traces == ["0", "1", "2", "3", "4"]
 
 
+@pytest.mark.parametrize("deaths", [1, 2])
+@pytest.mark.parametrize("below", [False, True])
+def test_a_recovered_relay_knows_where_its_stream_began(below: bool, deaths: int) -> None:
+    """It says so of a subscription that comes before the events that it is sent again."""
+    scene = Scene(brokers=("atlanta", "dallas", "denver", "houston"))
+    source, _, _ = chain(scene)
+    relay = list(scene.directory.graph.relays.values())[below]
+    for _ in range(deaths):
+        source.publish(2, 3)
+        scene.settle()
+        scene.net.kill(relay.at)
+        scene.net.run_for(FOUND_LOST)
+    (stage,) = relay.stages.values()
+    inlet = scene.host(stage.node).node.plane.stages[stage.id].inlet
+    assert inlet.since["A"][1] <= 2 * below
+
+
 def test_each_relay_is_sent_what_those_below_it_want() -> None:
     scene = Scene()
     source, near, far = chain(scene)

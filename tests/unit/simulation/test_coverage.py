@@ -67,6 +67,12 @@ def test_a_hit_that_cannot_happen_is_told() -> None:
     assert unforeseen(ALL + Counter({never: 1, unknown: 2})) == (never, unknown)
 
 
+def test_the_death_of_a_leader_amid_a_move_is_shown_and_never_missed() -> None:
+    died = Counter({("initiator", "SWAPPING", "crash"): 77})
+    assert unforeseen(died) == () and missing(died) == missing(Counter())
+    assert "77" in shown(died)
+
+
 def test_the_table_shows_counts_what_is_missing_and_what_cannot_be() -> None:
     lines = shown(Counter({HIT: 12345})).splitlines()
     total = len(ALL)
