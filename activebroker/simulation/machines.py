@@ -139,6 +139,11 @@ def is_orphan(node: Node) -> bool:
     return bool(node.orphaned)
 
 
+def gave_up(node: Node) -> bool:
+    """Whether the node has lost the directory without being told so."""
+    return is_orphan(node) and not node.detector._expelled
+
+
 def is_member(hub: Node, member: Member) -> bool:
     """Whether the directory has this process in the fabric."""
     return hub.directory is not None and hub.directory.members.get(member.name) == member

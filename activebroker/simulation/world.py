@@ -26,6 +26,7 @@ from activebroker.simulation.logs import MemoryLog
 from activebroker.simulation.machines import (
     Key,
     checkpointed,
+    gave_up,
     hands_over,
     is_member,
     is_orphan,
@@ -150,15 +151,15 @@ class World(Surroundings):
             self._registrar, self._progress = copy, (copy.digest[0], self.env.now)
 
     def _need_majority(self, orphan: ReplicatedNode | None = None) -> None:
-        """The run ends with the majority. No voter may end it that hears enough of the others."""
+        """The run ends with the majority. No voter may give up that hears enough of the others."""
         nodes = [host.node for host in self.alive()]
         if not self.options.replicated or registrars.have_majority(nodes):
             return
-        if orphan is not None:
+        if orphan is not None and gave_up(orphan):
             since = self.env.now - SHORT
             heard = (each for each in nodes if self.silence.hears(since, orphan.name, each.name))
             if registrars.have_majority(heard, orphan):
-                self.violated("majority", f"{orphan.name} ends the fabric: {orphan.orphaned}")
+                self.violated("majority", f"{orphan.name} gives up, though most voters are there")
         self.counts["majorities lost"] += 1
         raise Over
 
