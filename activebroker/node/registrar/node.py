@@ -46,7 +46,7 @@ from activebroker.node.store import Store
 from activebroker.protocol.messages import CopyDiffered
 from activebroker.protocol.requests import ClaimName
 from activebroker.protocol.specs import REGISTRAR, Member
-from activebroker.replication.messages import Install, RaftMessage
+from activebroker.replication.messages import AskVote, Install, RaftMessage
 from activebroker.replication.raft import BEAT, Received, Send
 
 log = logging.getLogger(__name__)
@@ -198,7 +198,7 @@ class ReplicatedNode(Node):
         if self.orphaned and not isinstance(body, FromRegistrar):
             return
         if QUIET < self._silence < HOLDS_OUT:
-            self._hope_for(sender)
+            self._hope_for(sender, body)
         if letter.fabric != self.fabric and letter.fabric and self.fabric:
             self._meet_stranger(letter)
         elif isinstance(body, ToRegistrar):
@@ -234,10 +234,12 @@ class ReplicatedNode(Node):
         elif letter.sender.name in self.known.voters:
             self._give_up(self._majority_at)
 
-    def _hope_for(self, sender: Member) -> None:
+    def _hope_for(self, sender: Member, body: Content) -> None:
         """Two voters that hear each other are a majority, however long their election takes."""
-        voters = self.replica.raft.journal.voters()
-        if self.is_voter and self._me in voters and sender in voters:
+        journal = self.replica.raft.journal
+        voters, last = journal.voters(), journal.position(journal.last)
+        is_ahead = isinstance(body, AskVote) and body.last > last  # by the entry that adds it, too
+        if self.is_voter and self._me in voters and (sender in voters or is_ahead):
             self._majority_at = self._now
             self.peers.heard(REGISTRAR, self._now)
 
