@@ -198,6 +198,8 @@ class Raft:
         if message.term < self.term:
             if isinstance(message, Append | Install):
                 self._send(sender, Appended(self.term, False, 0))
+            elif isinstance(message, AskVote):
+                self._send(sender, Vote(self.term, False))
             return
         match message:
             case AskVote(_, last):
@@ -257,6 +259,9 @@ class Raft:
         current = last >= self.journal.position(self.journal.last)
         if granted := current and self._voted in (None, candidate):
             self._voted, self._waits_since = candidate, self._now
+        elif self.role is Role.CANDIDATE and last > self.journal.position(self.journal.last):
+            # That one will never vote for this one, so it has the next turn.
+            self._waits_since = self._now + self._patience
         self._send(candidate, Vote(self.term, granted))
 
     def _count(self, voter: Member) -> None:

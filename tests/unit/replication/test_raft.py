@@ -17,6 +17,7 @@ from activebroker.replication.messages import (
     Vote,
 )
 from activebroker.replication.raft import (
+    PATIENCE,
     Apply,
     Proposed,
     Raft,
@@ -78,6 +79,20 @@ def test_a_candidate_does_not_depose_a_leader_that_is_heard() -> None:
     raft, ask = follower(), Received(C, AskVote(9, (1, 2)))
     assert raft.handle(ask, 0.5) == []
     assert raft.handle(ask, 1.0) == [Send(C, Vote(9, True))]
+
+
+def test_a_candidate_leaves_the_next_turn_to_one_with_a_longer_log() -> None:
+    for last, stands in (((1, 2), True), ((1, 3), False)):
+        raft = follower()
+        raft.handle(Ticked(), 2.0)
+        assert raft.handle(Received(C, AskVote(2, last)), 2.0) == [Send(C, Vote(2, False))]
+        assert bool(raft.handle(Ticked(), 2.0 + 1.75 * PATIENCE)) is stands
+
+
+def test_a_stale_candidate_is_told_of_the_term() -> None:
+    raft = follower()
+    raft.handle(Ticked(), 2.0)
+    assert raft.handle(Received(C, AskVote(1, (1, 3))), 2.0) == [Send(C, Vote(2, False))]
 
 
 def test_a_leader_without_a_majority_steps_down() -> None:
