@@ -221,8 +221,11 @@ class ReplicatedNode(Node):
                 self._send(REGISTRAR, CopyDiffered())  # it leaves with the next tick
 
     def _members_changed(self, members: tuple[Member, ...]) -> None:
+        # The news may be older than the leader, and of an earlier process of its name.
+        leader = self.known.leader
+        has_left = self.peers.members.get(leader.name) == leader and leader not in members
         super()._members_changed(members)
-        if len(voters := self.known.voters) == 1 and voters[0] not in self.peers.members:
+        if has_left and self.known.voters == (leader.name,):
             self._lose(REGISTRAR)  # the last broker with a copy has left
 
     def _meet_stranger(self, letter: Letter) -> None:
