@@ -7,6 +7,7 @@ from contextlib import nullcontext
 from itertools import permutations
 
 import pytest
+from msgspec.structs import replace
 from scene_for_tests import COUNTED, FOUND_LOST, Scene
 from sizes_for_tests import share
 
@@ -140,6 +141,19 @@ def test_all_brokers_but_the_last_may_be_stopped(order: tuple[str, ...]) -> None
         scene.ask("east", Dismiss(order[2]))
     scene.finish(sink)
     assert sink.traces == COUNTED
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_news_of_the_end_of_the_only_voter_ends_the_fabric_unless_it_is_old(is_old: bool) -> None:
+    scene = replicated()
+    scene.net.kill("dallas")
+    scene.net.run_for(FOUND_LOST)
+    node = scene.host("east").node
+    others = tuple(each for each in node.peers.members.values() if each.name != "hub")
+    if is_old:
+        node.peers.members["hub"] = replace(node.peers.members["hub"], incarnation=0)
+    node._members_changed(others)
+    assert scene.net.hubs == ["hub"] and bool(node.orphaned) is not is_old
 
 
 def test_a_voter_that_is_to_leave_stays_until_a_dead_one_is_removed() -> None:
