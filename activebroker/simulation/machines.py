@@ -144,6 +144,11 @@ def gave_up(node: Node) -> bool:
     return is_orphan(node) and not node.detector._expelled
 
 
+def hears_no_registrar(node: Node) -> bool:
+    """Whether nothing of the registrar has come to a node for as long as a peer may be silent."""
+    return isinstance(node, ReplicatedNode) and node._silence > LOST_AFTER
+
+
 def is_member(hub: Node, member: Member) -> bool:
     """Whether the directory has this process in the fabric."""
     return hub.directory is not None and hub.directory.members.get(member.name) == member

@@ -28,6 +28,7 @@ from activebroker.simulation.machines import (
     checkpointed,
     gave_up,
     hands_over,
+    hears_no_registrar,
     is_member,
     is_orphan,
     machines,
@@ -376,6 +377,10 @@ class World(Surroundings):
 
     def _expelled(self, host: Host) -> None:
         """The process has been told that it is taken for lost: as good as dead, from now on."""
+        # `Silence` does not add the lost frames of one leader to a cut from the next.
+        unlucky = self.options.loss and not self.silence.over(self.env.now - SHORT, host.name)
+        if unlucky and hears_no_registrar(host.node):
+            self.silence.excuse(host.name, self.env.now)
         if host.rejoins:
             if not host.rejoining:
                 host.rejoining = True
