@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 import socket
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Protocol
 from urllib.parse import urlsplit
@@ -14,6 +14,7 @@ from msgspec import structs
 
 from activebroker.core.errors import (
     ActiveBrokerError,
+    DeadlineExceeded,
     InvalidName,
     NameTaken,
     Unreachable,
@@ -270,9 +271,7 @@ def join_fabric(
     see `serve`."""
     warm_up()  # before the name is claimed: until this node joins, another may get it
     again = again or (succession is not None and bool(succession.before.reason))
-    hello = probe(answering(address, key), key, PATIENCE, Claim(name, replace, again))
-    if hello.refusal is not None:
-        raise revive(hello.refusal)
+    hello = _claim(address, key, Claim(name, replace, again))
     own = Hello(name, hello.directory, hello.directory_address)
     transport = ZeroMQTransport(name, key, listen, own)
     if transport.address is not None:
@@ -314,20 +313,45 @@ def _replica(replicated: bool) -> str:
     return __version__ if replicated else ""
 
 
-def answering(addresses: str, key: str) -> str:
-    """The first of several addresses where a node answers. Raises Unreachable, AccessDenied."""
+def _claim(addresses: str, key: str, claim: Claim) -> Hello:
+    """Claim a name through the first broker that reaches the directory. One that answers may be cut
+    off, or not know yet that it was expelled."""
+    end = time.monotonic() + PATIENCE
+    for address in answering(addresses, key):
+        hello = probe(address, key, PATIENCE, claim)
+        if hello.refusal is None:
+            return hello
+        error = revive(hello.refusal)
+        if not isinstance(error, Unreachable | DeadlineExceeded):
+            raise error
+        if time.monotonic() > end:
+            break
+    raise type(error)(
+        f"The broker at {address} answers, but does not reach its fabric's directory. {error} Try "
+        "again, or give the addresses of more brokers, with commas between them."
+    )
+
+
+def answering(addresses: str, key: str) -> Iterator[str]:
+    """Those of several addresses where a node answers: at least one. A single address is not tried.
+    Raises Unreachable, AccessDenied."""
     if not addresses:
         raise Unreachable("No other broker of the fabric is known.")
     each = [one.strip() for one in addresses.split(",")]
     if len(each) == 1:
-        return each[0]
+        yield each[0]
+        return
     for address in each:
         host_of(address)
+    found = False
     for patience in (KNOCKING, PATIENCE / len(each)):
         for address in each:
             with suppress(Unreachable):
                 probe(address, key, patience)
-                return address
+                found = True
+                yield address
+        if found:
+            return
     raise Unreachable(
         f"Nothing answered at any of {', '.join(each)}. Is a broker listening there "
         "(`activebroker broker --listen ...`), with this key?"

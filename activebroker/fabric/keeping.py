@@ -66,7 +66,7 @@ class Keeper:
             self.node = self._serve(listen)
         else:
             check_name(name)
-            probe(answering(join, key), key, PATIENCE)  # a wrong address fails sooner
+            probe(next(answering(join, key)), key, PATIENCE)  # a wrong address fails sooner
             self.node = patiently(lambda: self._serve(listen, join_address=join, replace=replace))
 
     @property

@@ -9,7 +9,7 @@ import signal
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -20,6 +20,7 @@ from brokers_for_tests import Brokers, OnRay, Plain, leader, until
 import activebroker as ab
 from activebroker.core.errors import DeadlineExceeded, NameTaken, UnknownPlace, Unreachable
 from activebroker.fabric import hosting, serve
+from activebroker.runtime import Runtime
 
 NAMES = "atlanta", "dallas", "houston"
 ENDS = {"kill": signal.SIGKILL, "stop": signal.SIGTERM}
@@ -304,3 +305,32 @@ def test_who_has_copies(monkeypatch: pytest.MonkeyPatch) -> None:
     finally:
         for each in brokers:
             each.stop()
+
+
+@pytest.mark.parametrize("how", ["has lost it", "gets no answer"])
+def test_an_entrance_that_does_not_reach_the_directory_is_passed_over(
+    monkeypatch: pytest.MonkeyPatch, how: str
+) -> None:
+    """So it is with a broker that wakes up after it was expelled, and with one that is cut off."""
+    monkeypatch.setattr("activebroker.runtime.runtime.CLAIM", 1.0)
+    key, listen = ab.generate_key(), "tcp://127.0.0.1:*"
+    with ExitStack() as stack:
+
+        def broker(name: str, join: str | None = None) -> tuple[Runtime, str]:
+            node = serve(name, listen, key, join_address=join, replicated=False)
+            stack.callback(node.stop)
+            return node, str(node.transport.address)
+
+        (first, address), (_, working) = broker("atlanta"), broker("houston")
+        apart, entrance = broker("dallas", address)
+        with ab.connect(entrance, key, name="taken"), pytest.raises(NameTaken):
+            ab.connect(f"{entrance},{working}", key, name="taken")
+        if how == "has lost it":
+            first.stop()
+            until(lambda: apart.orphaned, "it has noticed")
+        else:
+            monkeypatch.setattr(first.transport, "transmit", lambda *_: None)
+        with ab.connect(f"{entrance},{working}", key) as fabric:
+            assert fabric.status()["members"][0]["name"] == "houston"
+        with pytest.raises((Unreachable, DeadlineExceeded), match=f"broker at {entrance} answers"):
+            ab.connect(entrance, key)
