@@ -1,7 +1,7 @@
 """One replica of a log, by Ongaro and Ousterhout, "In search of an understandable consensus
 algorithm" (2014): elections and replication of section 5, snapshots of section 7. Voters change one
 at a time, as in chapter 4 of Ongaro's dissertation (2014), and a leader that is removed hands over,
-as in its section 3.10.
+as in its section 3.10. Unlike there, a split vote is settled within its term: see `_meet`.
 
 Nothing is on disk. That is safe because a process that starts again is another member, with another
 incarnation: it has promised nothing, and has no vote until the leader gives it one.
@@ -202,6 +202,8 @@ class Raft:
                 self._send(sender, Vote(self.term, False))
             return
         match message:
+            case AskVote(_, last) if self.role is Role.CANDIDATE:
+                self._meet(sender, last)
             case AskVote(_, last):
                 self._vote(sender, last)
             case Vote(_, granted):
@@ -255,13 +257,20 @@ class Raft:
                 self._send(each, AskVote(self.term, last, invited))
         self._count(self.me)
 
+    def _meet(self, rival: Member, last: tuple[int, int]) -> None:
+        """Of two candidates, the one with the older log, or else the lower name, gives up and votes
+        for the other. That is safe: only it has counted its vote for itself, and does no more."""
+        me, own = self.me, self.journal.position(self.journal.last)
+        if (last, rival.name, rival.incarnation) > (own, me.name, me.incarnation):
+            self.role, self._voted = Role.FOLLOWER, None
+            self._vote(rival, last)
+        else:  # the rival may have missed that this one stands
+            self._send(rival, AskVote(self.term, own))
+
     def _vote(self, candidate: Member, last: tuple[int, int]) -> None:
         current = last >= self.journal.position(self.journal.last)
         if granted := current and self._voted in (None, candidate):
             self._voted, self._waits_since = candidate, self._now
-        elif self.role is Role.CANDIDATE and last > self.journal.position(self.journal.last):
-            # That one will never vote for this one, so it has the next turn.
-            self._waits_since = self._now + self._patience
         self._send(candidate, Vote(self.term, granted))
 
     def _count(self, voter: Member) -> None:

@@ -15,7 +15,7 @@ from activebroker.node.registrar.replica import next_voters
 from activebroker.protocol.specs import Member
 from activebroker.replication import raft
 from activebroker.replication.journal import NOTHING
-from activebroker.replication.messages import Entry, Snapshot
+from activebroker.replication.messages import Entry, Snapshot, TakeOver
 from activebroker.replication.raft import BEAT, Raft
 
 STORM, CALM = 20.0, 24.0  # seconds
@@ -56,6 +56,7 @@ class Cluster:
             self.cut.clear,
             self.die,
             self.leave,
+            self.contest,
         ]
         for _ in range(rng.choice((4, 12, 30))):
             self.later(rng.uniform(0, STORM), rng.choice(faults))
@@ -105,6 +106,11 @@ class Cluster:
         """Not while an answer of a dead replica may be on its way: that would be two at once."""
         if self.now > self.died_at + self.slowest:
             self.away[self.pick()] = self.now + self.random.uniform(0.0, 4.0)
+
+    def contest(self) -> None:
+        """All followers stand for election at once, as when their timers are in step."""
+        for me, replica in self.replicas.items():
+            self.give(me, raft.Received(me, TakeOver(replica.term)))
 
     def isolate(self) -> None:
         one = self.pick()

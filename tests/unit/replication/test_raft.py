@@ -17,7 +17,6 @@ from activebroker.replication.messages import (
     Vote,
 )
 from activebroker.replication.raft import (
-    PATIENCE,
     Apply,
     Proposed,
     Raft,
@@ -81,12 +80,32 @@ def test_a_candidate_does_not_depose_a_leader_that_is_heard() -> None:
     assert raft.handle(ask, 1.0) == [Send(C, Vote(9, True))]
 
 
-def test_a_candidate_leaves_the_next_turn_to_one_with_a_longer_log() -> None:
-    for last, stands in (((1, 2), True), ((1, 3), False)):
-        raft = follower()
-        raft.handle(Ticked(), 2.0)
-        assert raft.handle(Received(C, AskVote(2, last)), 2.0) == [Send(C, Vote(2, False))]
-        assert bool(raft.handle(Ticked(), 2.0 + 1.75 * PATIENCE)) is stands
+@pytest.mark.parametrize("missed", [None, A, C])
+@pytest.mark.parametrize(("longer", "wins"), [(None, C), (A, A), (C, C)])
+def test_a_split_vote_is_settled_in_its_term(
+    longer: Member | None, wins: Member, missed: Member | None
+) -> None:
+    """B has led, and is dead. One of the others may have `missed` the first request."""
+    replicas = {each: Raft(each, FIRST) for each in (A, C)}
+    flying = []
+    for me, raft in replicas.items():
+        raft.handle(Received(B, Append(1, (1, 1), (OLD,) * (me == longer), 1)), 0.0)
+        flying += [(me, each) for each in raft.handle(Ticked(), 2.0) if each.to != missed]
+    for sender, (to, message) in flying:
+        assert len(flying) < 30
+        if to in replicas:
+            effects = replicas[to].handle(Received(sender, message), 2.0)
+            flying += [(to, each) for each in effects if isinstance(each, Send)]
+    assert [(each.me, each.term) for each in replicas.values() if each.leads] == [(wins, 2)]
+
+
+def test_a_candidate_that_has_given_up_neither_counts_nor_votes_again() -> None:
+    raft = follower()
+    raft.handle(Ticked(), 2.0)
+    assert raft.handle(Received(B, AskVote(2, (1, 2))), 2.0) == [Send(B, Vote(2, True))]
+    assert raft.handle(Received(C, Vote(2, True)), 2.0) == []
+    assert raft.handle(Received(C, AskVote(2, (1, 2))), 2.0) == [Send(C, Vote(2, False))]
+    assert not raft.leads
 
 
 def test_a_stale_candidate_is_told_of_the_term() -> None:

@@ -14,6 +14,7 @@ from activebroker.replication.raft import Raft
 
 PLANTS: dict[str, Mutation] = {
     "a vote is given twice in a term": (Raft, "_vote", " and self._voted in (None, candidate)", ""),
+    "a candidate votes for its rival, and goes on": (Raft, "_meet", "Role.FOLLOWER", "Role.CANDIDATE"),
     "a vote is counted twice": (Raft, "_is_majority", "2 * sum(each in members for each in voters)", "4 * len(members)"),
     "a refusal counts as a vote": (Raft, "_receive", "granted and ", ""),
     "a vote of an earlier term counts": (Raft, "_stand", "set(), self._now", "self._votes, self._now"),
