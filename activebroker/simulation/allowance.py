@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from activebroker.core.errors import (
     ActiveBrokerError,
+    Closed,
     DeadlineExceeded,
     MoveFailed,
     ReconfigurationFailed,
@@ -88,6 +89,8 @@ class Allowance:
         error = consumer.intake.error
         if error is None or explains(self._world, consumer, error):
             return True
+        if isinstance(error, Closed):  # while its process was away; it may have missed events
+            return consumer.channel.closed and consumer.host.name in self._world.deaths
         if not (self._world.deaths and isinstance(error, Unreachable)):
             return False
         if consumer.host.expelled and str(error).endswith(_AGAIN):

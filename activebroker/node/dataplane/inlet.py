@@ -84,6 +84,10 @@ class Inlet:
         self._ended: set[int] = set()  # flows, for those that follow them and open later
         self._finished: set[int] = set()
         self._lost: set[int] = set()
+        # Flows that ended unfinished, each with whether it `recovers`: by source, and those whose
+        # source is gone. A node that departs ends flows on which the directory may still count.
+        self._unfinished: dict[str, dict[int, bool]] = {}
+        self._forsaken: dict[int, bool] = {}
         self._released: dict[int, None] = {}  # outlets that will be replaced
         self._awaited: frozenset[int] | None = None  # set when the channel closes
 
@@ -104,12 +108,13 @@ class Inlet:
             return True
         if self._awaited is None or self.flows:
             return False
-        return self._awaited <= self._finished | self._lost
+        return self._awaited <= self._finished | self._lost | self._forsaken.keys()
 
     @property
     def failure(self) -> Error | None:
         """Why the inlet ends before the channel's end, if it does."""
-        return self.error or (LOST if self.holes else None)
+        lacks = self.holes or any(map(self._forsaken.get, self._awaited or ()))
+        return self.error or (LOST if lacks else None)
 
     def arrivals(self) -> Offsets:
         """How far items have arrived, with those that are held."""
@@ -256,6 +261,7 @@ class Inlet:
         begun end; the others are from the node's successor."""
         if not unopened:
             self.sources = {id: each for id, each in self.sources.items() if each[0] != source}
+            self._forsaken |= self._unfinished.pop(source, {})
         free: list[tuple[InFlow, Item]] = []
         gone = [flow for flow in self.flows.values() if flow.source == source]
         for flow in gone:
@@ -315,6 +321,8 @@ class Inlet:
                     self.leaving[flow.outlet] = dict(self.received)
                 if item.finished:
                     self._finished.add(flow.id)
+                elif not flow.lost:
+                    self._unfinished.setdefault(flow.source, {})[flow.id] = flow.recovers
                 if item.error is not None:
                     self.error = item.error
                 if flow.lost:

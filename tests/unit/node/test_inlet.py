@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from chunks_for_tests import chunk, groups
 
 from activebroker.node.dataplane.inlet import LOST, InFlow, Inlet
@@ -160,6 +161,36 @@ def test_a_lost_node_ends_its_flows_and_no_others() -> None:
     assert list(inlet.flows) == [11]
     inlet.arrived(11, end(11, finished=True))
     assert inlet.complete
+
+
+@pytest.mark.parametrize("recovers", [False, True])
+@pytest.mark.parametrize("steps", ["close end lose", "end close lose", "end lose close"])
+def test_a_flow_that_a_departing_node_has_ended_is_lost_with_it(steps: str, recovers: bool) -> None:
+    """The channel is closed before the directory knows that the node has lost its fabric."""
+    inlet = Inlet(1)
+    inlet.opened(10, "departing", 100, (), recovers=recovers)
+    do: dict[str, Any] = {
+        "close": lambda: inlet.close((10,)),
+        "end": lambda: inlet.arrived(10, end(10)),
+        "lose": lambda: inlet.lost("departing"),
+    }
+    for step in steps.split():
+        inlet.lost("another")
+        inlet.lost("departing", unopened=True)
+        assert not inlet.complete
+        do[step]()
+    assert (inlet.complete, inlet.failure) == (True, LOST if recovers else None)
+
+
+def test_nothing_is_lost_with_the_origin_of_an_earlier_move() -> None:
+    inlet = Inlet(1)
+    inlet.opened(10, "origin", 100, (), recovers=True)
+    inlet.arrived(10, end(10))
+    inlet.lost("origin")
+    opened(inlet, 11, 10)
+    inlet.close((11,))
+    inlet.arrived(11, end(11, finished=True))
+    assert (inlet.complete, inlet.failure) == (True, None)
 
 
 def test_what_follows_a_lost_flow_is_broken() -> None:
