@@ -8,8 +8,8 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from functools import partial
-from importlib import import_module
 from pathlib import Path
+from pkgutil import resolve_name
 from time import monotonic
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -26,13 +26,30 @@ from activebroker.routing.policies import POLICIES
 if TYPE_CHECKING:
     from activebroker.simulation.routing.findings import Experiment, Finding
 
-# By command: its module and function in `simulation/routing`, and its help.
+# By command: its function, which is imported only to be run, and its help.
+SIMULATED = "activebroker.simulation.routing"
 EXPERIMENTS = {
-    "jedi": ("jedi", "experiment", "JEDI's tree under load, with and without advertisements."),
-    "hermes": ("hermes", "experiment", "Hermes: hops, tables, failures and replication."),
-    "ring-tree": ("ring_tree", "experiment", "Rings with trees: depth, load and failures."),
-    "policies": ("comparison", "experiment", "All routing policies on the same workloads."),
-    "scale": ("hermes", "scale", "10,000 brokers with 1,000,000 subscriptions; needs 4 GB."),
+    "jedi": (
+        f"{SIMULATED}.jedi:experiment",
+        "JEDI's tree under load, with and without advertisements.",
+    ),
+    "hermes": (f"{SIMULATED}.hermes:experiment", "Hermes: hops, tables, failures and replication."),
+    "ring-tree": (
+        f"{SIMULATED}.ring_tree:experiment",
+        "Rings with trees: depth, load and failures.",
+    ),
+    "ceri": (
+        "activebroker.cli.ceri:experiment",
+        "CERI's rates by size, types and consumers: measured, on real brokers.",
+    ),
+    "policies": (
+        f"{SIMULATED}.comparison:experiment",
+        "All routing policies on the same workloads.",
+    ),
+    "scale": (
+        f"{SIMULATED}.hermes:scale",
+        "10,000 brokers with 1,000,000 subscriptions; needs 4 GB.",
+    ),
 }
 GARBAGE = 1_000_000  # objects made between two looks for cycles: routers make none
 
@@ -74,7 +91,7 @@ def routing(
         raise typer.Exit(FAILED)
 
 
-def command(module: str, function: str) -> Callable[..., None]:
+def command(function: str) -> Callable[..., None]:
     """The command that runs an experiment."""
 
     def run(
@@ -89,9 +106,7 @@ def command(module: str, function: str) -> Callable[..., None]:
     ) -> None:
         need("simpy", *["matplotlib"] * (plots is not None))
         check_output(as_json)
-        experiment: Experiment = getattr(
-            import_module(f"activebroker.simulation.routing.{module}"), function
-        )
+        experiment: Experiment = resolve_name(function)
         out, began, findings = console(), monotonic(), []
 
         def shown(runs: Sequence[Any], title: str) -> Iterable[Any]:
@@ -108,7 +123,7 @@ def command(module: str, function: str) -> Callable[..., None]:
         finally:
             gc.set_threshold(*before)
         spent, memory = monotonic() - began, _peak_megabytes()
-        typer.echo(f"{spent:.1f} s, at most {memory:,.0f} MB")
+        typer.echo(f"{spent:.1f} s, at most {memory:,.0f} MB in a process")
         if as_json is not None:
             write_json(as_json, {"seconds": spent, "megabytes": memory, "findings": findings})
 
@@ -166,6 +181,6 @@ def _plot(finding: Finding, path: Path) -> None:
 def _peak_megabytes() -> float:
     import resource
 
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / (
-        1e6 if sys.platform == "darwin" else 1e3
-    )
+    processes = resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN
+    peak = max(resource.getrusage(each).ru_maxrss for each in processes)
+    return peak / (1e6 if sys.platform == "darwin" else 1e3)

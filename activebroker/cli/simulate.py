@@ -101,8 +101,8 @@ def third_party_derivation(
 
 
 simulate.command()(experiments.routing)
-for _name, (_module, _function, _help) in experiments.EXPERIMENTS.items():
-    simulate.command(_name, help=_help)(experiments.command(_module, _function))
+for _name, (_function, _help) in experiments.EXPERIMENTS.items():
+    simulate.command(_name, help=_help)(experiments.command(_function))
 
 
 # --- one seed -------------------------------------------------------------------------------------
