@@ -271,7 +271,8 @@ def join_fabric(
     see `serve`."""
     warm_up()  # before the name is claimed: until this node joins, another may get it
     again = again or (succession is not None and bool(succession.before.reason))
-    hello = _claim(address, key, Claim(name, replace, again))
+    # Brokers, and programs that join again, repeat their attempts by themselves.
+    hello = _claim(address, key, Claim(name, replace, again), waits=not (is_broker or again))
     own = Hello(name, hello.directory, hello.directory_address)
     transport = ZeroMQTransport(name, key, listen, own)
     if transport.address is not None:
@@ -313,23 +314,26 @@ def _replica(replicated: bool) -> str:
     return __version__ if replicated else ""
 
 
-def _claim(addresses: str, key: str, claim: Claim) -> Hello:
+def _claim(addresses: str, key: str, claim: Claim, waits: bool) -> Hello:
     """Claim a name through the first broker that reaches the directory. One that answers may be cut
-    off, or not know yet that it was expelled."""
+    off, or have been expelled. `waits`: for such a one to be back, if there is no other."""
     end = time.monotonic() + PATIENCE
-    for address in answering(addresses, key):
-        hello = probe(address, key, PATIENCE, claim)
-        if hello.refusal is None:
-            return hello
-        error = revive(hello.refusal)
-        if not isinstance(error, Unreachable | DeadlineExceeded):
-            raise error
-        if time.monotonic() > end:
-            break
-    raise type(error)(
-        f"The broker at {address} answers, but does not reach its fabric's directory. {error} Try "
-        "again, or give the addresses of more brokers, with commas between them."
-    )
+    while True:
+        for address in answering(addresses, key):
+            hello = probe(address, key, PATIENCE, claim)
+            if hello.refusal is None:
+                return hello
+            error = revive(hello.refusal)
+            if not isinstance(error, Unreachable | DeadlineExceeded):
+                raise error
+            if time.monotonic() > end:
+                break
+        if not waits or time.monotonic() > end:
+            raise type(error)(
+                f"The broker at {address} answers, but does not reach its fabric's directory. "
+                f"{error} The addresses of more brokers may be given, with commas between them."
+            )
+        time.sleep(KNOCKING)
 
 
 def answering(addresses: str, key: str) -> Iterator[str]:

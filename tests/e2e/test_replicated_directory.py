@@ -21,6 +21,7 @@ import activebroker as ab
 from activebroker.core.errors import DeadlineExceeded, NameTaken, UnknownPlace, Unreachable
 from activebroker.fabric import hosting, serve
 from activebroker.runtime import Runtime
+from activebroker.transport import ZeroMQTransport
 
 NAMES = "atlanta", "dallas", "houston"
 ENDS = {"kill": signal.SIGKILL, "stop": signal.SIGTERM}
@@ -332,5 +333,21 @@ def test_an_entrance_that_does_not_reach_the_directory_is_passed_over(
             monkeypatch.setattr(first.transport, "transmit", lambda *_: None)
         with ab.connect(f"{entrance},{working}", key) as fabric:
             assert fabric.status()["members"][0]["name"] == "houston"
+        monkeypatch.setattr(hosting, "PATIENCE", 2.0)
         with pytest.raises((Unreachable, DeadlineExceeded), match=f"broker at {entrance} answers"):
             ab.connect(entrance, key)
+
+
+def test_a_program_waits_for_its_only_entrance_to_be_back_in_the_fabric() -> None:
+    key = ab.generate_key()
+    broker = serve("atlanta", "tcp://127.0.0.1:*", key)
+    assert isinstance(broker.transport, ZeroMQTransport)
+    away = [("Unreachable", "It was expelled.")] * 2
+    broker.transport.claimed = lambda claim, told: (
+        told(away.pop()) if away else broker.claim(claim, told)
+    )
+    try:
+        ab.connect(str(broker.transport.address), key).close()
+    finally:
+        broker.stop()
+    assert not away
