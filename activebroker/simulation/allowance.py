@@ -106,9 +106,12 @@ class Allowance:
     def _unlucky(self, channel: Channel) -> bool:
         """Whether crashes, and silence that was taken for one, have used up the budget of a
         channel's filter, or of one above it, with no newer checkpoint between the crashes. To the
-        directory that looks just like a deadly event."""
-        enough = Budget().by_one_event - self._world.counts["hosts expelled"]
-        spent = {name for (name, _), count in self._world.crashes.items() if count >= enough}
+        directory that looks just like a deadly event. Deaths by a filter beside it count too, but
+        alone they are no excuse."""
+        world = self._world
+        enough = Budget().by_one_event - world.counts["hosts expelled"]
+        crashes = world.crashes.items()
+        spent = {name for (name, _), count in crashes if count + world.killed_with[name] >= enough}
         return not spent.isdisjoint(_lineage(channel))
 
     def ahead(self, consumer: Consumer) -> bool:

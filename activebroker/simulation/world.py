@@ -73,6 +73,7 @@ class World(Surroundings):
         self._killers: dict[str, None] = {}  # channels whose filters have killed their hosts
         # How often a filter's process has crashed, by channel and by the inputs of its checkpoint.
         self.crashes: Counter[tuple[str, frozenset[tuple[str, Offset]]]] = Counter()
+        self.killed_with: Counter[str] = Counter()  # how often a filter has killed it, by channel
         self._crashed: dict[Host, list[str]] = {}  # still members; for whom they have counted
         self._logs: dict[tuple[str, str], MemoryLog] = {}  # by host and path, whatever processes do
         self.network = Network(self, calm(options), self._arrive)  # calm until there are faults
@@ -268,6 +269,8 @@ class World(Surroundings):
             self.counts["hubs killed by filters"] += 1
             raise Over
         self._killers[channel] = None
+        if directory is not None:
+            self.killed_with.update(name for name, _ in checkpointed(self.directory, host.node))
         self.kill(host.name)
         if self.options.supervised and host.member.is_broker:
             self.soon(self.options.supervised, lambda _: self.start(host.name))
