@@ -67,7 +67,7 @@ class Inlet:
     beside: bool = False
     recovers: bool = False  # if its node is lost, what it feeds goes on elsewhere
     log: Since | None = None  # where in the channel's log it begins
-    absent: frozenset[str] = frozenset()  # suppliers lost before its subscription switched here
+    absent: tuple[str, ...] = ()  # suppliers lost before its subscription switched here
     incarnation: int = 0  # of a subscription's process
     had: Offsets = field(default_factory=dict)  # what a subscription that is made again has
 

@@ -54,7 +54,7 @@ def admit(context: Context, wiring: Wiring, root: Root, supplier: str) -> Change
         calls: Calls = [(each.node, AdmitSupplier(each.id, supplier)) for each in inlets]
         yield from wiring.pushdown.insist(root, calls)
     for inlet in inlets:
-        inlet.absent -= {supplier}
+        inlet.absent = tuple(each for each in inlet.absent if each != supplier)
 
 
 class _Switching:
@@ -119,7 +119,7 @@ class _Switching:
         (begun,) = yield [(body.node, BeginSwitch(self._id, body.inlet, body.new_inlet, absent))]
         self._go_on_unless("" if begun else "it has ended")
         new.inlets[body.new_inlet] = Inlet(
-            body.new_inlet, body.node, absent=frozenset(absent), incarnation=incarnation
+            body.new_inlet, body.node, absent=absent, incarnation=incarnation
         )
         yield from self._wiring.connect(new)
         self._go_on_unless("")

@@ -16,10 +16,12 @@ from activebroker.simulation.run import run
 
 ROOT = Path(activebroker.__file__).parents[1]
 SEEDS = range(15, 15 + share(20))  # some with limited bandwidth and filters that raise
+# Also two that send a snapshot of the directory after a switch at which suppliers were absent.
+ELSEWHERE = [*SEEDS, 9_000_072_454, 9_000_078_287]
 REPLAY = f"""
 from activebroker.simulation.run import run
 from activebroker.simulation.drawing import draw
-for seed in range({SEEDS.start}, {SEEDS.stop}):
+for seed in {ELSEWHERE}:
     print(run(draw(seed), record=False).trace_hash)
 """
 
@@ -61,7 +63,7 @@ def test_a_run_is_the_same_in_another_process_under_another_hash_seed_and_elsewh
 
     first = hashes("1", ROOT)
     assert first == hashes("2", tmp_path)
-    assert first.split() == [run(draw(seed), record=False).trace_hash for seed in SEEDS]
+    assert first.split() == [run(draw(seed), record=False).trace_hash for seed in ELSEWHERE]
 
 
 @pytest.mark.slow
