@@ -8,6 +8,7 @@ from typing import Any
 
 from activebroker.core.errors import ActiveBrokerError, Cause, Unreachable
 from activebroker.directory.graph import Graph
+from activebroker.directory.records import Records
 from activebroker.protocol.messages import Body, CallBody
 from activebroker.protocol.specs import Member
 
@@ -37,6 +38,7 @@ class Context:
         self.me = me.name  # the node with the directory
         self.outside = outside
         self.graph = Graph(outside.era)
+        self.records = Records()
         self.members: dict[str, Member] = {me.name: me}
         self.registrars: tuple[Member, ...] = ()  # the brokers that replicate this node, if any do
         self.excused: dict[str, None] = {}  # from having a copy: they leave, or theirs has differed

@@ -127,6 +127,7 @@ class Endings:
                 bequeath(self._graph, top)
         for channel in self._graph.subtree(*tops):
             channel.closed = True
+            self._context.records.drop(channel.name)
             for relay in self._graph.relays_of(channel):
                 self._remove_relay(relay)
             for outlet in list(channel.outlets.values()):
