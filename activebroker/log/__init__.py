@@ -1,5 +1,6 @@
 """The log of a channel: its events on disk, in the order in which they were appended."""
 
+from activebroker.log.backup import copy_log
 from activebroker.log.reader import Entry, Reader
 from activebroker.log.records import NOWHERE, Offset, Offsets, Record
 from activebroker.log.writer import SEGMENT_BYTES, Log
@@ -13,4 +14,5 @@ __all__ = [
     "Offsets",
     "Reader",
     "Record",
+    "copy_log",
 ]
