@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 import platform
 import signal
 import time
-from typing import Annotated
+from pathlib import Path
+from typing import Annotated, get_type_hints
 
 import typer
 
+from activebroker.cli.config import read_options
 from activebroker.cli.log_lines import log_to_stderr
 from activebroker.core.errors import Closed, DeadlineExceeded, Unreachable
 from activebroker.directory.deaths import Budget
@@ -26,6 +29,18 @@ log = logging.getLogger(__name__)
 BUDGET = Budget()
 FAILED = 70  # the exit code (EX_SOFTWARE of sysexits.h) that lets an init system start it again
 PATIENCE = 3.0  # seconds for the directory's good-bye: who sends SIGTERM often kills soon after
+
+
+def _configure(context: typer.Context, path: Path | None) -> Path | None:
+    """Let a file give the defaults of the other options."""
+    if path is not None and not context.resilient_parsing:
+        types = get_type_hints(broker)
+        del types["config"], types["return"]
+        context.default_map = read_options(path, types)
+        if "key" in context.default_map and os.name == "posix" and path.stat().st_mode & 0o004:
+            log_to_stderr()
+            log.warning("%s has the fabric's key, and all users may read it: chmod o-r.", path)
+    return path
 
 
 def broker(
@@ -59,7 +74,7 @@ def broker(
     replace: Annotated[
         bool,
         typer.Option(
-            "--replace",
+            "--replace/--no-replace",
             help="With --join: take the place of a broker of this name even if that lives; of one "
             "that has died it is taken in any case.",
         ),
@@ -99,6 +114,15 @@ def broker(
             help="The fabric's key. Others on this machine can see it here; the environment "
             "variable ACTIVEBROKER_KEY is not seen. Without either, on a loopback address, the "
             "user's key file serves."
+        ),
+    ] = None,
+    config: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE",
+            is_eager=True,
+            callback=_configure,
+            help='A TOML file of these options, as in name = "atlanta". Flags override it.',
         ),
     ] = None,
 ) -> None:
