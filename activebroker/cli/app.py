@@ -17,14 +17,27 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
-from typer.core import TyperGroup
+from typer.core import TyperCommand, TyperGroup
 
 from activebroker import __version__
 from activebroker.core.errors import ActiveBrokerError, MissingExtra
 from activebroker.core.escaping import indented
 
 GROUP = "activebroker.commands"
+ADDRESS = "ACTIVEBROKER_ADDRESS"
 FAILED = 2  # exit code of an error that has a message
+
+
+class Command(TyperCommand):
+    """If its first argument is called `address`, the environment may give that."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        first = next(iter(self.params), None)
+        if first is not None and (first.name, first.param_type_name) == ("address", "argument"):
+            address = os.environ.get(ADDRESS, "").strip()
+            if address and not any(each.startswith("tcp://") for each in args):
+                args = [address, *args]
+        return super().parse_args(ctx, args)
 
 
 class InstalledCommands(UserDict[str, Any]):
@@ -42,7 +55,7 @@ class InstalledCommands(UserDict[str, Any]):
             target = _unavailable(point, error)
         if not isinstance(target, typer.Typer):
             function, target = target, typer.Typer(add_completion=False)
-            target.command(name)(function)
+            target.command(name, cls=Command)(function)
         return typer.main.get_command(target)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import secrets
 import signal
 import time
 from typing import Annotated
@@ -13,8 +12,9 @@ from rich.text import Text
 
 from activebroker.cli.console import console
 from activebroker.cli.log_lines import log_to_stderr
+from activebroker.cli.session import Address, Key, visit
 from activebroker.core.errors import Closed
-from activebroker.fabric import Moved, connect
+from activebroker.fabric import Moved
 from activebroker.observe.cells import plain
 from derivation.balance import Balance
 
@@ -22,10 +22,8 @@ LOOK_UP = 0.5  # seconds between looks for moves to show
 
 
 def balance(
-    address: Annotated[str, typer.Argument(help="tcp://HOST:PORT of any broker of the fabric.")],
-    key: Annotated[
-        str | None, typer.Option(help="The fabric's key; better given as ACTIVEBROKER_KEY.")
-    ] = None,
+    address: Address,
+    key: Key = None,
     limit: Annotated[
         float, typer.Option(help="The share of a CPU that a broker's filters may take.")
     ] = 0.8,
@@ -44,10 +42,9 @@ def balance(
         policy = Balance(limit, limit / 4 if low is None else low)
     except ValueError as error:
         raise typer.BadParameter(str(error)) from None
-    name = f"balance-{secrets.token_hex(4)}"
     with (
         contextlib.suppress(KeyboardInterrupt),
-        connect(address, key, name=name, listen=False, reconnect=False) as fabric,
+        visit("balance", address, key) as fabric,
         fabric.balance(policy, period=period) as balancing,
     ):
         out = console()

@@ -7,7 +7,6 @@ import gc
 import json
 import os
 import re
-import secrets
 import sys
 import time
 from collections.abc import Iterator
@@ -22,7 +21,8 @@ from rich.console import Console
 from rich.progress import Progress
 
 from activebroker.cli.console import console
-from activebroker.cli.targets import filters_in, load
+from activebroker.cli.session import Key, visit
+from activebroker.cli.targets import filters_in, load, load_type
 from activebroker.core.errors import (
     InvalidFilter,
     MissingExtra,
@@ -32,7 +32,6 @@ from activebroker.core.errors import (
 )
 from activebroker.core.escaping import CONTROL, visible
 from activebroker.events import ANY, EventType
-from activebroker.fabric import connect
 from activebroker.filters import FilterSpec, analyse
 from activebroker.filters.folders import search_rules, source_roots
 from activebroker.observe import explanation, hops, placement, report, survey
@@ -85,9 +84,7 @@ def explain(
             "filter runs.",
         ),
     ] = None,
-    key: Annotated[
-        str | None, typer.Option(help="The fabric's key; better given as ACTIVEBROKER_KEY.")
-    ] = None,
+    key: Key = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print a JSON list.")] = False,
     as_sql: Annotated[
         bool,
@@ -119,7 +116,7 @@ def explain(
     if rules:
         raise InvalidFilter("--rules are for a folder; a file is imported, and analysed without.")
     sys.path[:0] = map(str, roots)
-    input_type = ANY if event_type is None else _type(event_type)
+    input_type = ANY if event_type is None else load_type(event_type)
     found = load(target)
     filters = filters_in(found) if isinstance(found, ModuleType) else [found]
     extractions = [analyse(FilterSpec.of(each), input_type, header=not as_sql) for each in filters]
@@ -136,9 +133,7 @@ def explain(
 
 
 def _explain_channel(name: str, address: str, key: str | None, as_json: bool) -> None:
-    with connect(
-        address, key, name=f"explain-{secrets.token_hex(4)}", listen=False, reconnect=False
-    ) as fabric:
+    with visit("explain", address, key) as fabric:
         told = report(fabric.status(), at=time.time(), observer=fabric.node)
     derived = {each.name: each for each in told.channels if each.filter is not None}
     if (channel := derived.get(name)) is None:
@@ -149,13 +144,6 @@ def _explain_channel(name: str, address: str, key: str | None, as_json: bool) ->
         console().print(placement(channel, told.derivations))
         if not channel.closed:
             console().print(hops(channel, told.channels))
-
-
-def _type(target: str) -> EventType:
-    found = load(target)
-    if not isinstance(found, type):
-        raise InvalidFilter(f"--type names a dataclass; {target} is {found!r}.")
-    return EventType.of(found)
 
 
 def _where(extraction: Extraction, input_type: EventType, dialect: str) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import secrets
 import time
 from collections.abc import Iterator
 from typing import Annotated
@@ -13,18 +12,17 @@ import typer
 from rich.live import Live
 
 from activebroker.cli.console import console, print_json
+from activebroker.cli.session import Address, Key, visit
 from activebroker.core.deprecated import add_former_keys
-from activebroker.fabric import Fabric, connect
+from activebroker.fabric import Fabric
 from activebroker.observe import Report, report, tables
 
 SPAN = 1.0  # seconds between the two samples that rates are made of
 
 
 def status(
-    address: Annotated[str, typer.Argument(help="tcp://HOST:PORT of any broker of the fabric.")],
-    key: Annotated[
-        str | None, typer.Option(help="The fabric's key; better given as ACTIVEBROKER_KEY.")
-    ] = None,
+    address: Address,
+    key: Key = None,
     watch: Annotated[
         float | None,
         typer.Option(metavar="SECONDS", min=0.1, help="Look again and again, until Ctrl-C."),
@@ -32,9 +30,7 @@ def status(
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON, a line a look.")] = False,
 ) -> None:
     """Show a fabric's brokers, channels, derivations, moves, flows and rates."""
-    with connect(
-        address, key, name=f"status-{secrets.token_hex(4)}", listen=False, reconnect=False
-    ) as fabric:
+    with visit("status", address, key) as fabric:
         reports = _reports(fabric, watch or SPAN)
         if watch is None:
             reports = itertools.islice(reports, 1, 2)  # the first that has rates

@@ -14,6 +14,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from activebroker.core.errors import InvalidFilter, suggestion
+from activebroker.events import EventType
 from activebroker.filters import FIFOFilter
 from activebroker.filters.folders import what_was_raised
 
@@ -38,6 +39,28 @@ def load(target: str) -> Any:
             raise InvalidFilter(f"{where} has no {name!r}." + suggestion(part, public))
         found = getattr(found, part)
     return found
+
+
+def load_type(target: str) -> EventType:
+    """The event type that `--type` names. Raises InvalidFilter, EventTypeError."""
+    found = load(target)
+    if not isinstance(found, type):
+        raise InvalidFilter(f"--type names a dataclass; {target} is {found!r}.")
+    return EventType.of(found)
+
+
+def load_filter(target: str) -> Any:
+    """What a target names; of a module, its only filter. Raises InvalidFilter."""
+    found = load(target)
+    if not isinstance(found, ModuleType):
+        return found
+    first, *others = filters_in(found)
+    if others:
+        names = ", ".join(each.__name__ for each in (first, *others))
+        raise InvalidFilter(
+            f"{target} has several filters ({names}): name one, as {target}:{first.__name__}."
+        )
+    return first
 
 
 def filters_in(module: ModuleType) -> list[type[FIFOFilter] | FunctionType]:

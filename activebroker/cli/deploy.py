@@ -1,0 +1,115 @@
+"""`activebroker deploy` and `upgrade`: filters from files."""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from contextlib import redirect_stdout
+from typing import Annotated, Any
+
+import typer
+
+from activebroker.cli.channels import check_lasting
+from activebroker.cli.session import Address, AsJson, Key, report_outcome, visit
+from activebroker.cli.targets import load_filter, load_type
+from activebroker.core.errors import InvalidOption, UnknownChannel, UnknownPlace, suggestion
+from activebroker.core.names import fitted
+from activebroker.fabric import Channel, Fabric
+from activebroker.filters import FilterSpec
+from activebroker.observe.catalogue import Topology
+
+Target = Annotated[
+    str,
+    typer.Argument(
+        metavar="FILE.py:NAME",
+        help="A filter class, an instance of one, or a function of the content; also module:NAME.",
+    ),
+]
+
+
+def deploy(
+    address: Address,
+    target: Target,
+    parents: Annotated[
+        list[str],
+        typer.Option("--from", metavar="CHANNEL", help="Its parent; repeat it for several."),
+    ],
+    name: Annotated[
+        str | None, typer.Option(help="Of the derived channel; PARENT.NAME by default.")
+    ] = None,
+    at: Annotated[
+        str | None,
+        typer.Option(
+            metavar="PLACE",
+            help="A broker's name, or 'supplier'; by default the broker with the fewest filters.",
+        ),
+    ] = None,
+    event_type: Annotated[
+        str | None,
+        typer.Option(
+            "--type",
+            metavar="FILE.py:DATACLASS",
+            help="Create the parent with this type, if it does not exist yet.",
+        ),
+    ] = None,
+    key: Key = None,
+    as_json: AsJson = False,
+) -> None:
+    """Derive a channel that lives until it is closed. Deploying it again changes nothing.
+
+    This imports the file, and so runs its top-level code.
+    """
+    check_lasting(at)
+    if event_type is not None and len(parents) > 1:
+        raise InvalidOption("--type is for one parent: several have to exist already.")
+    with redirect_stdout(sys.stderr):  # what the file prints is no part of the answer
+        filter = load_filter(target)
+        cls = None if event_type is None else load_type(event_type).cls
+    name = fitted(f"{'+'.join(parents)}.{FilterSpec.of(filter).name}") if name is None else name
+    with visit("deploy", address, key) as fabric:
+        status = fabric.status()
+        before = Topology(status).open
+        opened = [_parent(fabric, each, cls, list(before)) for each in parents]
+        at = at or before.get(name, {}).get("at") or _least_loaded(status)
+        if len(opened) == 1:
+            channel = opened[0].derive(filter, at=at, name=name, keep=True)
+        else:
+            channel = fabric.derive(opened, filter, at=at, name=name, keep=True)
+        outcome = _outcome(fabric, channel) | {"created": name not in before}
+    verb = "is deployed" if outcome["created"] else "was deployed already"
+    report_outcome(_sentence(outcome, verb), outcome, as_json)
+
+
+def _parent(fabric: Fabric, name: str, cls: type | None, known: list[str]) -> Channel:
+    try:
+        return fabric.channel(name, cls)
+    except UnknownChannel:
+        raise UnknownChannel(
+            f"There is no channel {name!r}.{suggestion(name, known)} To create it, add "
+            "--type FILE.py:DATACLASS.",
+            channel=name,
+        ) from None
+
+
+def _least_loaded(status: dict[str, Any]) -> str:
+    filters = Counter(stage["node"] for each in status["channels"] for stage in each["stages"])
+    brokers: list[str] = sorted(each["name"] for each in status["members"] if each["broker"])
+    if not brokers:
+        raise UnknownPlace("The fabric has no broker now: start one, or use --at supplier.")
+    return min(brokers, key=filters.__getitem__)
+
+
+def _outcome(fabric: Fabric, channel: Channel) -> dict[str, Any]:
+    found = next(each for each in fabric.status()["channels"] if each["name"] == channel.name)
+    extraction = channel.extraction
+    return {
+        "channel": channel.name,
+        "filter": found["filter"],
+        "at": found["at"],
+        "predicate": None if extraction is None else str(extraction.predicate),
+    }
+
+
+def _sentence(outcome: dict[str, Any], verb: str) -> str:
+    predicate = f" Its predicate is {outcome['predicate']}." if outcome["predicate"] else ""
+    return f"{outcome['channel']} {verb}: {outcome['filter']} at {outcome['at']}.{predicate}"
