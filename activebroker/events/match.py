@@ -43,6 +43,7 @@ def match_type(of: EventType) -> EventType:
 def _match_type(cls: type) -> EventType:
     fields = [("content", cls), ("names", list[str])]
     made = make_dataclass("Match", fields, bases=(Match,), frozen=True, eq=False)
+    made.__module__ = "types"  # from Python 3.12 on it would be this one, which may be renamed
     return remember(typed(made, None))
 
 

@@ -15,6 +15,7 @@ from itertools import count, islice, zip_longest
 from typing import NamedTuple, TypeVar
 
 from activebroker.filters.journal import Journal
+from activebroker.filters.state_format import tagged
 from derivation.protocol import InBlocks, State
 
 log = logging.getLogger(__name__)
@@ -104,7 +105,7 @@ def of_stream(stream: str, snapshot: Callable[[], bytes]) -> bytes:
     """Take the snapshot of a stream's instance, with its StateDicts as journals."""
     if (writing := WRITING.get()) is not None:
         writing.stream = stream
-    return snapshot()
+    return tagged(snapshot())
 
 
 class Taken(NamedTuple):

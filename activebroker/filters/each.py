@@ -24,7 +24,7 @@ from activebroker.filters.filter import FIFOFilter, FunctionFilter
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.payload import Envelope, FilterSpec, pack, signed
 from activebroker.filters.shared import shared_objects
-from activebroker.filters.shipping import dumps, loads
+from activebroker.filters.state_format import dumps, loads
 from predicate_extract import TRUE, Extraction, Predicate, PredicateTooLarge, union
 from predicate_extract.algebra.wire import to_limited_json
 

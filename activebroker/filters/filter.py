@@ -13,8 +13,8 @@ from activebroker.core.errors import InvalidFilter
 from activebroker.events import Event
 from activebroker.filters.declarations import own_names, uncover
 from activebroker.filters.intercepts import Flow, Load, Subscribers
-from activebroker.filters.shipping import dumps, loads
-from activebroker.filters.state import class_of, made_anew, state_of
+from activebroker.filters.state import is_of_class, made_anew, state_of
+from activebroker.filters.state_format import dumps, is_as_shipped, loads
 
 
 class FIFOFilter:
@@ -151,7 +151,7 @@ class FIFOFilter:
             return [
                 name
                 for name in left_out
-                if name not in now or class_of(now[name]) != begun_with[name]
+                if name not in now or not is_of_class(now[name], begun_with[name])
             ]
 
         if missing():
@@ -185,6 +185,9 @@ class FunctionFilter(FIFOFilter):
     def enqueue(self, event: Event) -> None:
         if truth(self.function(event.content)):
             super().enqueue(event)
+
+    def snapshot(self) -> bytes:
+        return dumps(({}, ())) if is_as_shipped(self.function) else super().snapshot()
 
 
 def truth(answer: object) -> bool:

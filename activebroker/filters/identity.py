@@ -12,7 +12,7 @@ from typing import Any
 
 from cloudpickle import cloudpickle as internals
 
-from activebroker.filters.shipping import _pickled, _Pickler
+from activebroker.filters.shipping import Pickler, pickled_by
 
 _BEHAVIOUR = (
     *("co_name", "co_code", "co_consts", "co_names", "co_varnames", "co_freevars", "co_cellvars"),
@@ -22,10 +22,10 @@ _BEHAVIOUR = (
 
 def identity(value: Any) -> str:
     """Equal for values with the same code, globals and data. Raises whatever pickling raises."""
-    return hashlib.sha256(_pickled(_Canonical, value)[0]).hexdigest()
+    return hashlib.sha256(pickled_by(_Canonical, value)).hexdigest()
 
 
-class _Canonical(_Pickler):
+class _Canonical(Pickler):
     """Writes a pickle that is only compared, never loaded."""
 
     def persistent_id(self, value: Any) -> Any:

@@ -13,7 +13,8 @@ from collections.abc import Callable, Sequence
 from itertools import count, islice, takewhile
 from typing import Any, NamedTuple
 
-from activebroker.filters.shipping import dumps, loads
+from activebroker.filters.namespace import current
+from activebroker.filters.state_format import dumps, loads
 
 CLEANING = 2  # bytes of old blocks that are retired for each byte of changes
 
@@ -38,6 +39,7 @@ class Journal:
         self._ranks: dict[Any, int] = {}
         self._homes: dict[Any, str] = {}
         self._next_rank = 0
+        self._namespace = current()  # of the last snapshot: an early write is outside any
         self._entries = 16  # that fill a block, going by the last one
         self._credit = 0  # bytes to retire
         self._latest: set[str] = set()  # the blocks with the changes of the last write
@@ -63,6 +65,8 @@ class Journal:
 
         Raises whatever pickling raises; then the journal is no longer `intact`.
         """
+        if not early:
+            self._namespace = current()
         ranks, old, self.intact = self._ranks, list(self.blocks), False
         kept = [key for key in self.changed if key in ranks]
         new = list(takewhile(lambda key: key not in ranks, reversed(self.data)))[::-1]
@@ -103,7 +107,8 @@ class Journal:
         while gone or at < len(keys):
             some = tuple(keys[at : at + self._entries])
             ranks, values = [self._ranks[key] for key in some], [self.data[key] for key in some]
-            block = dumps((gone, some, ranks, values))
+            with self._namespace.in_use():
+                block = dumps((gone, some, ranks, values))
             self._note(put(block), some, len(block))
             if some:
                 self._entries = max(1, min(4 * self._entries, size * len(some) // len(block)))

@@ -145,7 +145,7 @@ class KeyedRunner(FilterRunner):
         return stream
 
     def _new_stream(self, name: str) -> KeyedStream:
-        stream = KeyedStream(self._cls, self._make, self._keys)
+        stream = KeyedStream(self._cls, self._make, self._keys, self._payload.namespace)
         stream.fail, stream.late = partial(self._lose, stream), partial(self._lose_late, stream)
         return stream
 

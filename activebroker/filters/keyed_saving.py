@@ -17,8 +17,8 @@ from activebroker.core.errors import FilterNotPicklable
 from activebroker.filters.asleep import Each, State
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.keys import Keys
-from activebroker.filters.shipping import dumps, loads
 from activebroker.filters.state import note_start, state_of
+from activebroker.filters.state_format import dumps, loads
 
 ROOM = 1000  # keys that parts may hold above what there are twice
 MOST = 64  # parts

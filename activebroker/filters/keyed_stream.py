@@ -20,6 +20,7 @@ from activebroker.filters.filter import refuse_unrun
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.keyed_saving import Saves
 from activebroker.filters.keys import Keys, in_utc
+from activebroker.filters.namespace import Namespace
 
 # What is due of an instance; at the same time, timers run before it expires.
 TIMER, EXPIRY = 0, 1
@@ -40,7 +41,9 @@ class KeyedStream:
     fail: Fail
     late: Callable[[Event], None]
 
-    def __init__(self, cls: type[KeyedFilter], make: Callable[[], KeyedFilter], keys: Keys) -> None:
+    def __init__(
+        self, cls: type[KeyedFilter], make: Callable[[], KeyedFilter], keys: Keys, names: Namespace
+    ) -> None:
         self.instances: dict[Hashable, Each] = {}
         self.forwarded: list[Event] = []
         self.stopped = False  # by `fail`: nothing more is run
@@ -57,6 +60,7 @@ class KeyedStream:
         self._running: Any = None  # the time of the timer that runs
         self._again = False
         self._saves = Saves(cls, make, keys)
+        self._names = names
 
     def take(self) -> list[Event]:
         """What was forwarded since the last call."""
@@ -176,7 +180,7 @@ class KeyedStream:
         instance = self._place(self._make(), each)
         try:
             if isinstance(each.state, bytes):
-                with self.again():
+                with self.again(), self._names.in_use():
                     instance.restore(each.state)  # which may run on_start
             elif each.state is not None:
                 vars(instance).update(each.state)
@@ -347,11 +351,13 @@ class KeyedStream:
 
     def lend(self, keys: Iterable[Hashable]) -> bytes:
         """Copies of the states of those keys that have one. Raises whatever pickling raises."""
-        return self._saves.pack([self.instances[key] for key in keys if key in self.instances])
+        with self._names.in_use():
+            return self._saves.pack([self.instances[key] for key in keys if key in self.instances])
 
     def read(self, lent: bytes) -> dict[Hashable, State]:
         """What `lend` has returned, by key."""
-        return self._saves.unpack(lent)
+        with self._names.in_use():
+            return self._saves.unpack(lent)
 
     def take_over(self, key: Hashable, state: State) -> None:
         """Let a key go on with this state."""
@@ -365,11 +371,13 @@ class KeyedStream:
     def snapshot(self) -> bytes:
         """All that the stream needs to go on elsewhere. Raises FilterNotPicklable."""
         event = self.event.replace(None) if self.event is not None else None
-        return self._saves.save((self.newest, self._numbers, event), self.instances)
+        with self._names.in_use():
+            return self._saves.save((self.newest, self._numbers, event), self.instances)
 
     def restore(self, snapshot: bytes) -> None:
         """Go on from a snapshot; each instance is made when it is needed."""
-        (newest, self._numbers, self.event), rows = self._saves.load(snapshot)
+        with self._names.in_use():
+            (newest, self._numbers, self.event), rows = self._saves.load(snapshot)
         if newest is not None:
             self._measure(newest)
         for key, (_, number, last, timers, state) in rows:

@@ -14,7 +14,8 @@ import sys
 import typing
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cache, cached_property
+from types import FunctionType
 from typing import Any, Literal
 
 import msgspec
@@ -42,18 +43,25 @@ from activebroker.filters.fitting import check_class, check_function
 from activebroker.filters.identity import identity
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.keys import check_keyed
+from activebroker.filters.namespace import Namespace
 from activebroker.filters.outputs import PackedOutput
 from activebroker.filters.shared import shared_objects
-from activebroker.filters.shipping import dumps, loads
+from activebroker.filters.shipping import dumps, load_code
+from activebroker.filters.state_format import note_function
 from predicate_extract import Extraction, Predicate, PredicateFormatError
 from predicate_extract.algebra.header import reader
 
-PAYLOAD_VERSION = 7
+PAYLOAD_VERSION = 8
+OLDEST_VERSION = 8  # that is read: the first one that data directories have
 PYTHON_VERSION = (sys.version_info.major, sys.version_info.minor)
 
 
 class Envelope(msgspec.Struct, frozen=True, kw_only=True):
-    """What a broker needs to know of a filter; `body` is the only part that is code."""
+    """What a broker needs to know of a filter; `body` is the only part that is code.
+
+    Envelopes are stored. A new field needs a default that means what its absence meant, and a
+    default never changes: a field that has it is not signed.
+    """
 
     version: int = PAYLOAD_VERSION
     python: tuple[int, int] = PYTHON_VERSION
@@ -86,7 +94,7 @@ class Payload:
 
     `values` are those that `reconfigure` sets. `stateless`: it is the predicate that decides, in
     place of the filter. `types` are the event types with the classes that the filter's code knows;
-    `live`: it knows those that its module has now.
+    `live`: it knows those that its module has now. Its state refers to the `namespace`.
     """
 
     make: Callable[[], FIFOFilter]
@@ -98,6 +106,7 @@ class Payload:
     live: bool = False
     cls: type[FIFOFilter] = FIFOFilter
     parents: Mapping[str, EventType] = field(default_factory=dict)  # if it has several
+    namespace: Namespace = field(default_factory=Namespace)
 
     def own(self, batch: Batch) -> Batch:
         """A batch as events of the filter's own classes, whichever this process knows besides."""
@@ -329,12 +338,19 @@ def _reads(extraction: Extraction, input_type: EventType) -> tuple[str, ...] | N
 
 def verify(envelope: Envelope, key: bytes) -> None:
     """Raise PayloadRefused unless the envelope is whole, of our version and signed with `key`."""
+    if envelope.version > PAYLOAD_VERSION:  # it may have signed fields that we do not know
+        raise PayloadRefused(
+            f"Filter {envelope.name} has payload version {envelope.version}, which is newer than "
+            f"this release reads ({PAYLOAD_VERSION}). Upgrade activebroker here.",
+            cause="newer-format",
+            format=envelope.version,
+        )
     if not hmac.compare_digest(envelope.signature, _sign(envelope, key)):
         raise PayloadRefused(
             f"Filter {envelope.name}: the signature is not of this fabric's key. Connect with the "
             "fabric's key and derive again."
         )
-    if envelope.version != PAYLOAD_VERSION:
+    if envelope.version < OLDEST_VERSION:
         raise PayloadRefused(
             f"Filter {envelope.name} has payload version {envelope.version}; this process reads "
             f"{PAYLOAD_VERSION}. Use the same activebroker release on both sides."
@@ -384,12 +400,13 @@ def unpack(envelope: Envelope, key: bytes) -> Payload:
     if tuple(envelope.python) != PYTHON_VERSION:
         raise PayloadRefused(
             f"Filter {envelope.name} was packed by Python {_dotted(envelope.python)}; this process "
-            f"runs {_dotted(PYTHON_VERSION)}. Use the same minor version on both sides."
+            f"runs {_dotted(PYTHON_VERSION)}. Use the same minor version on both sides.",
+            cause="other-python",
+            python=_dotted(envelope.python),
         )
     try:
-        cls, args, instance, values, input_cls, output_cls, special, parents = loads(
-            envelope.body, FIFOFilter
-        )
+        shipped, defined, imported = load_code(envelope.body, FIFOFilter)
+        cls, args, instance, values, input_cls, output_cls, special, parents = shipped
     except Exception as error:
         raise PayloadRefused(
             f"Filter {envelope.name} cannot be loaded here: {type(error).__name__}: {error}. "
@@ -414,7 +431,10 @@ def unpack(envelope: Envelope, key: bytes) -> Payload:
         live=is_live(args[0] if cls is FunctionFilter else cls),
         cls=cls,
         parents={name: _event_type(each) for name, each in parents.items()},
+        namespace=Namespace(defined, imported, cls),
     )
+    if cls is FunctionFilter and isinstance(args[0], FunctionType):
+        note_function(payload.namespace, args[0])
     for each in (
         payload.input,
         payload.output,
@@ -431,7 +451,26 @@ def _event_type(cls: type) -> EventType:
 
 def _sign(envelope: Envelope, key: bytes) -> bytes:
     unsigned = msgspec.structs.replace(envelope, signature=b"")
-    return hmac.digest(key, encoded(unsigned), "sha256")
+    signs = envelope.version, envelope.python, _said(unsigned)
+    return hmac.digest(key, encoded(signs), "sha256")
+
+
+def _said(value: Any) -> Any:
+    """A value with its structs as their fields by name, without those that have their default."""
+    if isinstance(value, msgspec.Struct):
+        given = ((name, getattr(value, name), default) for name, default in _fields(type(value)))
+        return {name: _said(each) for name, each, default in given if each != default}
+    return [_said(each) for each in value] if isinstance(value, tuple | list) else value
+
+
+@cache
+def _fields(cls: type[msgspec.Struct]) -> list[tuple[str, Any]]:
+    """The names and defaults of a struct's fields; not the two whose default is the reader's."""
+    return sorted(
+        (each.name, factory() if callable(factory := each.default_factory) else each.default)
+        for each in msgspec.structs.fields(cls)
+        if not (issubclass(cls, Envelope) and each.name in ("version", "python"))
+    )
 
 
 def _dotted(version: tuple[int, int]) -> str:

@@ -23,6 +23,7 @@ from activebroker.filters.intercepts import Interception
 from activebroker.filters.payload import Envelope, Payload
 from activebroker.filters.shared import Update
 from activebroker.filters.state import note_start
+from activebroker.filters.state_format import untagged
 
 _HERE = __file__.removesuffix("runner.py")
 SHARED = ""  # the stream key of a filter whose one instance sees all suppliers
@@ -307,7 +308,8 @@ class FilterRunner:
         """The state of every instance, by supplier."""
         if self._payload.stateless:
             return {}
-        return {key: of_stream(key, each.snapshot) for key, each in self._instances.items()}
+        with self._payload.namespace.in_use():
+            return {key: of_stream(key, each.snapshot) for key, each in self._instances.items()}
 
     def restore(self, states: dict[str, bytes]) -> None:
         """Make an instance for every state; `on_start` ran at the old place, and is run only to
@@ -319,7 +321,8 @@ class FilterRunner:
         for key, state in states.items():
             try:
                 instance = self._payload.make()
-                instance.restore(state)
+                with self._payload.namespace.in_use():
+                    instance.restore(untagged(state))
             except BaseException as error:  # noqa: BLE001 - user code
                 errors.append(error)
             else:

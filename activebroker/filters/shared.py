@@ -17,8 +17,10 @@ from typing import Any, Generic, Literal, NoReturn, TypeVar, get_args, overload
 from msgspec import Struct
 
 from activebroker.core.errors import InvalidFilter
+from activebroker.filters import shipping
 from activebroker.filters.blocks import set_to
-from activebroker.filters.shipping import dumps, loads
+from activebroker.filters.namespace import Namespace
+from activebroker.filters.state_format import dumps, loads
 from derivation.protocol import Count
 
 V = TypeVar("V")
@@ -159,9 +161,11 @@ class News(Struct, frozen=True, array_like=True):
 
 
 class Replicas:
-    """The shared objects of a filter class at one place. Its methods raise what pickling does."""
+    """The shared objects of a filter class at one place; `namespace` is that of its payload, if it
+    has one. Its methods raise what pickling does."""
 
-    def __init__(self, cls: type) -> None:
+    def __init__(self, cls: type, namespace: Namespace | None = None) -> None:
+        self._namespace = namespace or Namespace(*shipping.load_code(shipping.dumps(cls))[1:], cls)
         self._all = {name: Replica(each) for name, each in shared_objects(cls).items()}
         self._made = 0
         self._unconfirmed: list[Update] = []
@@ -181,7 +185,7 @@ class Replicas:
         if not changes:
             return None
         self._made += 1
-        self._unconfirmed.append(update := (self._made, dumps(changes)))
+        self._unconfirmed.append(update := (self._made, self._dumps(changes)))
         return update
 
     def hear(self, news: News) -> list[BaseException]:
@@ -189,23 +193,32 @@ class Replicas:
         base, entries = news.base, news.entries
         self._unconfirmed = [each for each in self._unconfirmed if each[0] > news.confirmed]
         if base is not None:
-            for name, agreed in loads(base).items():
+            for name, agreed in self._loads(base).items():
                 self._all[name]._begin(agreed)
         errors: list[BaseException] = []
         for own, entry in entries:
-            for name, changes in loads(entry).items():
+            for name, changes in self._loads(entry).items():
                 self._all[name]._agree(changes, errors if own else [])
         unseen = [entry for own, entry in entries if base is not None or not own]
         if base is not None:
             unseen += [entry for _, entry in self._unconfirmed]
         for entry in unseen:
-            for name, changes in loads(entry).items():
+            for name, changes in self._loads(entry).items():
                 self._all[name]._see(changes)
         return errors
 
     def base(self) -> bytes:
         """The values after all entries that have come, to be kept in place of these."""
-        return dumps({name: each._agreed for name, each in self._all.items()})
+        return self._dumps({name: each._agreed for name, each in self._all.items()})
+
+    def _dumps(self, by_object: dict[str, Any]) -> bytes:
+        with self._namespace.in_use():
+            return dumps(by_object)
+
+    def _loads(self, data: bytes) -> dict[str, Any]:
+        """Values or changes, of the objects that the class has now."""
+        with self._namespace.in_use():
+            return {name: each for name, each in loads(data).items() if name in self._all}
 
 
 def shared_objects(cls: type) -> dict[str, Shared[Any]]:

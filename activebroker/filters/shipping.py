@@ -1,4 +1,4 @@
-"""cloudpickle, with three rules of our own for classes, and one for code.
+"""cloudpickle, with four rules of our own for classes, and one for code.
 
 *The user's own modules travel.* A broker has the installed packages, but not the script, module or
 notebook in which a filter and its helpers were written (`origins`); these are pickled by value.
@@ -11,6 +11,8 @@ replace its methods by copies: with other globals, and without a source to analy
 of the moment at which it was derived, for which its predicate holds, also when a cell runs again.
 So is any filter in a process that did not define it.
 
+*Our own classes and functions go by `stable_names`*, since pickles are stored.
+
 *Code keeps the name of its file*, which tracebacks show.
 """
 
@@ -18,6 +20,7 @@ from __future__ import annotations
 
 import io
 import pickle
+import pkgutil
 import sys
 import threading
 from collections.abc import Hashable, Iterable
@@ -33,11 +36,13 @@ from cloudpickle import cloudpickle as internals
 
 from activebroker.core import annotated
 from activebroker.filters.origins import is_users_own
+from activebroker.filters.stable_names import by_former_path, is_ours, resolve, stable_name
 from activebroker.filters.wrapped import REDUCERS, Cached, reduce_function
 from predicate_extract.shapes import shape_of
 
 _NO_FILE = "<dynamic-code>"  # what cloudpickle gives for the name of a file
 _NAMED = (type, FunctionType, Cached, TypeVar)  # what may be pickled as a name in a module
+LOOKED_AT = (*_NAMED, ModuleType)
 # Every pickle of code names a dozen of these, and they never travel.
 _OF_CLOUDPICKLE = frozenset(
     each
@@ -50,7 +55,12 @@ _shipped: WeakSet[type] = WeakSet()  # classes that other processes have defined
 
 def dumps(value: Any) -> bytes:
     """Pickle a value for another process. Raises whatever pickling raises."""
-    return _pickled(_Pickler, value)[0]
+    return pickled_by(Pickler, value)
+
+
+def pickled_by(pickler: type[Pickler], value: Any) -> bytes:
+    """As `dumps`, with further rules."""
+    return _pickled(pickler, value)[0]
 
 
 def classes_in(value: Any, module: str = "") -> dict[type, None]:
@@ -78,12 +88,22 @@ def _pickled(pickler: type[P], value: Any, also: Iterable[ModuleType] = ()) -> t
     return file.getvalue(), used
 
 
-def loads(data: bytes, copied: type | None = None) -> Any:
+def loads(data: bytes, copied: type | None = None, start: int = 0) -> Any:
     """Unpickle what `dumps` made; subclasses of `copied` are made anew, but for those that a module
     of this process has defined. This runs code: verify first where it came from."""
-    unpickler = _Unpickler(io.BytesIO(data), copied)
+    return load_code(data, copied, start)[0]
+
+
+def load_code(
+    data: bytes, copied: type | None = None, start: int = 0
+) -> tuple[Any, list[Any], list[type]]:
+    """As `loads`; also the classes and functions that came by value, and the classes that were
+    imported."""
+    file = io.BytesIO(data)
+    file.seek(start)
+    unpickler = _Unpickler(file, copied)
     try:
-        return unpickler.load()
+        return unpickler.load(), unpickler.defined, unpickler.imported
     finally:
         unpickler.memo.clear()  # which leads back to it: hundreds of objects for the collector
 
@@ -93,7 +113,7 @@ def _reduce_code(code: CodeType) -> tuple[Any, ...]:
     return make, tuple([code.co_filename if each == _NO_FILE else each for each in arguments])
 
 
-class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
+class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     """Asks whether a module travels when it meets the module: a process has thousands of others."""
 
     def __init__(self, file: io.BytesIO, afterwards: ExitStack) -> None:
@@ -120,12 +140,16 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, ModuleType):
+            if is_ours(value.__name__) and sys.modules.get(value.__name__) is value:
+                return self._ours(value.__name__)
             self._meet(value.__name__)
         if not isinstance(value, _NAMED):
             return NotImplemented
         if isinstance(value, FunctionType) and value in _OF_CLOUDPICKLE:
             return NotImplemented
         if found := internals._lookup_module_and_qualname(value):
+            if is_ours(found[0].__name__):
+                return self._ours(found[0].__name__, found[1])
             self._meet(found[0].__name__)
             if not internals._is_registered_pickle_by_value(found[0]):
                 return NotImplemented  # by its name; cloudpickle would look that up once more
@@ -133,10 +157,21 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if isinstance(value, FunctionType):
             annotated.make_readable(value)
             reduced = reduce_function(value)
-        return super().reducer_override(value) if reduced is None else reduced
+        if reduced is not None:
+            return reduced
+        reduced = super().reducer_override(value)
+        if isinstance(value, FunctionType) and isinstance(reduced, tuple):
+            # For code with `ab` and `self.events`, cloudpickle would import `activebroker.events`.
+            modules = reduced[2][1]["_cloudpickle_submodules"]
+            modules[:] = [m for m in modules if not is_ours(m.__name__) or stable_name(m.__name__)]
+        return reduced
+
+    def _ours(self, module: str, qualname: str = "") -> Any:
+        name = stable_name(module, qualname)
+        return NotImplemented if name is None else (pkgutil.resolve_name, (name,))
 
 
-class _Finder(_Pickler):
+class _Finder(Pickler):
     def __init__(self, file: io.BytesIO, afterwards: ExitStack) -> None:
         super().__init__(file, afterwards)
         self.classes: dict[type, None] = {}
@@ -156,8 +191,11 @@ class _Finder(_Pickler):
             slots.pop("__annotations__", None)
         return reduced
 
+    def _ours(self, module: str, qualname: str = "") -> Any:
+        return NotImplemented
 
-P = TypeVar("P", bound=_Pickler)
+
+P = TypeVar("P", bound=Pickler)
 
 
 class _Unpickler(pickle.Unpickler):
@@ -165,6 +203,8 @@ class _Unpickler(pickle.Unpickler):
         super().__init__(file)
         self._copied = copied
         self._here_already: set[type] = set()
+        self.defined: list[Any] = []
+        self.imported: list[type] = []
 
     def find_class(self, module: str, name: str) -> Any:
         if module == internals.__name__:
@@ -173,7 +213,20 @@ class _Unpickler(pickle.Unpickler):
                     return self._make(getattr(internals, name))
                 case "_class_setstate":
                     return self._set_state
-        return super().find_class(module, name)
+                case "_make_function":
+                    return self._make_function
+        if (module, name) == ("pkgutil", "resolve_name"):
+            return resolve
+        if is_ours(module) and (ours := by_former_path(module, name)) is not None:
+            return ours
+        found = super().find_class(module, name)
+        if isinstance(found, type):
+            self.imported.append(found)
+        return found
+
+    def _make_function(self, *arguments: Any) -> Any:
+        self.defined.append(made := internals._make_function(*arguments))
+        return made
 
     def _make(self, make: Any) -> Any:
         def made_or_known(*arguments: Any) -> Any:
@@ -191,6 +244,7 @@ class _Unpickler(pickle.Unpickler):
         return made_or_known
 
     def _set_state(self, cls: type, state: Any) -> Any:
+        self.defined.append(cls)
         return cls if cls in self._here_already else internals._class_setstate(cls, state)
 
 

@@ -12,7 +12,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from activebroker.core.errors import FilterNotPicklable
-from activebroker.filters.shipping import dumps
+from activebroker.filters.state_format import dumps
 from activebroker.filters.statedict import StateDict
 
 log = logging.getLogger(__name__)
@@ -27,7 +27,7 @@ def state_of(instance: Any) -> dict[str, Any]:
 
 def note_start(instance: Any) -> None:
     """`on_start` has run."""
-    instance.__begun_with__ = {name: class_of(value) for name, value in vars(instance).items()}
+    instance.__begun_with__ = {name: type(each).__name__ for name, each in vars(instance).items()}
 
 
 def made_anew(instance: Any, state: Mapping[str, Any]) -> tuple[str, ...]:
@@ -40,7 +40,7 @@ def made_anew(instance: Any, state: Mapping[str, Any]) -> tuple[str, ...]:
         except Exception as error:
             # What is in a container has come there since, or may have.
             held = isinstance(value, dict | list | set | tuple | deque | StateDict)
-            if held or instance.__begun_with__.get(name) != class_of(value):
+            if held or not is_of_class(value, instance.__begun_with__.get(name, "")):
                 raise FilterNotPicklable(
                     f"The state of {cls.__qualname__} cannot be taken to another place: "
                     f"{name}: {error}. Make such an object in on_start, as an attribute of its "
@@ -52,12 +52,18 @@ def made_anew(instance: Any, state: Mapping[str, Any]) -> tuple[str, ...]:
                 log.warning(
                     "%s.%s (%s) cannot be pickled: where the filter moves it is made anew, "
                     "without what has come into it",
-                    *(cls.__qualname__, name, class_of(value)),
+                    *(cls.__qualname__, name, _class_of(value)),
                 )
             names.append(name)
     return tuple(names)
 
 
-def class_of(value: object) -> str:
+def is_of_class(value: object, name: str) -> bool:
+    """Whether a value is of the class that `note_start` saw. Its module, which stored checkpoints
+    may have before the name, does not count: new code may come from another file."""
+    return type(value).__name__ == name.rpartition(".")[2]
+
+
+def _class_of(value: object) -> str:
     cls = type(value)
     return f"{cls.__module__}.{cls.__qualname__}"

@@ -96,7 +96,7 @@ class Executor:
             if make is None:
                 raise ActiveBrokerError(f"This node cannot run filters on {self.spec.engine!r}.")
             payload = self._unpack(envelope)
-            self._replicas = Replicas(payload.cls) if envelope.shares else None
+            self._replicas = Replicas(payload.cls, payload.namespace) if envelope.shares else None
             self._runner = make(payload, envelope, self.spec)
             log = None
             if isinstance(self._runner, LogWriter):

@@ -56,8 +56,10 @@ class Store:
         if work.envelope is None:
             return []
         try:
-            if not load(work.envelope).stateless:  # else the filter's own code is refused here
-                self.ahead[work.channel] = ahead.advanced(work.state, self.get)
+            payload = load(work.envelope)
+            if not payload.stateless:  # else the filter's own code is refused here
+                with payload.namespace.in_use():
+                    self.ahead[work.channel] = ahead.advanced(work.state, self.get)
         except BaseException as error:  # noqa: BLE001 - user code; the move will meet it, and tell
             log.info("the state of channel %r was not read ahead: %r", work.channel, error)
         return [StateRead(work.channel)]

@@ -1,12 +1,13 @@
 """The state of a group of keys, as a streaming query stores it in its checkpoint.
 
-Format 1 is a MessagePack array: the format's number, the version of the Python that wrote it, the
-snapshot of each stream, and how many events each supplier has had. Format 0 is the map of snapshots
-alone.
+Formats 1 and 2 are a MessagePack array: the format's number, the version of the Python that wrote
+it, the snapshot of each stream, and how many events each supplier has had. Format 0 is the map of
+snapshots alone.
 
-Snapshots are pickles. They hold bytecode if a filter's state has a function or an object of the
-user's own class, and another Python would crash on that: it is looked for before anything is
-unpickled. Our own classes are in them as numbers, so that they can be renamed.
+Snapshots are made of states as `filters/state_format.py` has them; before format 2, of bare pickles
+with the user's classes in them. Another Python would crash on bytecode: it is looked for before
+anything is unpickled. In bare pickles, also those of a filter's own `snapshot`, our classes are
+numbers, so that they can be renamed.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from activebroker.filters import FIFOFilter, KeyedFilter, wrapped
 from activebroker.filters.payload import PYTHON_VERSION
 from activebroker.filters.statedict import StateDict
 
-FORMAT = 1
+FORMAT = 2
 Snapshots = dict[str, bytes]  # by stream
 
 # Extension codes of pickle, from its range for private use. A number never changes its meaning.

@@ -89,7 +89,7 @@ class Streams:
         payload = self._unpack(task.envelope)
         if len(task.names) < len(payload.input.schema.names):
             view = _view(payload.input, task.names)
-            payload = Payload(payload.make, view, view, payload.values)
+            payload = Payload(payload.make, view, view, payload.values, namespace=payload.namespace)
         self._type = payload.input
         self._runner = self._make_runner(payload)
         self._stream: str | None = None

@@ -11,6 +11,7 @@ from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum
 from typing import Annotated, Any, Optional
+from weakref import WeakValueDictionary
 
 import numpy as np
 import pyarrow as pa
@@ -28,6 +29,10 @@ _SIMPLE: dict[pa.DataType, Any] = {
 }
 _FLOATS = {"halffloat": "float16", "float": "float32", "double": "float64"}  # as numpy names them
 
+# A class that is made here: its name, its fields as a schema or its members, and its base.
+Description = tuple[str, bytes | tuple[str, ...], type | None]
+_made: WeakValueDictionary[Description, type] = WeakValueDictionary()
+
 
 def make_class(name: str, fields: Sequence[pa.Field], base: type | None = None) -> type:
     """Make a dataclass with these fields, whose event type has the same schema again.
@@ -39,9 +44,39 @@ def make_class(name: str, fields: Sequence[pa.Field], base: type | None = None) 
     inherited = {field.name for field in dataclasses.fields(base)} if base else frozenset()
     own = [(_checked(f.name), annotation_of(f)) for f in fields if f.name not in inherited]
     frozen = base is None or bool(getattr(base, "__dataclass_params__").frozen)  # noqa: B009
-    return dataclasses.make_dataclass(
+    made = dataclasses.make_dataclass(
         _checked(name), own, bases=(base,) if base else (), frozen=frozen, kw_only=True
     )
+    return _noted(made, (name, _serialized(fields), base))
+
+
+def description_of(cls: type) -> Description | None:
+    """What `described_class` makes this class of, if it is made here. Unlike its pickle, that has
+    no bytecode."""
+    own = vars(cls).get("__described__")
+    base = None if issubclass(cls, Enum) or cls.__base__ is object else cls.__base__
+    return None if own is None else (cls.__name__, own, base)
+
+
+def described_class(name: str, own: bytes | tuple[str, ...], base: type | None = None) -> type:
+    """The dataclass with this schema, or the enum with these members: one that is in use, if there
+    is one."""
+    if (known := _made.get((name, own, base))) is not None:
+        return known
+    if isinstance(own, bytes):
+        return make_class(name, list(pa.ipc.read_schema(pa.py_buffer(own))), base)
+    members = {member: member for member in own}
+    return _noted(Enum(_checked(name), members), (name, own, base))
+
+
+def _noted(made: Any, description: Description) -> type:
+    made.__module__, made.__described__ = "types", description[1]  # the same under each Python
+    _made.setdefault(description, made)
+    return made  # type: ignore[no-any-return]
+
+
+def _serialized(fields: Sequence[pa.Field]) -> bytes:
+    return bytes(pa.schema(fields).serialize().to_pybytes())
 
 
 def annotation_of(field: pa.Field) -> Any:
@@ -51,13 +86,14 @@ def annotation_of(field: pa.Field) -> Any:
     annotation: Any
     if kind == "enum":
         members = json.loads(metadata[b"activebroker.members"])
-        annotation = _enum(metadata[b"activebroker.name"].decode(), members)
+        annotation = described_class(metadata[b"activebroker.name"].decode(), tuple(members))
     elif kind == "array":
         dims = json.loads(metadata[b"activebroker.shape"])
         dtype = _FLOATS.get(item := str(field.type.value_type), item)
         annotation = Annotated[np.ndarray, Shape(*dims, dtype=dtype)]
     elif kind == "struct":
-        annotation = make_class(metadata[b"activebroker.name"].decode(), list(field.type))
+        name, fields = metadata[b"activebroker.name"].decode(), list(field.type)
+        annotation = _made.get((name, _serialized(fields), None)) or make_class(name, fields)
     else:
         annotation = _of_type(field.type)
     return Optional[annotation] if field.nullable else annotation  # noqa: UP045
@@ -74,10 +110,6 @@ def _of_type(arrow: pa.DataType) -> Any:
         item: Any = annotation_of(arrow.value_field)
         return list[item]
     raise ProtocolError(f"a described event type has a field of {arrow}, which no event type has")
-
-
-def _enum(name: str, members: list[str]) -> type[Enum]:
-    return Enum(_checked(name), {member: member for member in members})  # type: ignore[return-value]
 
 
 def _checked(name: str) -> str:

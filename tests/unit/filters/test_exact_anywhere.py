@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hmac
 from dataclasses import dataclass
 from enum import Enum
 from typing import Any
@@ -23,6 +22,7 @@ from activebroker.filters import (
     load,
     pack,
 )
+from activebroker.filters.payload import signed
 
 KEY = b"k" * 32
 
@@ -67,9 +67,7 @@ def packed(given: object, **changes: Any) -> Envelope:
     spec = given if isinstance(given, FilterSpec) else FilterSpec.of(given)
     type_ = EventType.of(Order)
     envelope = pack(spec, type_, analyse(spec, type_), key=KEY)
-    unsigned = msgspec.structs.replace(envelope, signature=b"", **changes)
-    signature = hmac.digest(KEY, msgspec.msgpack.encode(unsigned), "sha256")
-    return msgspec.structs.replace(unsigned, signature=signature)
+    return signed(envelope, KEY, **changes)
 
 
 CANNOT_RUN = [packed(Bought, python=(3, 1)), packed((Bought, Missing()))]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import builtins
 import gc
 import hashlib
-import hmac
 import threading
 import weakref
 from collections.abc import Iterator
@@ -30,6 +29,7 @@ from activebroker.filters import (
     unpack,
     verify,
 )
+from activebroker.filters.payload import signed as sign
 from predicate_extract import Predicate
 
 KEY = b"k" * 32
@@ -88,9 +88,7 @@ def packed(given: object, key: bytes = KEY, input_type: EventType | None = None)
 
 def signed(envelope: Envelope, key: bytes = KEY) -> Envelope:
     """Sign an envelope again, as someone with the key and another release would."""
-    unsigned = msgspec.structs.replace(envelope, signature=b"")
-    signature = hmac.digest(key, msgspec.msgpack.encode(unsigned), "sha256")
-    return msgspec.structs.replace(unsigned, signature=signature)
+    return sign(envelope, key)
 
 
 def forwarded(payload: Payload, *contents: object) -> list[object]:
@@ -238,13 +236,14 @@ def test_the_trap_works() -> None:
         (trapped(body=b"cos\nsystem\n"), "the signature is not of this fabric's key"),
         (trapped(predicate="false"), "the signature is not of this fabric's key"),
         (trapped(exact=True), "the signature is not of this fabric's key"),
+        (trapped(version=99), "has payload version 99, which is newer than this release reads"),
         (
-            signed(trapped(version=99)),
-            "has payload version 99; this process reads 7. Use the same activebroker release",
+            signed(trapped(version=7)),
+            "has payload version 7; this process reads 8. Use the same activebroker release",
         ),
         (signed(trapped(code_hash="0" * 64)), "the code hash does not fit the code"),
     ],
-    ids=["key", "unsigned", "body", "predicate", "exact", "version", "hash"],
+    ids=["key", "unsigned", "body", "predicate", "exact", "newer", "older", "hash"],
 )
 def test_it_is_refused_and_nothing_of_it_runs(envelope: Envelope, says: str) -> None:
     for refuse in (verify, unpack):

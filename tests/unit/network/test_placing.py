@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import hmac
 import itertools
 
 import pytest
-from msgspec import msgpack, structs
 from scene_for_tests import COUNTED, FOUND_LOST, Scene, Sink
 
 from activebroker.core.errors import MoveFailed, PayloadRefused, Unreachable
 from activebroker.filters import FIFOFilter
+from activebroker.filters.payload import signed
 from activebroker.protocol.requests import Derive, OpenSupplier, ReportStatus
 from activebroker.simulation.reference import KEY, Count, Few, HoldBack, Some, envelope_of
 
@@ -270,11 +269,7 @@ def test_what_ran_beside_a_filter_goes_on_alone_where_that_cannot_follow(scene: 
 def test_a_predicate_of_another_release_sends_everything_to_the_filter(
     filter: type[FIFOFilter], place: str, scene: Scene
 ) -> None:
-    unsigned = structs.replace(
-        envelope_of(filter), predicate='{"version":99,"predicate":[]}', signature=b""
-    )
-    signature = hmac.digest(KEY, msgpack.encode(unsigned), "sha256")
-    envelope = structs.replace(unsigned, signature=signature)
+    envelope = signed(envelope_of(filter), KEY, predicate='{"version":99,"predicate":[]}')
     first = scene.supplier("east", "A")
     scene.ask("west", Derive("x", "derived", envelope, place, "west"))
     sink = scene.subscribe("hub", "derived")
