@@ -88,6 +88,7 @@ from activebroker.node.routers import Routers
 from activebroker.protocol.blocks import Block, BlocksHeld, FetchBlock, HoldBlocks
 from activebroker.protocol.flows import (
     Acknowledged,
+    AcknowledgementWanted,
     CreditReturned,
     Events,
     FlowDropped,
@@ -307,6 +308,8 @@ class Node:
         match body:
             case Events() | StreamEnded() | FlowEnded() | FlowOpened() | Mark() | Skipped():
                 self.inlets.receive(source, body, buffers)
+            case AcknowledgementWanted(flow, inlet):
+                self.inlets.hurry(inlet, flow)
             case CreditReturned() | Acknowledged() | FlowDropped() | FlowRewound():
                 self.outlets.receive(body)
             case TypeAnnounced(description):

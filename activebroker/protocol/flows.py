@@ -100,6 +100,14 @@ class Skipped(Message, frozen=True):
 BEGUN: Offsets = {"": (0, 0)}  # no supplier has this name
 
 
+class AcknowledgementWanted(Message, frozen=True):
+    """A user waits: acknowledge what came before this as soon as possible. It is not retained: if
+    it is lost, the acknowledgement comes by a timer."""
+
+    flow: int
+    inlet: int
+
+
 class FlowEnded(Message, frozen=True):
     """A flow ends here."""
 

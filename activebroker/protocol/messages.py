@@ -16,6 +16,7 @@ from activebroker.filters.shared import Update
 from activebroker.protocol.blocks import Block, BlocksHeld, FetchBlock, HoldBlocks
 from activebroker.protocol.flows import (
     Acknowledged,
+    AcknowledgementWanted,
     CreditReturned,
     Events,
     FlowDropped,
@@ -228,6 +229,7 @@ Body = (
     | FlowDropped
     | FlowRewound
     | Acknowledged
+    | AcknowledgementWanted
     | CheckpointTaken
     | CheckpointStored
     | JoinHome

@@ -107,8 +107,7 @@ class LogStage(Stage):
         if items and error is None:
             self._emit(map(self._on_disk, items))
             self.taken_events += sum(each.batch.num_rows for each in items if type(each) is Chunk)
-            self.saving.covered(self._in_hand, self._bytes_in_hand)
-            self.saving.urge()  # suppliers may wait for the acknowledgement
+            self.saving.logged(self._in_hand, self._bytes_in_hand)
             self._works()
         self._in_hand, self._bytes_in_hand = {}, 0
         self._enter(StageState.IDLE)

@@ -26,6 +26,7 @@ from activebroker.node.effects import Deliver, EndSubscription
 from activebroker.node.inputs import InletOpened
 from activebroker.protocol.flows import (
     Acknowledged,
+    AcknowledgementWanted,
     CreditReturned,
     Events,
     FlowDropped,
@@ -156,7 +157,9 @@ class Inlets:
     def arrived(self, arrival: Arrival) -> None:
         if (inlet := self._plane.inlets.get(arrival.inlet)) is None:
             return
-        if not isinstance(arrival.item, Skipped):
+        if isinstance(arrival.item, AcknowledgementWanted):
+            self.hurry(inlet.id, arrival.flow)
+        elif not isinstance(arrival.item, Skipped):
             self._pass(inlet, inlet.arrived(arrival.flow, arrival.item))
         elif (flow := inlet.flows.get(arrival.flow)) is not None and not flow.after:
             if (stage := self._plane.stages.get(inlet.id)) is None:
@@ -164,6 +167,15 @@ class Inlets:
             else:
                 stage.skipped.update(arrival.item.upto)
                 self._plane.touch(inlet.id)
+
+    def hurry(self, inlet_id: int, flow_id: int) -> None:
+        """Acknowledge what a flow has brought as soon as possible."""
+        if (stage := self._plane.stages.get(inlet_id)) is not None:
+            flow = stage.inlet.flows.get(flow_id)
+            stage.hurry(offsets_after(flow.held) if flow is not None else {})
+            self._plane.touch(inlet_id)
+        elif inlet_id in self.acknowledging:
+            self._acknowledge(inlet_id)
 
     def drop(self, inlet: Inlet, goes_on: bool = False) -> None:
         """An inlet is gone. `goes_on`: its subscriber goes on elsewhere."""

@@ -32,7 +32,7 @@ from activebroker.node.dataplane.subscribers import (
     Subscribers,
     Tally,
 )
-from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
+from activebroker.protocol.flows import AcknowledgementWanted, FlowEnded, Mark, StreamEnded
 from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets, later
 from derivation.protocol import Error
 
@@ -233,6 +233,13 @@ class Outlet:
             acknowledging.acknowledge(upto)
             acknowledging.left = acknowledging.closed and (acknowledging.left or ended)
             self._leave(acknowledging)
+
+    def hurry(self) -> None:
+        """Ask the subscribers that owe an acknowledgement to send it soon. A log always does."""
+        for each in self.subscribers.values():
+            if (flow := each.flow) and flow.unasked and not each.stores and each.unacknowledged:
+                flow.unasked = False
+                self._queue(flow, AcknowledgementWanted(flow.spec.id, flow.spec.inlet))
 
     def let_go(self) -> None:
         """The channel is being closed: no subscriber will resume any more, so retain nothing."""
@@ -459,6 +466,7 @@ class Outlet:
         if subscriber.retains:
             self._retain(subscriber, supplier, item)
         if (flow := subscriber.flow) is not None:
+            flow.unasked = True
             if isinstance(item, Chunk):
                 flow.sent_events += item.batch.num_rows
                 flow.sent_bytes += item.nbytes

@@ -8,6 +8,9 @@ supplier and a consumer is retained at one place at least, until it cannot be lo
 A filter has one checkpoint under way at a time. A relay's are only offsets, and it takes them
 while earlier ones wait. Otherwise each level of a tree would double the time until the supplier has
 its acknowledgements, and the supplier would pause with its links idle.
+
+Checkpoints are due by bytes and by time, or at once if a user waits: the stage is then *hurried*,
+and hurries its subscribers. A log acknowledges without a checkpoint: it resumes from its disk.
 """
 
 from __future__ import annotations
@@ -73,6 +76,10 @@ class Saving:
         self._rarity = 1.0
         self._took = 0.0  # seconds, of the last snapshot
         self._urged = self._outdated = False
+        self._awaited: Offsets = {}  # inputs for which a user waits, and that are not done yet
+        self._hurried = False  # a user waits for the next checkpoint
+        self._haste = False  # the subscribers have yet to hear that a user waits
+        self._is_log = spec.log is not None
         # Output that is saved leaves after its checkpoint, and a log may not have it yet: how far
         # the one under way has made some, and the stored ones that wait, as (made, inputs).
         self._made: Offsets = {}
@@ -115,6 +122,37 @@ class Saving:
             # Until the directory knows, it blames these inputs for the next death, too.
             self._recovered = False
             self.urge()
+        if self._awaited:
+            self._review(inputs)
+
+    def logged(self, inputs: Offsets, nbytes: int) -> None:
+        """A log has these inputs on disk."""
+        self.covered(inputs, nbytes)
+        self._unlogged.append(({}, inputs))
+
+    def hurry(self, after: Offsets) -> None:
+        """A user waits for the acknowledgement of all inputs so far, and of these."""
+        self._awaited.update(after)
+        if after:
+            self._review(after)
+        else:
+            self._hasten()
+
+    def take_haste(self) -> bool:
+        """Whether the subscribers have to be hurried now, once."""
+        haste, self._haste = self._haste, False
+        return haste
+
+    def _review(self, suppliers: Iterable[str]) -> None:
+        for name in suppliers:
+            if (upto := self._awaited.get(name)) and self.inputs.get(name, NOWHERE) >= upto:
+                del self._awaited[name]
+                self._hasten()
+
+    def _hasten(self) -> None:
+        self._haste = True  # a checkpoint under way may wait for them, too
+        if self._uncovered:
+            self._hurried = self._urged = True
 
     def repeat(self, supplier: str | None = None) -> None:
         """Let the next checkpoint, and so the next acknowledgement, have the offsets of a supplier,
@@ -222,7 +260,8 @@ class Saving:
             self._line.append(checkpoint)
         self.blocks = blocks_of(state)
         self._uncovered = self._ticks = 0
-        self._urged = False
+        self._haste |= self._hurried  # the filter may have made more since
+        self._urged = self._hurried = False
 
     def pace(self, seconds: float, divisible: bool) -> None:
         """Set the time to the next checkpoint by what snapshots take. One that is `divisible` is
@@ -251,7 +290,9 @@ class Saving:
         self._checkpoint = self._line.popleft() if self._line else None
         self.state = SavingState.IDLE if self._checkpoint is None else SavingState.ACKNOWLEDGING
         self.wanted, self.change, self._owed = False, 0, max(0, self._owed - 1)
-        self._unlogged.append((self._made, checkpoint.inputs))
+        # A log has acknowledged more by now.
+        inputs = of_suppliers(self.inputs, checkpoint.inputs) if self._is_log else checkpoint.inputs
+        self._unlogged.append((self._made, inputs))
         return self.acknowledgements()
 
     def acknowledgements(self) -> list[Acknowledgement]:

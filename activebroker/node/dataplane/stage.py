@@ -186,6 +186,11 @@ class Stage:
         waiting = offsets_after(item for _, item in self.inbox.items)
         self.saving.begin_to_recover(later(sent, waiting))
 
+    def hurry(self, held: Offsets) -> None:
+        """Take a checkpoint as soon as the filter has had what is here, and what is `held`."""
+        waiting = offsets_after(item for _, item in self.inbox.items)
+        self.saving.hurry(self._in_hand | waiting | held)
+
     def start(self) -> None:
         """The filter is loaded, and may begin."""
         if self.state is StageState.LOADING:

@@ -219,6 +219,8 @@ class Stages:
             self._ask_driver(work)
         for flow in stage.inbox.take_consumed():
             self._inlets.give_back(flow)
+        if stage.saving.take_haste():
+            stage.outlet.hurry()
         if (checkpoint := stage.saving.to_send()) is not None:
             change = stage.saving.change
             taken = CheckpointTaken(

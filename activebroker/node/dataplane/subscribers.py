@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from activebroker.core.indexed import Indexed
 from activebroker.events import ANY
 from activebroker.matching import EVERYTHING, Audience, Chunk, Interest, Selection, doubted
-from activebroker.protocol.flows import FlowEnded, Mark, Skipped, StreamEnded
+from activebroker.protocol.flows import AcknowledgementWanted, FlowEnded, Mark, Skipped, StreamEnded
 from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets
 
 WINDOW = 4 << 20  # bytes of a flow that may be under way
@@ -19,7 +19,7 @@ ENDED = 1 << 10  # bytes that a retained end of a stream counts for
 FEW = 2  # subscribers whose predicates are evaluated one by one, without the index
 
 
-Item = Chunk | StreamEnded | Mark | Skipped | FlowEnded
+Item = Chunk | StreamEnded | Mark | Skipped | AcknowledgementWanted | FlowEnded
 
 
 @dataclass(slots=True)
@@ -101,6 +101,7 @@ class OutFlow:
     credit: int = WINDOW
     overdrawn: bool = False  # a batch went along with other flows, and is still to be paid for
     ending: bool = False  # its end waits, or was sent: nothing more is for it
+    unasked: bool = False  # it was given something since its last `AcknowledgementWanted`
     waiting: deque[Item] = field(default_factory=deque)
     sent_events: int = 0
     sent_bytes: int = 0

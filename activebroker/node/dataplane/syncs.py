@@ -51,6 +51,8 @@ class Syncs:
                     self._context.effects.append(Reply(id, error=error))
                 else:
                     self._waits.setdefault(outlet.id, []).append((id, upto))
+            if outlet.id in self._waits:
+                outlet.hurry()
 
     def fail(self, outlet: Outlet, error: ActiveBrokerError) -> None:
         """An outlet ends at once: what is not acknowledged by now never will be."""
