@@ -28,7 +28,8 @@ class RayFabric(Fabric):
     `key` is the fabric's key; a new one by default. `reconnect`: as of `connect`. Three brokers
     have a copy of the directory, once there are three, and the fabric outlives any one of them. If
     it is not `replicated`, the first has the only copy, and the fabric ends with that. `routing`:
-    as of `Fabric`.
+    as of `Fabric`. With `data`, each broker has a data directory of its name in that one, on its
+    machine: the fabric outlives all its brokers, and a new one with the same names resumes it.
 
     Raises Unreachable, AccessDenied, UnknownPlace, MissingExtra.
     """
@@ -42,6 +43,7 @@ class RayFabric(Fabric):
         reconnect: bool = True,
         routing: str = DIRECT,
         replicated: bool = True,
+        data: str | os.PathLike[str] | None = None,
     ) -> None:
         try:
             from ray_deploy.host import RayHost
@@ -59,7 +61,7 @@ class RayFabric(Fabric):
         )
         if not places:
             raise InvalidFilter("A RayFabric needs the name of at least one broker.")
-        self._ray = RayHost(places, address, key, routing, replicated)
+        self._ray = RayHost(places, address, key, routing, replicated, data)
         super().__init__(host=self._ray, reconnect=reconnect)
 
     def start_broker(self, name: str, placement: Placement | None = None) -> None:
@@ -95,7 +97,7 @@ class RayFabric(Fabric):
 
     def stop_broker(self, name: str) -> None:
         """End a broker; its filters go on at others. Raises UnknownPlace."""
-        self._ray.stop(name)
+        self._ray.stop(name, super().stop_broker)
 
     @property
     def address(self) -> str:

@@ -12,9 +12,12 @@ import os
 import secrets
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
+from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import ray
 from ray.exceptions import ActorDiedError, GetTimeoutError, RayError
@@ -32,6 +35,7 @@ from activebroker.fabric import JoinedHost
 from activebroker.fabric.hosting import OnFailures, step_down
 from activebroker.fabric.keeping import LOOK_UP, Keeper, patiently
 from activebroker.fabric.keys import signing_key
+from activebroker.protocol.requests import ReportStatus
 from activebroker.protocol.specs import DIRECT
 from activebroker.routing.policies import check_policy
 from activebroker.runtime import Runtime, Succession
@@ -44,6 +48,7 @@ from ray_deploy.placement import Node, Placement
 log = logging.getLogger(__name__)
 START = 120.0  # seconds for Ray to start actors; a busy machine takes one
 SCALING = 600.0  # seconds instead, if the autoscaler has to start a machine first
+RESUMING = 60.0  # seconds for brokers with data directories to find each other
 ASK = 1.0  # seconds for brokers to show that they live
 FAILED = 70  # exit code of a broker whose node has failed, as of `activebroker broker`
 STOP = 10.0  # seconds for a broker to stop by itself before its process is killed
@@ -63,6 +68,8 @@ class BrokerActor:
         self._fabric = fabric
         self._options = options
         self._keeper: Keeper | None = None
+        self._waits_at = ""  # its address, from before it is in the fabric
+        self._error: ActiveBrokerError | None = None  # why it is in none
         self._stopped = threading.Event()
         if ray.get_runtime_context().was_current_actor_reconstructed:
             threading.Thread(target=self._keep, daemon=True).start()
@@ -73,8 +80,19 @@ class BrokerActor:
         threading.Thread(target=self._keep, daemon=True).start()
         return self.address()
 
+    def resume(self, first: bool) -> None:
+        """With a data directory: begin to wait for the other brokers. Only the `first` may found a
+        new fabric."""
+        threading.Thread(target=self._keep, args=(first,), daemon=True).start()
+
+    def entrance(self) -> str:
+        """Where other brokers find this one. With a data directory it need not be in a fabric."""
+        return self._waits_at or self.address()
+
     def address(self) -> str:
         """Empty while the broker is in no fabric."""
+        if self._keeper is None and self._error is not None:
+            raise self._error
         keeper = self._keeper
         return (keeper and keeper.has_fabric and keeper.node.transport.address) or ""
 
@@ -84,7 +102,7 @@ class BrokerActor:
         if self._keeper is not None:
             if leave:
                 step_down(self._keeper.node, STOP)
-            self._keeper.node.stop()
+            self._keeper.close()
 
     def __repr__(self) -> str:
         """What Ray shows of the process in its logs and lists."""
@@ -92,14 +110,15 @@ class BrokerActor:
 
     def _start(self, join: str | None, replace: bool = False) -> Keeper:
         listen = address_of(ray.util.get_node_ip_address())
-        self._keeper = Keeper(
-            self._name, listen, self._key, join, replace, self._others, **self._options
-        )
+        options = {**self._options, "listening": partial(setattr, self, "_waits_at")}
+        self._keeper = Keeper(self._name, listen, self._key, join, replace, self._others, **options)
         return self._keeper
 
-    def _keep(self) -> None:
+    def _keep(self, first: bool = False) -> None:
         try:
-            keeper = self._keeper or patiently(lambda: self._start(self._others()))
+            keeper = self._keeper or patiently(
+                lambda: self._start(None if first else self._others())
+            )
             while not self._stopped.wait(LOOK_UP):
                 if keeper.node.failure is not None:
                     os._exit(FAILED)  # Ray starts the actor again, as far as it may
@@ -108,6 +127,8 @@ class BrokerActor:
                     ray.kill(ray.get_runtime_context().current_actor)
                 keeper.look()
         except (ActiveBrokerError, RayError) as error:
+            if isinstance(error, ActiveBrokerError) and self._options.get("data"):
+                self._error = error
             log.warning("broker %r is in no fabric any more: %s", self._name, error)
 
     def _others(self) -> str:
@@ -116,7 +137,7 @@ class BrokerActor:
         for name in map(str, ray.util.list_named_actors()):
             if name.endswith(self._fabric) and not name.startswith(f"{self._name} (broker "):
                 with suppress(ValueError):  # it has ended since
-                    calls.append(ray.get_actor(name).address.remote())
+                    calls.append(ray.get_actor(name).entrance.remote())
         return ",".join(filter(None, _addresses(calls)))
 
 
@@ -136,6 +157,12 @@ def _addresses(calls: list[Any]) -> list[str | None]:
     return [answer(each) for each in calls]
 
 
+def _is_spread(runtime: Runtime) -> bool:
+    """Whether three data directories have all that is stored."""
+    copies = runtime.request(ReportStatus(), STOP).data.copies
+    return [each.state for each in copies] == ["current"] * REPLICAS
+
+
 class RayHost:
     """`address`: an existing cluster's; None: the one this process is connected to already, or a
     local one that is started now and ends with the fabric."""
@@ -147,10 +174,12 @@ class RayHost:
         key: str | None,
         routing: str = DIRECT,
         replicated: bool = True,
+        data: str | os.PathLike[str] | None = None,
     ) -> None:
         check_policy(routing)
         self._options = {"routing": routing, "replicated": replicated}
         self._replicated = replicated
+        self.data = None if data is None else Path(data).absolute()
         self.key = key or generate_key()
         self.signing_key = signing_key(self.key)
         self._address = ""  # of the first broker
@@ -187,6 +216,13 @@ class RayHost:
             end = time.monotonic() + STOP
             while len(node.known.voters) < REPLICAS and time.monotonic() < end:
                 time.sleep(0.01)
+            while (
+                self.data
+                and self._replicated
+                and not _is_spread(runtime)
+                and time.monotonic() < end
+            ):
+                time.sleep(0.01)
         return runtime
 
     def _open(self) -> None:
@@ -196,8 +232,37 @@ class RayHost:
         first, *others = options
         for name, each in options.items():
             self._create(name, each, self._brokers[name].zone)
+        if self.data is not None:
+            self._address = self._resume(list(options))
+            return
         (self._address,) = self._serve([first], None)
         self._serve(others, self.address)
+
+    def _resume(self, names: list[str]) -> str:
+        """Start brokers with data directories together, since each may have to wait for the others.
+        Returns their addresses."""
+        actors = [self._actors[name] for name in names]
+        patience = START if all(map(self._nodes.get, names)) else SCALING
+        # The first may found a new fabric: only after the others can say what they have.
+        self._answers([each.resume.remote(False) for each in actors[1:]], patience)
+        self._await(lambda: all(self._answers([e.entrance.remote() for e in actors[1:]], patience)))
+        self._answers([actors[0].resume.remote(True)], patience)
+
+        def addresses() -> list[str]:
+            return self._answers([each.address.remote() for each in actors], patience)
+
+        self._await(lambda: all(addresses()))
+        return ",".join(addresses())
+
+    def _await(self, is_done: Callable[[], bool]) -> None:
+        end = time.monotonic() + RESUMING
+        while not is_done():
+            if time.monotonic() > end:
+                raise Unreachable(
+                    f"The fabric in {self.data} did not resume within {RESUMING:g} s. Give it the "
+                    "brokers that it had, each on the machine with its directory."
+                )
+            time.sleep(0.05)
 
     def start(self, name: str, placement: Placement) -> None:
         """Start one more broker. Raises NameTaken, UnknownPlace, Unreachable."""
@@ -211,7 +276,7 @@ class RayHost:
             ray.kill(self._actors.pop(name))
             raise
 
-    def stop(self, name: str) -> None:
+    def stop(self, name: str, dismiss: Callable[[str], None]) -> None:
         """Let a broker leave the fabric, and end it. Raises UnknownPlace."""
         first, *others = self._actors
         others = [first, *others] if others and self._replicated else others
@@ -221,7 +286,11 @@ class RayHost:
                 f"There is no broker {name!r} to stop.{why}" + suggestion(name, others)
             )
         self._check_connected()
-        self._end({name: self._actors.pop(name)}, leave=True)
+        if self.data is None:
+            self._end({name: self._actors.pop(name)}, leave=True)
+        else:
+            dismiss(name)  # so that its data directory does not count any more
+            ray.kill(self._actors.pop(name))
 
     def close(self) -> None:
         """Stop the actors, and Ray if this was the last to use what a fabric started."""
@@ -242,6 +311,11 @@ class RayHost:
                     "This process's connection to the Ray cluster has ended, and the fabric with "
                     "it: make a new RayFabric."
                 )
+            if self.data is not None:  # its brokers come back, perhaps at other addresses
+                found = _addresses([each.address.remote() for each in self._actors.values()])
+                if self._joined is not None and any(found):
+                    self._joined.seeds = ",".join(filter(None, found))
+                return
             holders = list(self._actors)[: None if self._replicated else 1]
             if set(_addresses([self._actors[each].address.remote() for each in holders])) == {""}:
                 raise Closed(
@@ -272,14 +346,15 @@ class RayHost:
 
     def _create(self, name: str, options: dict[str, Any], zone: str) -> None:
         shown = f"{name} (broker {next(self._numbers)} {self._fabric}"
-        if not self._actors and not self._replicated:
+        if not self._actors and not self._replicated and self.data is None:
             options = {**options, "max_restarts": 0}
         try:
             kind = ray.remote(BrokerActor).options(**options, name=shown)
         except ValueError as error:
             raise UnknownPlace(f"Ray takes no such Placement for {name!r}: {error}") from error
+        data = None if self.data is None else self.data / quote(name, safe="").replace(".", "%2E")
         self._actors[name] = kind.remote(
-            name, self.key, self._fabric, {**self._options, "zone": zone}
+            name, self.key, self._fabric, {**self._options, "zone": zone, "data": data}
         )
 
     def _serve(self, names: list[str], join_address: str | None) -> list[str]:
@@ -303,7 +378,7 @@ class RayHost:
                 "it, or its nodes cannot import activebroker. See `ray status`."
             ) from error
         except RayError as error:
-            cause = error.__cause__
+            cause = error.__cause__ or getattr(error, "cause", None)
             if isinstance(cause, ActiveBrokerError):
                 raise cause from error
             raise Unreachable(f"A broker actor failed to start: {error}") from error

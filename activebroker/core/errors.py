@@ -36,6 +36,11 @@ class Cause(StrEnum):
     UNKNOWN_HOST = "unknown_host"  # in `address`
     ADVERTISED = "advertised"  # a broker advertises `address`, which does not lead to it
     OTHER_PROTOCOL = "other_protocol"  # the fabric speaks `protocol`
+    CANNOT_LISTEN = "cannot_listen"  # at `address`
+    # Data directories
+    OTHER_FABRIC = "other_fabric"  # a directory, or a program, is of another fabric
+    NEWER_FORMAT = "newer_format"  # a later release has written `path`
+    NO_MAJORITY = "no_majority"  # too few directories are there, or can be written
     # Time
     NO_ANSWER = "no_answer"  # `node` did not answer
     TIMEOUT = "timeout"  # a move, a switch or a reconfiguration took too long, and was called off
@@ -218,6 +223,18 @@ class NotInLog(ActiveBrokerError, LookupError):
     def __init__(self, message: str, first: int = 0, *, cause: str = "", **details: Detail) -> None:
         super().__init__(message, cause=cause, first=first, **details)
         self.first = first
+
+
+class DataInUse(ActiveBrokerError):
+    """Another process has this data directory open."""
+
+
+class DataUnavailable(ActiveBrokerError, OSError):
+    """A data directory cannot be read or written, or too few of a fabric's can."""
+
+
+class DataDamaged(ActiveBrokerError):
+    """The file `path` of a data directory does not hold what was written to it."""
 
 
 class MissingExtra(ActiveBrokerError, ImportError):

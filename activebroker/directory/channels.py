@@ -7,6 +7,7 @@ import logging
 from activebroker.core.errors import (
     ActiveBrokerError,
     Cause,
+    FilterStopped,
     InvalidFilter,
     InvalidOption,
     InvalidSubscription,
@@ -192,6 +193,7 @@ class Channels:
             raise
         if body.node in self._members:
             channel.absent.pop(body.supplier, None)
+            self._context.recorder.absent(channel, body.supplier)
             for node, notice in log_notices(logs_of(self._graph, channel), [outlet]):
                 self._context.ask(node, notice)  # it arrives before the answer
         return outlet.id
@@ -211,6 +213,11 @@ class Channels:
             )
         if body.since is not None:
             channel = self._log_of(channel, body.since)
+        if isinstance(channel, Derived) and channel.stopped and not channel.stages:
+            raise FilterStopped(
+                f"The filter of channel {channel.name!r} was stopped: see its errors. Upgrade it, "
+                "or close the channel."
+            )
         inlet = Inlet(body.inlet, body.node, body.interest, log=body.since)
         if (member := self._members.get(body.node)) is not None:
             inlet.incarnation = member.incarnation

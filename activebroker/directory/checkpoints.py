@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 
 from activebroker.directory.context import Context
 from activebroker.directory.parts import SUPPLIER, Derived
@@ -11,7 +12,7 @@ from activebroker.directory.wiring import Wiring
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.messages import CheckpointStored, CheckpointTaken
 from activebroker.protocol.orders import ForgetSaved, ForgetSubscriber
-from activebroker.protocol.specs import merged
+from activebroker.protocol.specs import Member, merged
 
 
 class Checkpoints:
@@ -76,13 +77,21 @@ class Checkpoints:
             if (taken := waiting.pop(stage, None)) is not None:
                 # Each stage of a filter at its suppliers has a part of the checkpoint.
                 made.checkpoint = merged(made.checkpoint, taken.checkpoint, len(places) > 1)
+                stored = partial(self._tell, self._context.members[node], stage)
                 if isinstance(made, Derived):
                     self._goes_on(made, taken.change)
                     if made.shared is not None:
                         made.shared.commit(stage, taken.updates)
-                self._context.tell(node, CheckpointStored(stage))
+                    self._context.recorder.checkpoint(made, taken.checkpoint)
+                    self._context.records.after_storing(stored)
+                else:
+                    stored()
         if moving is None:
             self.forget(name)  # the rest is from earlier places
+
+    def _tell(self, member: Member, stage: int) -> None:
+        if self._context.members.get(member.name) == member:
+            self._context.tell(member.name, CheckpointStored(stage))
 
     def _goes_on(self, channel: Derived, change: int | None) -> None:
         """A filter has a new checkpoint, which was taken after a `change` of it."""
@@ -107,6 +116,7 @@ class Checkpoints:
         channel.stopped &= len(channel.stages) == 1  # else each stage is on its own from now on
         self.forget(channel.name)
         self._graph.relocate(channel, SUPPLIER)
+        self._context.recorder.checkpoint(channel)
         parent = channel.parent
         retained_at = [*parent.outlets.values(), *self._graph.retaining(parent, channel.name)]
         yield from self._wiring.tidy(

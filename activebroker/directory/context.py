@@ -8,7 +8,10 @@ from typing import Any
 
 from activebroker.core.errors import ActiveBrokerError, Cause, Unreachable
 from activebroker.directory.graph import Graph
+from activebroker.directory.parts import Derived, Made
+from activebroker.directory.recorder import Recorder, reserved_streams
 from activebroker.directory.records import Records
+from activebroker.protocol.copies import Stored
 from activebroker.protocol.messages import Body, CallBody
 from activebroker.protocol.specs import Member
 
@@ -34,11 +37,12 @@ class Outside:
 class Context:
     """The directory's own node, its picture of the fabric, and the ways to other nodes."""
 
-    def __init__(self, me: Member, outside: Outside) -> None:
+    def __init__(self, me: Member, outside: Outside, stored: Stored | None = None) -> None:
         self.me = me.name  # the node with the directory
         self.outside = outside
-        self.graph = Graph(outside.era)
-        self.records = Records()
+        self.records = Records(stored)
+        self.graph = Graph(max(outside.era, reserved_streams(self.records)))
+        self.recorder = Recorder(self.graph, self.records)
         self.members: dict[str, Member] = {me.name: me}
         self.registrars: tuple[Member, ...] = ()  # the brokers that replicate this node, if any do
         self.excused: dict[str, None] = {}  # from having a copy: they leave, or theirs has differed
@@ -57,6 +61,14 @@ class Context:
         """Whether the directory would end with the death of a node."""
         living = self.living_registrars
         return node == self.me or (node in living and len(living) < REPLICAS)
+
+    def keeps(self, made: Made) -> bool:
+        """Whether a filter is stored, and it or one below it lives until it is closed. Then only
+        closing may end it."""
+        if not self.records.durable or not isinstance(made, Derived) or made.closed:
+            return False
+        below = self.graph.below(made)
+        return made.lease is None or any(e.lease is None and not e.closed for e in below)
 
     @property
     def now(self) -> float:

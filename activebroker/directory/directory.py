@@ -10,19 +10,22 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 from functools import partial
+from itertools import chain
+from typing import Any
 
-from activebroker.core.errors import Cause, Unreachable
+from activebroker.core.errors import ActiveBrokerError, Cause, Unreachable
 from activebroker.directory.attaching import Attaching
 from activebroker.directory.channels import Channels
 from activebroker.directory.checkpoints import Checkpoints
 from activebroker.directory.context import PATIENCE, Context, Done, Outside
+from activebroker.directory.copies import Copies
 from activebroker.directory.deaths import Budget
 from activebroker.directory.endings import Endings
 from activebroker.directory.leases import Leases
 from activebroker.directory.membership import Membership
 from activebroker.directory.moves import Moves
 from activebroker.directory.names import serving
-from activebroker.directory.parts import SUPPLIER, Derived, Root
+from activebroker.directory.parts import SUPPLIER, Channel, Derived, Root
 from activebroker.directory.placing import Placing
 from activebroker.directory.reconfiguration import reconfigure
 from activebroker.directory.recoveries import Recoveries
@@ -34,12 +37,14 @@ from activebroker.directory.requests import (
     Obstacle,
     RequestQueue,
 )
+from activebroker.directory.resumption import Resumption
 from activebroker.directory.routing import Routing
 from activebroker.directory.sharing import Sharing
 from activebroker.directory.stories import Stories
 from activebroker.directory.switching import switch
 from activebroker.directory.trees import Trees
 from activebroker.directory.wiring import Wiring
+from activebroker.protocol.copies import CopyFailed, CopyOpened, CopyWritten, Stored
 from activebroker.protocol.flows import FlowDropped
 from activebroker.protocol.messages import (
     CheckpointTaken,
@@ -51,6 +56,7 @@ from activebroker.protocol.messages import (
 )
 from activebroker.protocol.requests import (
     Attach,
+    AwaitResumed,
     ChangeRequest,
     ClaimName,
     CloseChannel,
@@ -76,16 +82,31 @@ from activebroker.protocol.requests import (
 )
 from activebroker.protocol.routing import RoutesChanged
 from activebroker.protocol.sharing import JoinHome, ToHome
-from activebroker.protocol.specs import Member
+from activebroker.protocol.specs import ChannelInfo, Member
 from derivation.initiator import DeadlinePassed
 from derivation.protocol import Prepared, Refused, Started
 
+# Requests that users do not expect to outlast a restart.
+INCIDENTAL = (
+    OpenSupplier
+    | CloseSupplier
+    | Subscribe
+    | Unsubscribe
+    | SwitchChannel
+    | FindLog
+    | Offload
+    | Distribute
+)
+
 
 class Directory:
-    """The directory. `budget` is what recovery may cost. Call `settle` after each input."""
+    """The directory. `budget` is what recovery may cost. With `stored`, it has data directories,
+    and resumes from those records. Call `settle` after each input."""
 
-    def __init__(self, me: Member, outside: Outside, budget: Budget) -> None:
-        self.context = context = Context(me, outside)
+    def __init__(
+        self, me: Member, outside: Outside, budget: Budget, stored: Stored | None = None
+    ) -> None:
+        self.context = context = Context(me, outside, stored)
         self.graph = context.graph
         self.members = context.members
         self._queue = queue = RequestQueue(context)
@@ -105,7 +126,14 @@ class Directory:
         self._attaching = Attaching(context, queue, endings, routing, self._trees)
         placing = Placing(context, wiring, queue, self._moves, endings, self._recoveries)
         self._channels = Channels(context, wiring, endings, placing, self._leases, routing)
-        self._membership = Membership(context, queue, endings, self._leases, routing)
+        self.copies = None if stored is None else Copies(context, stored.head, self._tell_members)
+        self._membership = Membership(context, queue, endings, self._leases, routing, self.copies)
+        self._resumption = Resumption(
+            context, wiring, queue, endings, self._recoveries, self._leases, routing
+        )
+
+    def _tell_members(self) -> None:
+        self._membership.tell_members()
 
     def request(self, body: Question | ChangeRequest, done: Done) -> None:
         """Answer a question, or queue a change; `done` gets the result or the error.
@@ -115,7 +143,10 @@ class Directory:
         match body:
             case ReportStatus():
                 lacks, clients = self._trees.lack_broker(), self.routing.clients()
-                report(self.context, self._stories, done, lacks, clients)
+                data = None if self.copies is None else self.copies.status()
+                report(
+                    self.context, self._stories, done, lacks, clients, data, self._recoveries.parked
+                )
             case Attach():
                 self._attaching.attach(body, self._whole, done)
             case TellStory(channel):
@@ -136,6 +167,8 @@ class Directory:
 
     def _submit(self, body: ChangeRequest, done: Done) -> None:
         change = self._change(body)
+        if self.copies is not None:
+            change, done = self._recorded(body, change), partial(self._answer, body, done)
         node = getattr(body, "node", None)
         if node is not None:
             change = self._for(node, change)
@@ -152,6 +185,40 @@ class Directory:
         else:
             submit()
 
+    def _recorded(self, body: ChangeRequest, change: Change) -> Change:
+        """Carry out a change, and store what it has made of its channel. Returns its result, and
+        whether anything is to be stored."""
+        records, recorder = self.context.records, self.context.recorder
+        before = records.changes
+        try:
+            result = yield from change
+        finally:  # one that fails may have done a part
+            if (channel := self.graph.channels.get(_channel_of(body) or "")) is not None:
+                recorder.update(serving(channel))
+        if isinstance(result, ChannelInfo):
+            recorder.declare(result.name)
+        elif isinstance(body, Move) and channel is not None:
+            recorder.declare(channel.name)  # with its branches
+        if isinstance(body, Join | Subscribe):
+            self._resumption.review()
+        if isinstance(body, Join) and body.member.is_broker:
+            self._resumption.broker_joined()
+        return result, records.changes != before
+
+    def _answer(
+        self, body: ChangeRequest, done: Done, outcome: Any, error: ActiveBrokerError | None
+    ) -> None:
+        """Answer a request when its changes are stored. Programs can supply and subscribe while
+        that fails, and repeat what has changed nothing."""
+        result, changed = outcome or (None, False)
+        incidental = isinstance(body, INCIDENTAL)
+        if error is not None or isinstance(body, Join | Leave):
+            done(result, error)
+        elif changed or not (incidental or isinstance(body, OpenChannel)):
+            self.context.records.when_stored(done, result, insists=not incidental)
+        else:
+            done(result, None)
+
     def _change(self, body: ChangeRequest) -> Change:
         """The change that a request asks for."""
         match body:
@@ -159,6 +226,8 @@ class Directory:
                 return self._membership.join(body)
             case Leave():
                 return self._membership.leave(body)
+            case AwaitResumed():
+                return self._wiring.tidy(())
             case OpenChannel():
                 return self._channels.open(body)
             case CloseChannel():
@@ -205,6 +274,10 @@ class Directory:
                 self._queue.submit(end, lambda result, error: None, obstacle, math.inf)
             case "returned":
                 self._queue.submit(self._wiring.await_no_more(name), lambda result, error: None)
+            case "copies" if self.copies is not None:
+                self.copies.review()
+            case "resume":
+                self._resumption.review(name)
             case "paths":
                 self._attaching.wait_no_more(int(name))
             case "recover":
@@ -215,7 +288,7 @@ class Directory:
         """Handle the facts that an input has led to. Returns whether there were any."""
         facts = self._queue.facts
         if not facts:
-            return False
+            return self.copies is not None and self._store(self.copies)
         while facts:
             match facts.popleft():
                 case ChangeEnded(channel):
@@ -228,6 +301,16 @@ class Directory:
                         self._moves.ended_late(planned, finish)
         self._queue.go_on()
         return True
+
+    def _store(self, copies: Copies) -> bool:
+        """Resume, or send the copies what an input has changed. Returns whether that did
+        anything."""
+        if copies.resumed and self._resumption.began is None:
+            self._resumption.begin()
+            self._queue.go_on()
+            return True
+        self.context.recorder.reserve_streams()
+        return copies.go_on()
 
     def _grow_trees(self) -> None:
         for root, change in list(self._trees.review()):
@@ -245,6 +328,9 @@ class Directory:
         def obstacle() -> str | None:
             if isinstance(body, Leave) and self._membership.hands_over(body.name):
                 return f"No other broker has taken the directory over from {body.name!r}"
+            may_vote = isinstance(body, Leave) or (isinstance(body, Join) and body.member.is_broker)
+            if self.copies is not None and self._resumption.began is None and not may_vote:
+                return "The fabric waits for a majority of the brokers with its data"
             name = _channel_of(body)
             if name is None or (channel := self.graph.channels.get(name)) is None:
                 return None
@@ -273,10 +359,15 @@ class Directory:
                 joins = isinstance(body, OpenSupplier) and each.returning
                 if each.home and closes_log:
                     continue  # its broker may never come back
+                if self._is_aside(each, body, channel):
+                    continue
                 if (whole or joins) and self._recoveries.waits(each.name):
                     return f"The filter of channel {each.name!r} waits for a place to go on"
             if isinstance(source := serving(channel), Derived):
                 beside = isinstance(body, Derive) and body.at == SUPPLIER
+                if isinstance(body, Derive) and body.again and self._resumption.holds(source):
+                    # Its program asks for a stored filter, before it makes its subscriptions again.
+                    beside = beside and body.name not in self.graph.channels
                 if source.returning and (beside or isinstance(body, Reconfigure)):
                     return f"Channel {name!r} is still on its way to its suppliers"
                 if beside and self._recoveries.waits(source.name):
@@ -293,6 +384,16 @@ class Directory:
             return None
 
         return obstacle
+
+    def _is_aside(self, waiting: Derived, body: ChangeRequest, channel: Channel) -> bool:
+        """Whether a request need not wait for a stored filter that no place can take."""
+        if waiting.name not in self._recoveries.parked or self._resumption.holds(waiting):
+            return False
+        if isinstance(body, Offload | Distribute | OpenSupplier):
+            return False
+        subtree = self.graph.subtree
+        is_related = waiting in subtree(channel) or channel in subtree(waiting)
+        return isinstance(body, CloseChannel) or not is_related
 
     def _for(self, node: str, change: Change) -> Change:
         """A change that a node asked for; it fails if that process is no longer a member."""
@@ -328,6 +429,8 @@ class Directory:
                 self._sharing.told(source, body)
             case PeerSuspected():
                 self._membership.judge(source, body)
+            case CopyOpened() | CopyWritten() | CopyFailed() if self.copies is not None:
+                self.copies.told(source, body)
             case CopyDiffered():
                 self.context.excused[source] = None
             case RoutesChanged():
@@ -341,7 +444,7 @@ class Directory:
 
     def blocks(self) -> Iterator[str]:
         """The blocks of large states that its node has to keep."""
-        return self._checkpoints.blocks()
+        return chain(self._checkpoints.blocks(), self.copies.blocks() if self.copies else ())
 
     def lost(self, node: str) -> None:
         """A member fell silent: all that it had is gone."""

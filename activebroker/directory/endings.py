@@ -63,6 +63,12 @@ class Endings:
                 away = f"The log {top.name!r} was closed while its broker {top.home!r} was away."
                 yield from self.abandon(top, away, Cause.CLOSED)
                 return
+        for each in self._without_events(top):
+            if not each.closed:
+                reason = f"Channel {top.name!r} was closed while a filter had no place."
+                yield from self.abandon(each, reason, Cause.CLOSED)
+        if top.closed:
+            return
         tops = self._graph.ending_with(top)
         for first in tops:
             yield from self._flush(first)
@@ -82,7 +88,27 @@ class Endings:
             # Consumers of a channel that never had a supplier, and relays.
             calls += [self._complete(inlet) for inlet in channel.inlets.values()]
         yield from self._wiring.tidy([*dict.fromkeys(calls), *ends])
-        yield from self._forget(tops)
+        yield from self.discard(tops)
+
+    def _without_events(self, top: Channel) -> list[Derived]:
+        """The channels that end with one, and cannot deliver what is left: their filters, or one
+        above, run nowhere."""
+
+        def is_idle(each: Channel) -> bool:
+            if not isinstance(each, Derived):
+                return False
+            return each.name in self._recoveries.parked or (each.stopped and not each.stages)
+
+        def is_cut_off(each: Channel) -> bool:
+            return is_idle(each) or (
+                isinstance(each, Derived) and any(map(is_cut_off, each.sources))
+            )
+
+        if not self._context.records.durable:
+            return []
+        if isinstance(top, Derived) and is_cut_off(top):
+            return [top]
+        return [each for each in self._graph.below(top) if is_idle(each)]
 
     def _flush(self, top: Channel) -> Change:
         """Let what was published pass the filters above a channel."""
@@ -120,14 +146,14 @@ class Endings:
             return inlet.node, CloseInlet(inlet.id, flows, tuple(reached.items()))
         return inlet.node, CloseInlet(inlet.id, flows)
 
-    def _forget(self, tops: Sequence[Channel]) -> Change:
+    def discard(self, tops: Sequence[Channel]) -> Change:
         """Take closed channels and all below them out of the picture."""
         for top in tops:
             if isinstance(top, Derived):
                 bequeath(self._graph, top)
         for channel in self._graph.subtree(*tops):
             channel.closed = True
-            self._context.records.drop(channel.name)
+            self._context.recorder.forget(channel)
             for relay in self._graph.relays_of(channel):
                 self._remove_relay(relay)
             for outlet in list(channel.outlets.values()):
@@ -187,6 +213,7 @@ class Endings:
         alone = len(channel.stages) == 1  # else each stage has the streams of its own node
         # A filter is recovered as a whole, and from now on the events of this stage are missing.
         channel.stopped = alone or channel.recovers
+        self._context.recorder.update(channel)
         for node, notice in lost_logs(self._graph, channel, f"{channel.name!r} was stopped"):
             self._context.ask(node, notice)
         for outlet in (*serving, *(each for each in before if alone or each.node == stage.node)):
@@ -238,8 +265,8 @@ class Endings:
                         yield from self.remove_supplier(channel, outlet.supplier)
             for inlet in list(channel.inlets.values()):
                 if inlet.node == name and inlet.makes is None:
-                    if isinstance(channel, Derived):
-                        channel.remember(inlet)
+                    if isinstance(channel, Derived) and (oldest := channel.remember(inlet)):
+                        self._context.recorder.subscription(channel, oldest)
                     yield from self._wiring.remove_inlet(channel, inlet.id)
         # Of two lost filters, the one that takes the other's events goes on first.
         for channel in reversed(self._graph.derived_downwards()):
@@ -288,16 +315,40 @@ class Endings:
             channel, f"{node!r}, which ran the filter of channel {channel.name!r}, is gone"
         )
 
-    def recover(self, channel: Derived, lost: str, also: Stages = ()) -> Change:
+    def recover(self, channel: Derived, lost: str, also: Stages = (), prefers: str = "") -> Change:
         """Let a filter go on from its last checkpoint, or end the channel. `lost`: what has
-        happened, in words. `also`: see `Recovery`."""
+        happened, in words. `also`, `prefers`: see `Recoveries.recover`."""
         if channel.next is not None:
             channel.next = None  # the filter goes on with the checkpoint's parameters
             self._queue.submit(self._wiring.pushdown.narrow(channel), lambda result, error: None)
-        if why := (yield from self._recoveries.recover(channel, also)):
+        if why := (yield from self._recoveries.recover(channel, also, prefers)):
             yield from self._wiring.tidy((node, Undeploy(stage, True)) for node, stage in also)
+            if self._context.keeps(channel):
+                remedy = "Its state is kept: upgrade the filter, or close the channel."
+                yield from self._shelve(channel, f"{lost}, and {why}. {remedy}", why.cause)
+                return
             remedy = "Repair its filter, if it is the cause, and derive the channel again."
             yield from self.abandon(channel, f"{lost}, and {why}. {remedy}", why.cause)
+
+    def _shelve(self, channel: Derived, reason: str, cause: str) -> Change:
+        """A stored filter cannot go on: it gets no more events, and keeps its records."""
+        log.warning("the filter of channel %r is stopped: %s", channel.name, reason)
+        channel.stopped = True
+        self._context.recorder.update(channel)
+        yield from self._wiring.tidy(
+            lost_logs(self._graph, channel, f"{channel.name!r} was stopped")
+        )
+        inlets, stages = channel.wanting, tuple(stage for _, stage in channel.places)
+        outlets = channel.parent.outlets.values()
+        calls: Calls = [(each.node, ForgetSubscriber(each.id, channel.name)) for each in outlets]
+        calls += [(each.node, ReleaseInlet(each.id, stages)) for each in inlets if each.makes]
+        yield from self._wiring.remove_stages(channel)
+        yield from self._wiring.tidy(calls)
+        channel.left.clear()
+        for each in (each for each in inlets if each.makes is None):
+            ending = AbandonInlet(each.id, reason, cause, channel.name)
+            yield from self._wiring.tidy([(each.node, ending)])
+            yield from self._wiring.remove_inlet(channel, each.id)
 
     def go_on(self, name: str) -> Change:
         """Try again to recover a filter or relay that had to wait."""
@@ -395,4 +446,4 @@ class Endings:
         answers = yield from self._wiring.tidy(calls)
         for (channel, _), had in zip(reversed(consumers), reversed(answers), strict=False):
             channel.delivered = later(channel.delivered, had or {})
-        yield from self._forget(tops)
+        yield from self.discard(tops)

@@ -37,11 +37,11 @@ class Graph:
         self.flows: Indexed[int, Flow] = Indexed(_ends)
         self.changing: list[Derived] = []  # only these may have a `next` envelope
         self._era = era
-        self._last_id = 0
+        self.last_id = 0
 
     def new_id(self) -> int:
-        self._last_id += 1
-        return self._last_id
+        self.last_id += 1
+        return self.last_id
 
     def stream(self, id: int) -> int:
         """The number of the stream that begins with an outlet or a stage: higher than those of all

@@ -7,7 +7,7 @@ replica has one message of news on its way at most; one that is slow is sent a b
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from itertools import islice
 
@@ -37,11 +37,17 @@ class Home:
         self.replicas: dict[int, _Replica] = {}  # by stage
         self.base: bytes | None = None  # None: the initial values
         self.entries: deque[tuple[int, bytes]] = deque()  # after the base, each with its stage
-        self._version = 0  # after the last entry
+        self.version = 0  # after the last entry
         self._bytes = 0  # of the entries
         self._ask_at = kept
         self._queue: dict[int, None] = {}  # the stage that has the lease, then those that wait
         self._lease = 1  # its number
+
+    def restore(self, base: bytes | None, entries: Mapping[int, bytes]) -> None:
+        """Begin with a base, and the entries after it by their versions."""
+        self.base, self.version = base, max(entries, default=1 if base is not None else 0)
+        self.entries.extend((0, entries[each]) for each in sorted(entries))
+        self._bytes = sum(map(len, entries.values()))
 
     def join(self, stage: int, node: str) -> None:
         self.replicas[stage] = _Replica(node)
@@ -81,7 +87,7 @@ class Home:
             if number > replica.confirmed:
                 replica.confirmed = number
                 self.entries.append((stage, entry))
-                self._version += 1
+                self.version += 1
                 self._bytes += len(entry)
 
     def _release(self, stage: int) -> None:
@@ -90,14 +96,14 @@ class Home:
         self._queue.pop(stage, None)
 
     def _compact(self, base: bytes, version: int) -> None:
-        if (covered := len(self.entries) - (self._version - version)) > 0:
+        if (covered := len(self.entries) - (self.version - version)) > 0:
             for _ in range(covered):
                 self._bytes -= len(self.entries.popleft()[1])
             self.base, self._ask_at = base, max(self._kept, len(base))
 
     def _state(self) -> tuple[int, int | None, int, bool]:
         """What news depend on: the version; who has the lease, its number, and if it is wanted."""
-        return self._version, next(iter(self._queue), None), self._lease, len(self._queue) > 1
+        return self.version, next(iter(self._queue), None), self._lease, len(self._queue) > 1
 
     def _spread(self, stages: Iterable[int]) -> None:
         version, holder, lease, contested = self._state()
@@ -106,10 +112,10 @@ class Home:
             now = (version, lease, contested) if stage == holder else (version, 0, False)
             if replica.ready and replica.told != now:
                 self._tell(replica.node, FromHome(stage, self._news(stage, replica), *now[1:]))
-                replica.ready, replica.version, replica.told = False, self._version, now
+                replica.ready, replica.version, replica.told = False, self.version, now
 
     def _news(self, stage: int, replica: _Replica) -> News:
-        lacking = self._version - replica.version
+        lacking = self.version - replica.version
         latest = list(islice(reversed(self.entries), lacking))[::-1]
         if asks := self._bytes > self._ask_at:
             self._ask_at = 2 * self._bytes  # then another is asked: this one may never answer

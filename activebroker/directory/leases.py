@@ -26,7 +26,12 @@ class Leases:
         """A process is gone; another one of its name does not own what it derived."""
         for channel in self._graph.derived:
             if channel.owner == node:
-                channel.owned, self._orphans[channel] = False, None
+                self.orphan(channel)
+
+    def orphan(self, channel: Derived) -> None:
+        channel.owned = False
+        if channel.lease is not None:
+            self._orphans[channel] = None
 
     def review(self) -> None:
         """After a change: begin the leases of channels that nobody holds now, and stop the

@@ -11,12 +11,14 @@ from typing import Any
 from activebroker.core.errors import (
     ActiveBrokerError,
     Cause,
+    InvalidOption,
     NameTaken,
     UnknownPlace,
     Unreachable,
     suggestion,
 )
 from activebroker.directory.context import PATIENCE, Context, Done
+from activebroker.directory.copies import Copies
 from activebroker.directory.endings import Endings
 from activebroker.directory.leases import Leases
 from activebroker.directory.names import brokers
@@ -51,6 +53,7 @@ class Membership:
         endings: Endings,
         leases: Leases,
         routing: Routing,
+        copies: Copies | None,
     ) -> None:
         self._context = context
         self._outside = context.outside
@@ -61,6 +64,7 @@ class Membership:
         self._endings = endings
         self._leases = leases
         self._routing = routing
+        self._copies = copies
         self._joining: dict[str, Member] = {}  # processes whose request to join waits
         self._answered: dict[tuple[str, str], float] = {}  # when, by accuser and accused
         self._cut_off: Member | None = None  # the last one that was expelled though it answers
@@ -147,20 +151,31 @@ class Membership:
                 cause=Cause.PROCESS_LOST,
                 node=member.name,
             )
+        if self._copies is not None:
+            self._copies.check(member)
+        elif member.data is not None:
+            raise InvalidOption(
+                f"Broker {member.name!r} has a data directory, and its fabric was founded without "
+                "one. Start all brokers with --data, the first one too.",
+                cause=Cause.OTHER_FABRIC,
+            )
         self._members[member.name] = member
         if member.is_broker and member.name not in self._ranks:
             free = (*self._ranks, "").index("")
             self._ranks[free : free + 1] = [member.name]
         what, where = "broker" if member.is_broker else "process", member.address
         log.info("%s %r joined, at %s", what, member.name, where or "no address")
-        self._tell_members()
+        self.tell_members()
+        if self._copies is not None:
+            self._copies.joined(member)
         return tuple(self._members.values())
         yield []  # a change is a generator, this one without a call
 
     def leave(self, body: Leave) -> Change:
         log.info("process %r leaves; %s", body.name, self._graph.at(body.name))
         self._see_off(body.name)
-        yield from self._endings.lose(body.name, died=False)
+        if self._copies is None or not self._has_ended():  # else all resumes as it is now
+            yield from self._endings.lose(body.name, died=False)
         return None
 
     def dismiss(self, name: str, done: Done) -> None:
@@ -168,7 +183,17 @@ class Membership:
         members = self._members.values()
         may_go = [each.name for each in members if each.is_broker and not self._is_last(each)]
         if name in may_go:
-            self._context.call(name, StepDown(), PATIENCE, done)
+
+            def retired(result: Any, error: ActiveBrokerError | None) -> None:
+                if error is None:
+                    self._context.call(name, StepDown(), PATIENCE, done)
+                else:
+                    done(None, error)
+
+            if self._copies is None:
+                retired(None, None)
+            else:
+                self._copies.retire(name, retired)
             return
         why = " It has the directory, and ends with the fabric." * self._context.is_vital(name)
         done(
@@ -221,10 +246,12 @@ class Membership:
         if self._members.pop(name, None) is not None:
             self._ranks = ["" if each == name else each for each in self._ranks]
             self._leases.disown(name)
-            self._tell_members()
+            self.tell_members()
             self._routing.lost(name)
+            if self._copies is not None:
+                self._copies.lost(name)
 
-    def _tell_members(self) -> None:
+    def tell_members(self) -> None:
         changed = MembersChanged(tuple(self._members.values()), tuple(self._ranks))
         for name in self._members:
             self._context.tell(name, changed)

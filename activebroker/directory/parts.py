@@ -195,6 +195,8 @@ class Root(_Channel):
     # By supplier whose process was lost: the subscribers, here and below, for which it had selected
     # events. Each comes with the offset after which the selection was for it.
     absent: dict[str, dict[str, Offset]] = field(default_factory=dict)
+    # The subscribers, here and below, of the suppliers that were there when the fabric restarted.
+    before_restart: dict[str, Offsets] = field(default_factory=dict)
     # Of those that have come back: up to here they may publish such events again.
     repeated: Offsets = field(default_factory=dict)
     # By supplier that has ended, its node: filters there may still have its last events.
@@ -216,6 +218,7 @@ class Root(_Channel):
 
     def forget_filter(self, name: str) -> None:
         self.subscribers.pop(name, None)
+        self.before_restart.pop(name, None)
         for served in self.absent.values():
             served.pop(name, None)
 
@@ -296,13 +299,16 @@ class Derived(_Channel):
     # By inlet, the subscriptions that were lost with their processes: where each had begun.
     away: dict[int, Had] = field(default_factory=dict)
 
-    def remember(self, inlet: Inlet) -> None:
-        """A subscription is lost with its process, which may make it again."""
+    def remember(self, inlet: Inlet) -> int | None:
+        """A subscription is lost with its process, which may make it again. Returns the inlet of
+        one that is forgotten instead."""
         if self.recovers:  # else the filter may begin anew, and count from the start
             self.away.pop(inlet.id, None)
             self.away[inlet.id] = Had(inlet.incarnation, self.subscribers.get(inlet.subscriber, {}))
             if len(self.away) > MOST_FORMER:
-                del self.away[next(iter(self.away))]
+                del self.away[oldest := next(iter(self.away))]
+                return oldest
+        return None
 
     def had(self, inlet: int, told: Had | None) -> Offsets:
         """What a subscription that is made again has of the events that the filter makes once more

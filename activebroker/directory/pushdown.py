@@ -64,13 +64,18 @@ class Pushdown:
             for own in root.outlets.values():
                 if own.node == node and own.supplier and own.supplier not in root.absent:
                     root.absent[own.supplier] = self._served(root, own.supplier, coming)
+                    self._context.recorder.absent(root, own.supplier)
             while len(root.absent) > MOST_ABSENT:
-                del root.absent[next(iter(root.absent))]
+                del root.absent[oldest := next(iter(root.absent))]
+                self._context.recorder.absent(root, oldest)
 
     def returned(self, root: Root, own: Outlet, supplier: str) -> Change:
         """A supplier goes on with its stream, and will publish again what it had retained. Those
         who have subscribed meanwhile begin after that; those who have subscribed again, where they
         began before. Raises as `widen` does."""
+        if root.before_restart and supplier not in root.absent:
+            before = root.before_restart.items()
+            root.absent[supplier] = {name: at.get(supplier, NOWHERE) for name, at in before}
         if (served := root.absent.get(supplier)) is None:
             return
         for upto in (yield from self.insist(root, _reports([own]))):
@@ -81,6 +86,7 @@ class Pushdown:
                     after = served.get(name, upto.get(supplier, NOWHERE))
                     if channel.sequenced and after > began.get(supplier, NOWHERE):
                         channel.subscribers[name] = began | {supplier: after}
+                        self._context.recorder.filter(channel, name)
                         calls += [
                             (each.node, SkipEvents(each.id, name, {supplier: after}))
                             for each in channel.outlets.values()

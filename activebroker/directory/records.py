@@ -7,35 +7,138 @@ classes; docs/data-directory.md lists the kinds. Without a data directory record
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
 from typing import Any
 
 from activebroker.core.errors import ActiveBrokerError
+from activebroker.protocol.copies import Key, Record, Stamp, Stored
 
 Done = Callable[[Any, ActiveBrokerError | None], None]
+
+
+@dataclass(slots=True, eq=False)
+class _Wait:
+    write: int
+    done: Done
+    result: Any
+    insists: bool
+    since: float | None = None
 
 
 class Records:
     """Values by kind, channel and name. Changes that one input leads to are stored together."""
 
-    def __init__(self) -> None:
+    def __init__(self, stored: Stored | None = None) -> None:
+        self.durable = stored is not None
+        self.stamps: dict[Key, Stamp] = {}
+        self.changes = 0  # so far
+        self.written = self.stored = 0 if stored is None else stored.head.stamp[1]  # write numbers
+        self.failing = False  # nothing can be stored now
         self._values: dict[str, dict[str, dict[str, bytes]]] = {}  # by channel, kind and name
+        self._changed: dict[Key, None] = {}  # since the last write
+        self._waits: deque[_Wait] = deque()
+        self._actions: deque[tuple[int, Callable[[], None]]] = deque()
+        for record in () if stored is None else stored.records:
+            channel, kind, name = record.key
+            self._values.setdefault(channel, {}).setdefault(kind, {})[name] = record.value or b""
+            self.stamps[record.key] = record.stamp
+
+    @property
+    def channels(self) -> list[str]:
+        return [each for each in self._values if each]
 
     def of(self, kind: str, channel: str) -> Mapping[str, bytes]:
         """A channel's records of one kind, by name, in no particular order."""
         return self._values.get(channel, {}).get(kind, {})
 
+    def names(self, kind: str) -> Iterator[str]:
+        """The names of all records of a kind."""
+        return (name for kinds in self._values.values() for name in kinds.get(kind, ()))
+
     def put(self, kind: str, channel: str, name: str, value: bytes) -> None:
-        self._values.setdefault(channel, {}).setdefault(kind, {})[name] = value
+        values = self._values.setdefault(channel, {}).setdefault(kind, {})
+        if values.get(name) != value:
+            self._change((channel, kind, name))
+        values[name] = value
 
     def delete(self, kind: str, channel: str, name: str) -> None:
-        self._values.get(channel, {}).get(kind, {}).pop(name, None)
+        if self._values.get(channel, {}).get(kind, {}).pop(name, None) is not None:
+            self._change((channel, kind, name))
+
+    def replace(self, kind: str, channel: str, values: Mapping[str, bytes]) -> None:
+        """Let these be all of a channel's records of a kind."""
+        for name in [each for each in self.of(kind, channel) if each not in values]:
+            self.delete(kind, channel, name)
+        for name, value in values.items():
+            self.put(kind, channel, name, value)
 
     def drop(self, channel: str) -> None:
         """Delete all records of a channel."""
-        self._values.pop(channel, None)
+        for kind, values in self._values.pop(channel, {}).items():
+            for name in values:
+                self._change((channel, kind, name))
 
-    def when_stored(self, done: Done, result: Any = None) -> None:
+    def when_stored(self, done: Done, result: Any = None, insists: bool = True) -> None:
         """Call `done` with the result when no restart can undo the changes so far; or with an
-        error, if they cannot be stored now."""
-        done(result, None)
+        error, if they cannot be stored now. Unless it `insists`, it gets the result then, too."""
+        if self._needed <= self.stored or (self.failing and not insists):
+            done(result, None)
+        else:
+            self._waits.append(_Wait(self._needed, done, result, insists))
+
+    def after_storing(self, action: Callable[[], None]) -> None:
+        """Act when no restart can undo the changes so far, however long that takes."""
+        if self._needed <= self.stored:
+            action()
+        else:
+            self._actions.append((self._needed, action))
+
+    # --- for the copies -----------------------------------------------------------------------
+
+    def record(self, key: Key, deleted: Stamp) -> Record:
+        channel, kind, name = key
+        return Record(key, self.stamps.get(key, deleted), self.of(kind, channel).get(name))
+
+    @property
+    def has_changed(self) -> bool:
+        return bool(self._changed)
+
+    def write(self, epoch: int) -> dict[Key, None]:
+        """Stamp the changes since the last write as the next one, and return them."""
+        changed, self._changed = self._changed, {}
+        self.written += 1
+        for key in changed:
+            channel, kind, name = key
+            if name in self.of(kind, channel):
+                self.stamps[key] = epoch, self.written
+            else:
+                self.stamps.pop(key, None)
+        return changed
+
+    def commit(self, write: int) -> None:
+        """A majority has all writes up to this one."""
+        self.stored = write
+        while self._actions and self._actions[0][0] <= write:
+            self._actions.popleft()[1]()
+        while self._waits and self._waits[0].write <= write:
+            wait = self._waits.popleft()
+            wait.done(wait.result, None)
+
+    def expire(self, now: float, patience: float, error: ActiveBrokerError) -> None:
+        """End the waits that have lasted too long."""
+        for wait in list(self._waits):
+            wait.since = now if wait.since is None else wait.since
+            if now - wait.since >= patience or (self.failing and not wait.insists):
+                self._waits.remove(wait)
+                wait.done(*((None, error) if wait.insists else (wait.result, None)))
+
+    @property
+    def _needed(self) -> int:
+        return self.written + bool(self._changed)
+
+    def _change(self, key: Key) -> None:
+        if self.durable:
+            self._changed[key] = None
+            self.changes += 1

@@ -72,6 +72,7 @@ class Recoveries:
         self._records: dict[str, Record] = {}
         self._cut_off: list[tuple[float, str, str]] = []  # when a supplier died, of which filter
         self._waiting: dict[str, Search] = {}
+        self.parked: dict[str, str] = {}  # those that wait without a timer, each with the reason
         # Of filters whose channel was closed: they still run on what was published before.
         self._closed: list[Trial] = []
 
@@ -83,6 +84,17 @@ class Recoveries:
     def any_waits(self) -> bool:
         return bool(self._waiting)
 
+    def park(self, made: Made, why: str) -> None:
+        """Let a filter wait until `recover` is called for it."""
+        self._waiting.setdefault(made.name, Search(self._context.now))
+        self.parked[made.name] = why
+
+    def ask_again(self, name: str) -> None:
+        """A filter that waits has other code: all places are asked once more."""
+        self._records.pop(name, None)
+        if (search := self._waiting.get(name)) is not None:
+            search.refusals, search.tried = Refusals(), None
+
     def candidates(self, made: Made) -> list[str]:
         """The nodes where a filter or relay can run, the best first."""
         return self._recovery.candidates(made)
@@ -92,6 +104,7 @@ class Recoveries:
         recent = (each for each in self._closed if self._context.now - each.since < MINUTE)
         self._closed = [*recent, *self._trials(made)]
         self._records.pop(made.name, None)
+        self.parked.pop(made.name, None)
         if self._waiting.pop(made.name, None) is not None:
             self._context.set_timer("recover", made.name, None)
 
@@ -144,15 +157,20 @@ class Recoveries:
             if self._records[made.name].excused < budget.in_a_minute
         ]
 
-    def recover(self, made: Made, also: Stages = ()) -> Change:
+    def recover(self, made: Made, also: Stages = (), prefers: str = "") -> Change:
         """Let a filter or relay go on from its last checkpoint, now or later. Returns why it
         cannot, as an error whose message is a clause; None if it can.
 
-        `also`: see `Recovery.recover`.
+        `also`: see `Recovery.recover`. The node that it `prefers` is asked before all others.
         """
         name, now = made.name, self._context.now
         search = self._waiting.pop(name, None) or Search(now)
         search.left = (*search.left, *also)
+        self.parked.pop(name, None)
+        if prefers in self._members and (
+            yield from self._recovery.recover(made, [prefers], search.refusals)
+        ):
+            return None
         harmless = made.harmless
         if not harmless and (impossible := self._impossible(made)):
             return impossible
@@ -175,6 +193,10 @@ class Recoveries:
             return None
         refused = search.refusals
         places = [each for each in places if made.home or not refused.final(self._members[each])]
+        if not places and not taken and self._context.keeps(made):
+            why = refused.story() or (record.story() if deaths else "")
+            yield from self._park(made, search, why or "there is no broker for it")
+            return None
         spared = any(map(self._recovery.is_spare, places))
         patience = LONGEST_WAIT if not places else WAIT if deaths else 0.0
         if taken:  # there is a broker, where another filter is tried now
@@ -208,6 +230,11 @@ class Recoveries:
             yield from self._later(made, search, ONCE_MORE)
             return None
         why = refused.story() or "there is no broker"
+        if self._context.keeps(made):
+            yield from (
+                self._later(made, search, ONCE_MORE) if may_yet else self._park(made, search, why)
+            )
+            return None
         return Unreachable(f"it could not go on elsewhere: {why}", cause=Cause.NO_PLACE)
 
     def _impossible(self, made: Made) -> Unreachable | None:
@@ -279,7 +306,12 @@ class Recoveries:
             return []
         return [Trial(each.node, record.placed, record.count) for each in made.stages.values()]
 
-    def _later(self, made: Made, search: Search, after: float) -> Change:
+    def _park(self, made: Made, search: Search, why: str) -> Change:
+        log.warning("the filter of channel %r waits for a place: %s", made.name, why)
+        self.parked[made.name] = why
+        yield from self._later(made, search, None)
+
+    def _later(self, made: Made, search: Search, after: float | None) -> Change:
         """Try again after a time. Until then the filter runs nowhere: it is taken down where hosts
         still live, and is not expected at a new process of its last host's name."""
         search.left = tuple(dict.fromkeys([*search.left, *made.places]))

@@ -20,6 +20,8 @@ from activebroker.core.errors import ActiveBrokerError, Cause, DeadlineExceeded,
 from activebroker.directory.context import Context
 from activebroker.directory.horizons import set_horizon
 from activebroker.directory.parts import (
+    CONSUMER,
+    SPARK,
     SUPPLIER,
     Channel,
     Derived,
@@ -207,8 +209,13 @@ class Recovery:
         channel.returning, channel.fallen = False, ()
         if not channel.beside and not channel.home:
             gone = f"The process at {channel.at!r}, where it ran, is gone."
-            self._graph.relocate(channel, node)
-            channel.instead = gone
+            is_back = channel.at in (CONSUMER, SPARK) and node == channel.owner
+            if self._context.records.durable and (is_back or node == channel.asked):
+                self._graph.relocate(channel, channel.at if is_back else node)
+            else:
+                self._graph.relocate(channel, node)
+                channel.instead = gone
+        self._context.recorder.update(channel)
         if node not in self._members:
             return
         for child in self._graph.children(channel):

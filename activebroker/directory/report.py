@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from msgspec import UNSET, structs
@@ -18,6 +18,7 @@ from activebroker.protocol.specs import REGISTRAR
 from activebroker.protocol.status import (
     ChannelStatus,
     ClientStatus,
+    DataStatus,
     MemberStatus,
     NodeStatus,
     RelayStatus,
@@ -34,6 +35,8 @@ def report(
     done: Done,
     lacks_broker: bool = False,
     clients: Sequence[ClientStatus] = (),
+    data: DataStatus | None = None,
+    waits: Mapping[str, str] = {},
 ) -> None:
     """Ask all nodes for their counters, and give `done` the status."""
     graph, now = context.graph, context.now
@@ -44,13 +47,17 @@ def report(
             MemberStatus(each.name, each.address, each.is_broker, each.zone)
             for each in members.values()
         ],
-        [_channel(channel, graph, now) for channel in graph.channels.values()],
+        [
+            structs.replace(_channel(channel, graph, now), waits=waits.get(name, ""))
+            for name, channel in graph.channels.items()
+        ],
         stories.under_way(),
         stories.last_ended(),
         nodes,
         lacks_broker,
         context.living_registrars,
         list(clients) or UNSET,
+        data=data,
     )
     names = tuple(context.members)
 

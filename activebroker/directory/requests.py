@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -36,7 +36,14 @@ class Attempt:
     patience: float = PATIENCE
 
 
-Change = Generator[Calls | Attempt | PlannedMove, Any, Any]
+@dataclass(frozen=True, slots=True)
+class Together:
+    """Changes that do not depend on each other, and move nothing: they wait at the same time."""
+
+    changes: list[Change]
+
+
+Change = Generator[Calls | Attempt | Together | PlannedMove, Any, Any]
 Obstacle = Callable[[], str | None]
 
 
@@ -162,7 +169,7 @@ class RequestQueue:
 
     def _begin(self, change: Change, done: Done, channel: str | None = None) -> None:
         self._busy, self._channel = True, channel
-        self._resume(change, done, None, None)
+        self._resume(change, partial(self._end, done), None, None)
 
     def expire(self) -> None:
         """Refuse the changes that their obstacles have held up for too long."""
@@ -198,13 +205,13 @@ class RequestQueue:
         try:
             step = change.throw(error) if error is not None else change.send(value)
         except StopIteration as stop:
-            self._end(done, stop.value, None)
+            done(stop.value, None)
         except ActiveBrokerError as failure:
-            self._end(done, None, failure)
+            done(None, failure)
         except Exception as failure:
             # A fault of ours: the request gets an error, and others are still served.
             log.exception("a change of the fabric failed")
-            self._end(done, None, ActiveBrokerError(f"The directory failed: {failure!r}"))
+            done(None, ActiveBrokerError(f"The directory failed: {failure!r}"))
         else:
             then = partial(self._resume, change, done)
             match step:
@@ -214,6 +221,11 @@ class RequestQueue:
                     self._handle(step, Begun())
                 case Attempt(calls, patience):
                     return self._ask(calls, patience, (Unreachable, DeadlineExceeded), then)
+                case Together(changes):
+                    begins = [
+                        partial(self._resume, each, value=None, error=None) for each in changes
+                    ]
+                    return _gather(begins, (), then)
                 case calls:
                     return self._ask(calls, PATIENCE, (), then)
         return None
@@ -227,28 +239,8 @@ class RequestQueue:
     def _ask(
         self, calls: Calls, patience: float, minor: tuple[type[Exception], ...], then: Done
     ) -> Answered | None:
-        """Make calls. Returns their answers, and the first error that is not `minor`, if all are
-        there at once; otherwise `then` gets them."""
-        answers: list[Any] = [None] * len(calls)
-        missing = len(calls) + 1  # one more, until all calls are made
-        failure: ActiveBrokerError | None = None
-
-        def answered(index: int) -> Done:
-            def keep(result: Any, error: ActiveBrokerError | None) -> None:
-                nonlocal missing, failure
-                answers[index] = result
-                if not isinstance(error, minor):
-                    failure = failure or error
-                missing -= 1
-                if not missing:
-                    then(answers, failure)
-
-            return keep
-
-        for index, (node, body) in enumerate(calls):
-            self._context.call(node, body, patience, answered(index))
-        missing -= 1
-        return None if missing else (answers, failure)
+        call = self._context.call
+        return _gather([partial(call, node, body, patience) for node, body in calls], minor, then)
 
     def _handle(self, planned: PlannedMove, input: Input) -> None:
         finish = planned.handle(input, self._context)
@@ -263,3 +255,27 @@ class RequestQueue:
             (_, then), self._awaited = self._awaited, None
             then(finish, None)
         self.go_on()
+
+
+def _gather(
+    tasks: Sequence[Callable[[Done], None]], minor: tuple[type[Exception], ...], then: Done
+) -> Answered | None:
+    """Begin tasks. Returns their answers, and the first error that is not `minor`, if all are there
+    at once; otherwise `then` gets them."""
+    answers: list[Any] = [None] * len(tasks)
+    missing = len(tasks) + 1  # one more, until all have begun
+    failure: ActiveBrokerError | None = None
+
+    def answered(index: int, result: Any, error: ActiveBrokerError | None) -> None:
+        nonlocal missing, failure
+        answers[index] = result
+        if not isinstance(error, minor):
+            failure = failure or error
+        missing -= 1
+        if not missing:
+            then(answers, failure)
+
+    for index, begin in enumerate(tasks):
+        begin(partial(answered, index))
+    missing -= 1
+    return None if missing else (answers, failure)

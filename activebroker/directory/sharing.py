@@ -15,16 +15,18 @@ class Sharing:
     def __init__(self, context: Context) -> None:
         self._context = context
         self.homes: dict[tuple[str, int], Home] = {}  # by node and stage
+        self._channels: dict[Home, Derived] = {}
 
     def told(self, source: str, body: JoinHome | ToHome) -> None:
         key = source, body.stage
         if isinstance(body, JoinHome):
             channel = self._context.graph.channels.get(body.channel)
             if isinstance(channel, Derived) and channel.shared and body.stage > channel.fenced:
-                self.homes[key] = channel.shared
+                self.homes[key], self._channels[channel.shared] = channel.shared, channel
                 channel.shared.join(body.stage, source)
         elif (home := self.homes.get(key)) is not None:
             home.take(body)
+            self._context.recorder.shared(self._channels[home])
             if body.stage not in home.replicas:
                 del self.homes[key]
 
@@ -32,6 +34,7 @@ class Sharing:
         """Remove the replicas at nodes that are no members any more."""
         for node, stage in [key for key in self.homes if key[0] not in self._context.members]:
             self.homes.pop((node, stage)).remove([stage])
+        self._channels = {home: self._channels[home] for home in self.homes.values()}
 
     def read(self, name: str, done: Done) -> None:
         """Answer with the base and the entries of a channel's home."""

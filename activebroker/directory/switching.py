@@ -138,6 +138,7 @@ class _Switching:
                 for known in (subscribers, *(each.subscribers for each in self._relays())):
                     if new.name in known:
                         known[new.name] = later(known[new.name], upto)
+            self._context.recorder.declare(new.name)
         return at
 
     def _mark(self) -> Change:

@@ -113,11 +113,13 @@ class Wiring:
             subscribers[subscriber] = later(
                 subscribers.get(subscriber, later(whole, flow.inlet.had)), at or {}
             )
+        self._context.recorder.subscribers(channel, inlets)
 
     def remove_inlet(self, channel: Channel, inlet: int) -> Change:
         """Take an inlet that is gone for good out of the picture, and stop what flows into it."""
         subscriber = channel.inlets[inlet].subscriber if inlet in channel.inlets else ""
         flows = self.graph.remove_inlet(channel, inlet)
+        self._context.recorder.subscription(channel, inlet)
         yield from self.tidy(self.close_flows(channel, flows, subscriber))
         yield from self.pushdown.update(channel)
 

@@ -7,6 +7,7 @@ import logging
 import math
 import time
 from collections.abc import Iterable, Sequence
+from os import PathLike
 from typing import TYPE_CHECKING, Any, get_args
 
 import msgspec
@@ -53,6 +54,10 @@ class Fabric(Closing, Bound):
     `brokers` are names of places where filters can run; in an embedded fabric each is a thread.
     `lease` is how many seconds a channel derived here lives without this process and without
     consumers. `routing` is the policy of channels that name none; see `channel`.
+
+    `data` is a directory in which the fabric stores its channels, filters and their state, logs and
+    named subscriptions. A fabric that is made with it again resumes from there, also after a crash.
+    That raises DataInUse, DataDamaged and DataUnavailable; see docs/data-directory.md.
     """
 
     def __init__(
@@ -63,8 +68,11 @@ class Fabric(Closing, Bound):
         lease: float = LEASE,
         reconnect: bool = False,
         routing: str = DIRECT,
+        data: str | PathLike[str] | None = None,
     ) -> None:
-        self._membership = Membership(host or EmbeddedHost(brokers, routing), lease, reconnect)
+        self._membership = Membership(
+            host or EmbeddedHost(brokers, routing, data), lease, reconnect
+        )
         self._policies: list[Closing] = []  # threads that change the fabric by themselves
         atexit.register(self.close)
 
@@ -312,7 +320,8 @@ def connect(
 
     With `reconnect`, this process joins the fabric again when it has lost it (because its broker
     restarts, the network is cut, or the machine sleeps). Until then publishing and iterating wait.
-    Suppliers, subscriptions and derived channels go on; filters start with a new state. Without
+    Suppliers, subscriptions and derived channels go on; filters start with a new state, unless the
+    brokers have data directories. Without
     `reconnect` they raise Unreachable.
 
     Raises Unreachable, AccessDenied, NameTaken, InvalidOption; ProtocolError if the fabric runs a

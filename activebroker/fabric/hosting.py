@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import logging
 import secrets
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from os import PathLike
 from typing import Protocol
 
 from msgspec import structs
@@ -36,9 +38,10 @@ from activebroker.fabric.endpoints import (
 from activebroker.fabric.keys import find_key, first_of, signing_key
 from activebroker.filters import Envelope, Payload, Runner
 from activebroker.node.logwriter import LogWriter
+from activebroker.protocol.copies import EMPTY, Head, Holder, Roster
 from activebroker.protocol.messages import FailuresReported
-from activebroker.protocol.requests import Join, Leave
-from activebroker.protocol.specs import DIRECT, LOG, REGISTRAR, Member, StageSpec
+from activebroker.protocol.requests import AwaitResumed, Join, Leave
+from activebroker.protocol.specs import DIRECT, LOG, REGISTRAR, DataId, Member, StageSpec
 from activebroker.routing.policies import check_policy
 from activebroker.runtime import (
     MakeRunner,
@@ -49,6 +52,7 @@ from activebroker.runtime import (
     warm_up,
 )
 from activebroker.spark import SparkRunner  # not when used: Spark has to end after fabrics
+from activebroker.storage import DataDirectory
 from activebroker.transport import (
     Claim,
     Hello,
@@ -59,6 +63,7 @@ from activebroker.transport import (
     probe,
 )
 
+log = logging.getLogger(__name__)
 OnFailures = Callable[[FailuresReported], None]
 PATIENCE = 10.0  # seconds to reach a fabric
 KNOCKING = 0.5  # seconds for the first look at each of several addresses
@@ -92,9 +97,12 @@ class Host(Protocol):
 
 
 class EmbeddedHost:
-    """A fabric in this process: no sockets, no server. This process's node has the directory."""
+    """A fabric in this process: no sockets, no server. This process's node has the directory,
+    and the data directory at the path `data`, if there is one."""
 
-    def __init__(self, brokers: Iterable[str], routing: str = DIRECT) -> None:
+    def __init__(
+        self, brokers: Iterable[str], routing: str = DIRECT, data: str | PathLike[str] | None = None
+    ) -> None:
         check_policy(routing)
         self._routing = routing
         self.signing_key = secrets.token_bytes(32)
@@ -108,19 +116,45 @@ class EmbeddedHost:
                     f"A node named {name!r} is in the fabric already: choose another name."
                 )
         self._brokers: list[Runtime] = []
+        self._path = data
+        self._data: DataDirectory | None = None
 
     def open(self, on_failures: OnFailures, succession: Succession | None = None) -> Runtime:
         hub = LocalHub()
-        runtime = self._start(hub, LOCAL, None, is_broker=False, on_failures=on_failures)
-        for broker in self._names:
-            started = self._start(hub, broker, LOCAL, is_broker=True)
-            self._brokers.append(started)
-            join(started, Member(broker, f"local://{broker}", True, 1))
+        head = None if self._path is None else self._open_data(self._path)
+        runtime = self._start(hub, LOCAL, None, is_broker=False, on_failures=on_failures, head=head)
+        try:
+            for broker in self._names:
+                started = self._start(hub, broker, LOCAL, is_broker=True)
+                self._brokers.append(started)
+                join(started, Member(broker, f"local://{broker}", True, 1))
+            if head is not None:
+                runtime.request(AwaitResumed(), JOINING)
+        except BaseException:
+            runtime.stop()
+            raise
         return runtime
 
     def close(self) -> None:
         for broker in self._brokers:
             broker.stop()
+        if self._data is not None:
+            self._data.close()
+
+    def _open_data(self, path: str | PathLike[str]) -> Head:
+        self._data = data = DataDirectory(path)
+        if data.damage is not None:
+            raise data.damage
+        head = founding_head(data.head, LOCAL)
+        if not head.roster.is_majority([head.id]):
+            names = ", ".join(repr(each.name) for each in head.roster.holders.values())
+            raise InvalidOption(
+                f"The data directory {data.path} is of a fabric with the brokers {names}, which "
+                "may have later changes. Start those, or restore a backup into another directory.",
+                cause=Cause.OTHER_FABRIC,
+            )
+        data.promise(head.fabric, head.promised)  # a disk that takes no write fails here
+        return head
 
     def _start(
         self,
@@ -130,14 +164,18 @@ class EmbeddedHost:
         *,
         is_broker: bool,
         on_failures: OnFailures = lambda report: None,
+        head: Head | None = None,
     ) -> Runtime:
+        data = None if head is None else self._data
         return Runtime(
-            Member(name, f"local://{name}", is_broker, 1, routing=self._routing),
+            Member(name, f"local://{name}", is_broker, 1, routing=self._routing, data=_id(data)),
             LocalTransport(name, hub),
             directory=directory,
             key=self.signing_key,
             engines=engines(self.signing_key),
             on_failures=on_failures,
+            data=data,
+            head=head,
         )
 
 
@@ -161,8 +199,9 @@ class JoinedHost:
         host_of(first_of(address))  # raises for what is no address
         listen = bool(listen) if listen in (0, 1) else listen
         check_listening(listen, advertise)
-        self._address = address
+        self.seeds = address  # where to look for the fabric, beside its last known brokers
         self._runtime: Runtime | None = None
+        self._fabric = ""  # its id, if it has data directories
         self.key: str = find_key(key, address=outermost(address, listen, advertise))
         if name is not None:
             check_text(name, "this process's name", LONGEST_NODE_NAME)
@@ -175,10 +214,10 @@ class JoinedHost:
 
     @property
     def address(self) -> str:
-        return (self._runtime and self._runtime.entrances) or self._address
+        return (self._runtime and self._runtime.entrances) or self.seeds
 
     def open(self, on_failures: OnFailures, succession: Succession | None = None) -> Runtime:
-        known = [*self.address.split(","), *self._address.split(",")]
+        known = [*self.address.split(","), *self.seeds.split(",")]
         joining = partial(
             join_fabric,
             self._name,
@@ -190,15 +229,17 @@ class JoinedHost:
             zone=self._zone,
             on_failures=on_failures,
             succession=succession,
+            fabric=self._fabric,
         )
         try:
             self._runtime = joining()
         except Unreachable as error:
             # The broker that has admitted this process may have stopped before it named others.
-            is_first = self._runtime is None and "," in self._address
+            is_first = self._runtime is None and "," in self.seeds
             if not is_first or error.cause != Cause.PROCESS_LOST:
                 raise
             self._runtime = joining()
+        self._fabric = data.fabric if (data := self._runtime.data_id) else ""
         return self._runtime
 
     def close(self) -> None:
@@ -219,6 +260,8 @@ def serve(
     routing: str = DIRECT,
     replicated: bool = True,
     helpers: Sequence[str] = (),
+    data: DataDirectory | None = None,
+    head: Head | None = None,
 ) -> Runtime:
     """Start a broker that listens at `listen`; its address is `runtime.transport.address`.
 
@@ -236,7 +279,7 @@ def serve(
     the first broker's count. Three brokers have a copy of the directory, if there are three. One
     that is not `replicated` gets none; if the first is not, it has the only one. `zone` says where
     the broker is, for routing. Brokers that name each other as `helpers` share the work of their
-    filters.
+    filters. `data` and `head`: see `Runtime`, and `fabric/quorum.py` for who founds a fabric then.
 
     Raises Unreachable, AccessDenied, NameTaken, InvalidOption, ProtocolError.
     """
@@ -257,13 +300,24 @@ def serve(
             replace=replace,
             again=again,
             helpers=helpers,
+            data=data,
         )
     transport = ZeroMQTransport(name, key, listen, advertise=advertise or advertised(listen))
     assert transport.address is not None
     member = Member(
-        name, transport.address, True, _incarnation(), zone, routing, _replica(replicated)
+        name,
+        transport.address,
+        True,
+        _incarnation(),
+        zone,
+        routing,
+        _replica(replicated),
+        _id(data),
     )
-    transport.hello = Hello(name, REGISTRAR if replicated else name, transport.address)
+    founded = None if head is None else DataId("", head.fabric, head.promised + 1)
+    transport.hello = Hello(
+        name, REGISTRAR if replicated else name, transport.address, data=founded
+    )
     runtime = Runtime(
         member,
         transport,
@@ -272,6 +326,8 @@ def serve(
         engines=engines(signing_key(key)),
         budget=budget,
         helpers=helpers,
+        data=data,
+        head=head,
     )
     transport.claimed = runtime.claim
     if replicated:
@@ -294,14 +350,17 @@ def join_fabric(
     on_failures: OnFailures = lambda report: None,
     succession: Succession | None = None,
     helpers: Sequence[str] = (),
+    data: DataDirectory | None = None,
+    fabric: str = "",
 ) -> Runtime:
     """Start a node and join the fabric of the broker at `address`. `listen`: see `connect`;
-    `advertise`, `replace`, `again`, `helpers`: see `serve`."""
+    `advertise`, `replace`, `again`, `helpers`, `data`: see `serve`. With the id of a `fabric`, it
+    joins no other."""
     warm_up()  # before the name is claimed: until this node joins, another may get it
     again = again or (succession is not None and bool(succession.before.reason))
     # Brokers, and programs that join again, repeat their attempts by themselves.
-    hello = _claim(address, key, Claim(name, replace, again), waits=not (is_broker or again))
-    own = Hello(name, hello.directory, hello.directory_address)
+    hello = _claim(address, key, Claim(name, replace, again), not (is_broker or again), fabric)
+    own = Hello(name, hello.directory, hello.directory_address, data=hello.data)
     if listen and not isinstance(listen, str):
         listen = facing(hello.directory_address)
     if advertise == hello.directory_address and name != hello.name:
@@ -313,11 +372,17 @@ def join_fabric(
         advertise = advertise or advertised(listen, hello.directory_address)
     transport = ZeroMQTransport(name, key, listen or None, own, advertise)
     member = Member(
-        name, transport.address, is_broker, _incarnation(), zone, replica=_replica(replica)
+        name,
+        transport.address,
+        is_broker,
+        _incarnation(),
+        zone,
+        replica=_replica(replica),
+        data=_id(data),
     )
     replicated = hello.directory == REGISTRAR
     if replicated:  # the registrar has no address: each member says where its leader is
-        transport.hello = Hello(name, REGISTRAR, transport.address or "")
+        transport.hello = Hello(name, REGISTRAR, transport.address or "", data=hello.data)
     runtime = Runtime(
         member,
         transport,
@@ -329,6 +394,7 @@ def join_fabric(
         on_failures=on_failures,
         succession=succession,
         helpers=helpers,
+        data=data,
     )
     transport.claimed = runtime.claim
     _enter(runtime, transport, member)
@@ -349,20 +415,41 @@ def _enter(runtime: Runtime, transport: ZeroMQTransport, member: Member) -> None
         transport.hello = structs.replace(transport.hello, fabric=runtime.replicated.fabric)
 
 
+def founding_head(head: Head, name: str) -> Head:
+    """What a data directory founds a fabric with: a new one, if it has no data."""
+    if head.stamp != EMPTY:
+        return head
+    roster = Roster((Holder(head.id, name, ""),))
+    return structs.replace(head, fabric=secrets.token_hex(8), roster=roster)
+
+
+def _id(data: DataDirectory | None) -> DataId | None:
+    if data is None:
+        return None
+    return DataId(data.head.id, data.head.fabric if data.head.stamp != EMPTY else "")
+
+
 def _replica(replicated: bool) -> str:
     return __version__ if replicated else ""
 
 
-def _claim(addresses: str, key: str, claim: Claim, waits: bool) -> Hello:
+def _claim(addresses: str, key: str, claim: Claim, waits: bool, fabric: str) -> Hello:
     """Claim a name through the first broker that reaches the directory. One that answers may be cut
     off, or have been expelled. `waits`: for such a one to be back, if there is no other."""
     end = time.monotonic() + PATIENCE
     while True:
         for address in answering(addresses, key):
             hello = probe(address, key, PATIENCE, claim)
-            if hello.refusal is None:
+            if hello.refusal is not None:
+                error = revive(hello.refusal)
+            elif not fabric or (hello.data is not None and hello.data.fabric == fabric):
                 return hello
-            error = revive(hello.refusal)
+            else:
+                error = Unreachable(
+                    "It is in another fabric, which has not the data that this process relies on. "
+                    "Start the brokers with their data directories, or this program again."
+                )
+                log.warning("This process does not join the broker at %s. %s", address, error)
             if not isinstance(error, Unreachable | DeadlineExceeded):
                 raise error
             if time.monotonic() > end:

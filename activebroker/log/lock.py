@@ -32,7 +32,8 @@ class Lock:
             self._file.close()
             raise LogInUse(
                 f"The log in {directory} is open to write in process {pid or 'unknown'}. Close it "
-                "there, or use another directory."
+                "there, or use another directory.",
+                process=pid or "unknown",
             ) from None
         except BaseException:
             self._file.close()

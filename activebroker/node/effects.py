@@ -17,6 +17,7 @@ from activebroker.filters import Envelope
 from activebroker.filters.intercepts import Interception
 from activebroker.filters.shared import News
 from activebroker.matching import Chunk
+from activebroker.protocol.copies import ToCopy
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.frame import Buffers
 from activebroker.protocol.messages import FailuresReported
@@ -296,6 +297,12 @@ class Reply(Struct, frozen=True):
     error: ActiveBrokerError | None = None
 
 
+class StoreData(Struct, frozen=True):
+    """Carry this out on the broker's data directory, and give `DataStored`."""
+
+    body: ToCopy
+
+
 class SetTimer(Struct, frozen=True):
     """Give `TimerFired(key)` in `after` seconds; replaces an earlier timer of the same key."""
 
@@ -331,6 +338,7 @@ Effect = (
     | ReadBlock
     | DropBlocks
     | ReadAhead
+    | StoreData
     | GiveHelp
     | UnloadStage
     | LeaveFabric

@@ -16,6 +16,7 @@ from activebroker.events import Batch
 from activebroker.filters import Failure, RunResult
 from activebroker.matching import Chunk
 from activebroker.node.effects import GiveHelp
+from activebroker.protocol.copies import FromCopy
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.portions import PortionRun
@@ -224,6 +225,10 @@ class HelpGiven(Struct, frozen=True):
     error: ActiveBrokerError | None = None
 
 
+class DataStored(Struct, frozen=True):
+    answer: FromCopy
+
+
 class TimerFired(Struct, frozen=True):
     key: str
     cpu_seconds: float = 0.0  # that the node's own thread has used so far
@@ -256,5 +261,6 @@ Input = (
     | StateFailed
     | StageChanged
     | HelpGiven
+    | DataStored
     | TimerFired
 )

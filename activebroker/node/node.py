@@ -24,6 +24,7 @@ from activebroker.directory.deaths import Budget
 from activebroker.directory.directory import Directory
 from activebroker.events import EventType, TypeRegistry, describe
 from activebroker.matching import Chunk
+from activebroker.node import copy
 from activebroker.node.context import Context
 from activebroker.node.dataplane.inlets import Inlets
 from activebroker.node.dataplane.outlets import Outlets
@@ -55,6 +56,7 @@ from activebroker.node.inputs import (
     BatchPublished,
     BlockRead,
     BlockStored,
+    DataStored,
     FrameArrived,
     HelpGiven,
     InletClosed,
@@ -86,6 +88,7 @@ from activebroker.node.moves import Moves
 from activebroker.node.orders import Orders
 from activebroker.node.routers import Routers
 from activebroker.protocol.blocks import Block, BlocksHeld, FetchBlock, HoldBlocks
+from activebroker.protocol.copies import OpenCopy, Stored, WriteCopy
 from activebroker.protocol.flows import (
     Acknowledged,
     AcknowledgementWanted,
@@ -123,6 +126,7 @@ from activebroker.protocol.specs import UNPLACED, Member
 from derivation.protocol import Prepared, Refused, Started
 
 log = logging.getLogger(__name__)
+FromDirectory = MembersChanged | ExpectFlow | Greet | ClientsChanged | OpenCopy | WriteCopy
 TICK = 0.1  # seconds between looks at the links
 
 
@@ -131,6 +135,7 @@ class Node:
 
     `directory` is the name of the node with the directory: this one, with a `budget` for recovery
     and an `era`, a number that has grown by more than the parts of any earlier fabric; or a peer.
+    With `stored`, it founds the directory from what a data directory has.
 
     With `before`, what the program's node before has left behind, this node goes on from there: its
     outlets first wait for the subscribers of that node. And it departs when its own fabric is lost.
@@ -144,6 +149,7 @@ class Node:
         budget: Budget = Budget(),  # noqa: B008 - a frozen value
         before: Legacy | None = None,
         era: int = 0,
+        stored: Stored | None = None,
     ) -> None:
         self.name = me.name
         self.registry = registry
@@ -176,7 +182,8 @@ class Node:
                 now=self._time,
                 era=era,
             )
-            self.directory = Directory(me, outside, budget)
+            self.directory = Directory(me, outside, budget, stored)
+            self.plane.blocks.here.update(stored.blocks if stored else {})
 
     def handle(self, input: Input, now: float) -> list[Effect]:
         """Take one input at `now` (seconds, of any monotonic clock); return effects in order.
@@ -211,6 +218,8 @@ class Node:
                 self.plane.blocks.driver_answered(input)
             case StateRead():
                 self.stages.keeping.read(input)
+            case DataStored(answer):
+                copy.answer(self.plane, answer)
             case RequestMade():
                 self._request(input)
             case HelpGiven(asked, result, error):
@@ -343,10 +352,10 @@ class Node:
             case Prepared() | Refused() | Started():
                 if self.directory is not None:
                     self.directory.answered(body)
-            case MembersChanged() | ExpectFlow() | Greet() | ClientsChanged() if (
-                source != self._context.directory
-            ):
+            case _ if isinstance(body, FromDirectory) and source != self._context.directory:
                 raise ProtocolError(f"{source!r} sent {body!r}, which only the directory says.")
+            case OpenCopy() | WriteCopy():
+                copy.receive(self.plane, body)
             case MembersChanged(members, ranks):
                 self._members_changed(members)
                 self.routers.members_changed(ranks)

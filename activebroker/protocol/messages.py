@@ -14,6 +14,7 @@ from activebroker.events import TypeDescription
 from activebroker.filters import Failure
 from activebroker.filters.shared import Update
 from activebroker.protocol.blocks import Block, BlocksHeld, FetchBlock, HoldBlocks
+from activebroker.protocol.copies import FromCopy, ToCopy
 from activebroker.protocol.flows import (
     Acknowledged,
     AcknowledgementWanted,
@@ -202,6 +203,7 @@ ToDirectory = (
     | JoinHome
     | ToHome
     | RoutesChanged
+    | FromCopy
 )
 
 Body = (
@@ -243,6 +245,8 @@ Body = (
     | FlowRefused
     | PeerSuspected
     | CopyDiffered
+    | ToCopy
+    | FromCopy
     | ClientsChanged
     | ToRouter
     | RoutesChanged

@@ -37,6 +37,10 @@ class Leave(Request, frozen=True):
     name: str
 
 
+class AwaitResumed(Request, frozen=True):
+    """Answer when a fabric that is founded from a data directory has its channels again."""
+
+
 class Dismiss(Request, frozen=True):
     """Ask a broker to leave the fabric. It is answered when the broker knows."""
 
@@ -206,6 +210,7 @@ Question = Attach | ClaimName | Dismiss | ReportStatus | TellStory | ReadShared
 ChangeRequest = (
     Join
     | Leave
+    | AwaitResumed
     | OpenChannel
     | CloseChannel
     | OpenSupplier

@@ -32,6 +32,14 @@ class Request(Message, frozen=True):
     answer: ClassVar[Any] = Any
 
 
+class DataId(msgspec.Struct, frozen=True):
+    """Which data directory a node has, and of which fabric that is."""
+
+    id: str  # empty at the registrar
+    fabric: str = ""  # empty if it has no data yet
+    epoch: Count = 0  # at the node with the directory
+
+
 class Member(msgspec.Struct, frozen=True):
     """A node of the fabric."""
 
@@ -42,6 +50,7 @@ class Member(msgspec.Struct, frozen=True):
     zone: str = ""
     routing: str = DIRECT  # of the node with the directory: the policy of channels that name none
     replica: str = ""  # of a broker that may be given a copy of the directory: its release
+    data: DataId | None = None
 
 
 class ChannelInfo(msgspec.Struct, frozen=True):

@@ -135,6 +135,7 @@ class ChannelStatus(msgspec.Struct, frozen=True):
     relays: list[RelayStatus] = []
     routing: str = "direct"
     chosen: str = ""  # why, if the fabric has chosen that policy
+    waits: str = ""  # why its filter runs nowhere now
 
 
 class MoveStatus(msgspec.Struct, frozen=True):
@@ -163,6 +164,24 @@ class EndedMove(msgspec.Struct, frozen=True):
     derivation = former_field("move")
 
 
+class CopyStatus(msgspec.Struct, frozen=True):
+    """A data directory that counts, by the name of its broker."""
+
+    name: str
+    id: str
+    state: str  # current, behind, failing or absent
+    failure: str = ""
+
+
+class DataStatus(msgspec.Struct, frozen=True):
+    """The data directories of a fabric."""
+
+    fabric: str
+    copies: list[CopyStatus]
+    stored: int  # the number of the last write that a majority has
+    works: bool  # a majority is there, and can write
+
+
 class Status(msgspec.Struct, frozen=True):
     """The fabric's status."""
 
@@ -175,3 +194,4 @@ class Status(msgspec.Struct, frozen=True):
     registrars: list[str] = []  # the living brokers with a copy of the directory, if it has copies
     clients: list[ClientStatus] | msgspec.UnsetType = msgspec.UNSET  # if any process has a router
     blocks: BlockStatus = BlockStatus()  # of the directory
+    data: DataStatus | None = None

@@ -61,6 +61,7 @@ from activebroker.node.effects import (
     ShowFailures,
     SnapshotStage,
     StoreBlock,
+    StoreData,
     SwitchSubscription,
     TakeBacklog,
     Transmit,
@@ -84,10 +85,12 @@ from activebroker.node.inputs import (
 from activebroker.node.node import Node
 from activebroker.node.registrar.node import ReplicatedNode
 from activebroker.node.store import Store
+from activebroker.protocol.copies import Head
 from activebroker.protocol.messages import CallBody, FailuresReported
 from activebroker.protocol.portions import Help
 from activebroker.protocol.requests import ClaimName, Unsubscribe
-from activebroker.protocol.specs import REGISTRAR, Member, Offsets
+from activebroker.protocol.specs import REGISTRAR, DataId, Member, Offsets
+from activebroker.runtime.data import DataWriter, load
 from activebroker.runtime.draining import drained, progress
 from activebroker.runtime.helping import Helping
 from activebroker.runtime.pool import POOL
@@ -100,6 +103,7 @@ from activebroker.runtime.subscriptions import Subscriptions
 from activebroker.runtime.supplies import Supplies
 from activebroker.runtime.timers import Timers
 from activebroker.runtime.workers import Workers
+from activebroker.storage import DataDirectory
 from activebroker.transport import Arrival, Claim, Complaints, Told, Transport
 
 log = logging.getLogger(__name__)
@@ -130,7 +134,8 @@ class Runtime:
     `directory` is the name of the node with the directory, None if it is this one. If it is the
     registrar, `contact` is a member that knows where that is; None founds it here. With a
     `succession`, the node departs when the directory is lost, and leaves buffers and queues as they
-    are. `helpers` are the brokers that share the work of filters with this one.
+    are. `helpers` are the brokers that share the work of filters with this one. With `data` it may
+    keep a copy of the directory's records; with a `head` too, it founds the directory from these.
 
     A bad message from a peer ends the peer's connection, and an effect that cannot be carried out
     ends its subscription or filter. Anything else that goes wrong ends the node at once: it logs
@@ -151,6 +156,8 @@ class Runtime:
         budget: Budget = Budget(),  # noqa: B008 - a frozen value
         succession: Succession | None = None,
         helpers: Sequence[str] = (),
+        data: DataDirectory | None = None,
+        head: Head | None = None,
     ) -> None:
         warm_up()
         self.name = member.name
@@ -161,11 +168,26 @@ class Runtime:
         before = None if succession is None else succession.before
         era = time.time_ns() // 1000  # nobody makes parts of a fabric faster than that grows
         self._blocks = Spilling()  # of its copy of the directory
+        try:
+            self._workers = Workers(key, self._engines(engines, helpers), self.registry, self.post)
+        except RuntimeError as error:
+            raise self._not_started(error) from error
+        stored = None
+        if data is not None and head is not None:
+            blocks = self._blocks if directory == REGISTRAR else self._workers.blocks
+            try:
+                stored = load(data, head, blocks, key)
+            except BaseException:
+                self._workers.close()
+                transport.close()
+                raise
+        how = self.registry, budget, before, era
         self._node = (
-            ReplicatedNode(member, contact, self.registry, budget, before, era, Store(self._blocks))
+            ReplicatedNode(member, contact, *how, Store(self._blocks), stored)
             if directory == REGISTRAR
-            else Node(member, directory or member.name, self.registry, budget, before, era)
+            else Node(member, directory or member.name, *how, stored)
         )
+        self._writer = None if data is None else DataWriter(data, self._workers.blocks, self.post)
         self._succession = succession
         self._departed: Legacy | None = None
         self._departs_for = ""  # the reason, if it is told to depart
@@ -187,20 +209,25 @@ class Runtime:
         self._subscriptions = Subscriptions(self.registry, self._timers)
         self._complaints = Complaints(log)
         self._helping = Helping(helpers, key, self.registry, self.post)
-        if helpers:
-            crew = Crew(helpers, self.member, self._ask_helper, self.registry)
-            engines = {**engines, "python": crew.runner}
         self._thread = threading.Thread(target=self._run, name=f"node {self.name}", daemon=True)
         try:
-            self._workers = Workers(key, engines, self.registry, self.post)
             self._thread.start()
         except RuntimeError as error:
-            transport.close()
-            raise Unreachable(
-                f"Node {self.name!r} could not start: {error}. This process may have too many "
-                "threads for its limits."
-            ) from error
+            self._workers.close()
+            raise self._not_started(error) from error
         _RUNNING.add(self)
+
+    def _engines(self, own: dict[str, MakeRunner], helpers: Sequence[str]) -> dict[str, MakeRunner]:
+        if not helpers:
+            return own
+        return {**own, "python": Crew(helpers, self.member, self._ask_helper, self.registry).runner}
+
+    def _not_started(self, error: RuntimeError) -> Unreachable:
+        self.transport.close()
+        return Unreachable(
+            f"Node {self.name!r} could not start: {error}. This process may have too many threads "
+            "for its limits."
+        )
 
     @property
     def orphaned(self) -> str:
@@ -219,6 +246,12 @@ class Runtime:
         members = self._node.peers.members
         brokers = [each for each in members.values() if each.is_broker and each.name != self.name]
         return ",".join(each.address or "" for each in brokers if REGISTRAR in members)
+
+    @property
+    def data_id(self) -> DataId | None:
+        """Which fabric it is in, and in which epoch, if that has data directories."""
+        directory = self.member(self._node.plane.context.directory)
+        return None if directory is None else directory.data
 
     def member(self, name: str) -> Member | None:
         """The member of the fabric that has this name, as far as this node knows."""
@@ -405,6 +438,7 @@ class Runtime:
     def _run(self) -> None:
         """Run the loop, then the parts of the end, each even if an earlier one fails."""
         closing = (
+            *([self._writer.close] if self._writer else []),
             self._workers.close,
             self._helping.close,
             self._blocks.close,
@@ -537,6 +571,9 @@ class Runtime:
                 self._workers.store(effect)
             case ReadAhead():
                 self._workers.read_ahead(effect)
+            case StoreData(body):
+                assert self._writer is not None  # the directory asks only those that have one
+                self._writer.store(body)
             case GiveHelp():
                 self._helping.give(effect)
             case Depart(legacy):

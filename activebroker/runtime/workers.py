@@ -33,8 +33,8 @@ class Workers:
         self._stages: dict[int, _Worker] = {}
         # It stores blocks, and is a thread for filters even when the system gives no more.
         self._reserve = POOL.strand()
-        self._blocks = Spilling()
-        self._store = Store(self._blocks)
+        self.blocks = Spilling()
+        self._store = Store(self.blocks)
         self._reading: Strand | None = None  # reads ahead, which takes long
 
     def load(self, spec: StageSpec) -> None:
@@ -67,7 +67,7 @@ class Workers:
     def close(self) -> None:
         for stage in list(self._stages):
             self.unload(stage)
-        self._reserve.end(self._blocks.close)
+        self._reserve.end(self.blocks.close)
         if self._reading is not None:
             self._reading.end(self._store.ahead.clear)
 

@@ -19,6 +19,8 @@ from activebroker.core.decoding import UNDECODABLE
 from activebroker.core.errors import AccessDenied, Cause, ProtocolError, Unreachable
 from activebroker.core.release import __version__
 from activebroker.protocol import frame
+from activebroker.protocol.copies import Head
+from activebroker.protocol.specs import DataId
 from activebroker.transport.addresses import host_of, ip_of, parts_of, reach
 from activebroker.transport.curve import client_socket, connect, key_pair
 from activebroker.transport.watching import told_by
@@ -43,6 +45,8 @@ class Hello(msgspec.Struct, frozen=True):
     directory_address: str
     refusal: tuple[str, str] | None = None  # why the name that was claimed is not to be had
     fabric: int = 0  # tells fabrics with a registrar apart
+    data: DataId | None = None  # of its fabric, if that has data directories
+    head: Head | None = None  # of a broker that waits for its fabric: what it has
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True, tag=True):

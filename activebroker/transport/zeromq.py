@@ -19,7 +19,7 @@ import msgspec
 import zmq
 
 from activebroker.core.decoding import UNDECODABLE
-from activebroker.core.errors import Unreachable, flatten
+from activebroker.core.errors import Cause, Unreachable, flatten
 from activebroker.transport.addresses import address_of, ip_of, parts_of, resolve
 from activebroker.transport.base import Arrival, Outgoing
 from activebroker.transport.complaints import Complaints
@@ -96,7 +96,9 @@ class ZeroMQTransport:
                 raise Unreachable(
                     f"Cannot listen at {listen}: {str(error).rstrip('.')}. Choose another port (or "
                     "* for any), or a host that this machine has. If others reach it by another "
-                    "address, advertise that."
+                    "address, advertise that.",
+                    cause=Cause.CANNOT_LISTEN,
+                    address=listen,
                 ) from error
 
     def receive(self, timeout: float | None) -> list[Arrival]:

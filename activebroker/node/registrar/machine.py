@@ -38,6 +38,7 @@ from activebroker.node.inputs import (
 from activebroker.node.node import Node
 from activebroker.node.registrar.messages import Command, Kind, command_of
 from activebroker.node.store import Store
+from activebroker.protocol.copies import Stored
 from activebroker.protocol.specs import REGISTRAR, Member
 from activebroker.replication.messages import Entry, Voters
 
@@ -63,12 +64,14 @@ class Registrar:
     It has the names of the blocks of large states. Their bytes are in its broker's store, and so
     in no snapshot."""
 
-    def __init__(self, founder: Member, budget: Budget, era: int) -> None:
+    def __init__(
+        self, founder: Member, budget: Budget, era: int, stored: Stored | None = None
+    ) -> None:
         me = Member(REGISTRAR, None, False, founder.incarnation, routing=founder.routing)
-        self.node = Node(me, REGISTRAR, TypeRegistry(), budget, era=era)
+        self.node = Node(me, REGISTRAR, TypeRegistry(), budget, era=era, stored=stored)
         assert self.node.directory is not None
         self.directory = self.node.directory
-        self.blocks: dict[str, int] = {}  # their sizes
+        self.blocks = dict(stored.blocks if stored else {})  # their sizes
         self.timers: dict[str, float] = {}  # when each runs out
         self.digest = 0, 0  # how many entries it has taken, and a checksum of what it has sent
         self._due: list[tuple[float, str]] = []  # a heap, with timers that were cancelled

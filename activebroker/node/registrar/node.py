@@ -43,6 +43,7 @@ from activebroker.node.registrar.messages import (
 )
 from activebroker.node.registrar.replica import Replica
 from activebroker.node.store import Store
+from activebroker.protocol.copies import Stored
 from activebroker.protocol.messages import CopyDiffered
 from activebroker.protocol.requests import ClaimName
 from activebroker.protocol.specs import REGISTRAR, Member
@@ -53,6 +54,7 @@ log = logging.getLogger(__name__)
 QUIET = HEARTBEAT_EVERY + 2 * BEAT  # seconds without the leader before other brokers are asked
 ASKED = 5  # of them
 HOLDS_OUT = 600.0  # seconds that a voter waits for a majority; others give up after `LOST_AFTER`
+RESTARTED = 3.0  # instead of that, where a voter is back and the fabric has data directories
 MOST_BLOCKS = 1.5e9  # bytes that go with a snapshot, in one frame
 WARNS_EVERY = 60.0  # seconds
 DATA = frozenset((BatchPublished, BatchConsumed, WorkDone))
@@ -61,7 +63,8 @@ KINDS = {kind: name for name, kind in NEWS.items()}
 
 class ReplicatedNode(Node):
     """`contact` is any member, which says where the leader is. Without one, this node founds the
-    registrar, with `budget` and `era`; it has to join like any other. `store`: see `Replica`."""
+    registrar, with `budget`, `era` and `stored`; it has to join like any other. `store`: see
+    `Replica`."""
 
     def __init__(
         self,
@@ -72,10 +75,11 @@ class ReplicatedNode(Node):
         before: Legacy | None = None,
         era: int = 0,
         store: Store | None = None,
+        stored: Stored | None = None,
     ) -> None:
         super().__init__(me, REGISTRAR, registry, before=before)
         self.peers.members[REGISTRAR] = Member(REGISTRAR, None, False, 0)
-        founds = Registrar(me, budget, era) if contact is None else None
+        founds = Registrar(me, budget, era, stored) if contact is None else None
         self.replica = Replica(me, store or Store(), founds)
         self.fabric = me.incarnation if founds else 0  # see `Letter`
         self.inherits = False  # if it loses the fabric, it may found the next
@@ -260,6 +264,8 @@ class ReplicatedNode(Node):
         """A voter has been started anew, so the majority may never be back: unless the registrar
         or another voter speaks, it is lost like any peer that was last heard at that time."""
         self._holds_out = False
+        if self.peers.members[REGISTRAR].data is not None:  # its state is not lost with it
+            heard_at -= LOST_AFTER - RESTARTED
         if (link := self.peers.links.get(REGISTRAR)) is not None:
             link.heard_at = min(link.heard_at, heard_at)
 

@@ -1,0 +1,74 @@
+"""The stored form of channels and checkpoints: see docs/data-directory.md.
+
+Fields may be added, with defaults. Their names and those of the kinds must not change.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from activebroker.events import TypeDescription
+from activebroker.protocol.specs import BY_SUPPLIER, DIRECT, LogSpec, Offset, Offsets, Ordering
+
+CHANNEL = "channel"
+CHECKPOINT, OFFSETS, STATE, LARGE_STATE = "checkpoint", "offsets", "state", "large state"
+SUBSCRIBER, ABSENT, SHARED = "subscriber", "absent", "shared"
+BASE = "base"  # the name of the record of shared objects that the numbered ones follow
+STREAMS = "fabric", "", "streams"  # kind, channel and name: a number above those of all streams
+
+
+class Derivation(msgspec.Struct, frozen=True, omit_defaults=True):
+    parents: tuple[str, ...]  # of a filter with several parents: its branches
+    at: str
+    asked: str
+    owner: str
+    lease: float | None = None
+    instead: str = ""
+    engine: str = "python"
+    joins: bool = False  # it has several parents
+    log: LogSpec | None = None
+    number: int = 0
+    gated: bool = False
+    returning: bool = False
+    stopped: bool = False
+
+
+class Declaration(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A channel."""
+
+    type: TypeDescription
+    versions: tuple[TypeDescription, ...] | None  # None: those of its parent
+    routing: str = DIRECT
+    order: Ordering = BY_SUPPLIER
+    derivation: Derivation | None = None
+
+
+class Output(msgspec.Struct, frozen=True):
+    """A batch that was saved before it left; without a type, the end of a stream."""
+
+    supplier: str
+    upto: Offset
+    type: TypeDescription | None
+    buffers: tuple[bytes, ...]
+
+
+class Progress(msgspec.Struct, frozen=True, omit_defaults=True):
+    """How far a filter has come with one supplier."""
+
+    input: Offset | None = None
+    output: Offset | None = None
+
+
+class LargeState(msgspec.Struct, frozen=True):
+    snapshot: bytes
+    pieces: tuple[str, ...]
+    journals: tuple[tuple[str, ...], ...]
+
+
+class Subscriber(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A filter, or a subscription with the incarnation of its process; and where it began."""
+
+    began: Offsets = {}
+    inlet: int = 0
+    incarnation: int = 0
+    away: bool = False  # its process was lost

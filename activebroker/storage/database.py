@@ -1,0 +1,195 @@
+"""The SQLite database of a data directory, and the checksums that SQLite lacks."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import msgspec
+from msgspec.msgpack import decode, encode
+from msgspec.structs import replace
+from xxhash import xxh3_64_intdigest
+
+from activebroker.core.decoding import UNDECODABLE
+from activebroker.core.errors import Cause, DataDamaged, DataUnavailable
+from activebroker.protocol.copies import ROSTER, Head, Key, Record, Roster, Stamp
+
+FORMAT = 1
+APPLICATION = int.from_bytes(b"ABdd")
+SCHEMA = (
+    f"PRAGMA application_id = {APPLICATION}",
+    f"PRAGMA user_version = {FORMAT}",
+    "CREATE TABLE head (value BLOB NOT NULL, checksum INTEGER NOT NULL)",
+    """CREATE TABLE records (
+        channel TEXT NOT NULL, kind TEXT NOT NULL, name TEXT NOT NULL,
+        epoch INTEGER NOT NULL, number INTEGER NOT NULL, checksum INTEGER NOT NULL,
+        value BLOB NOT NULL, PRIMARY KEY (channel, kind, name))""",
+)
+WHERE = "WHERE channel = ? AND kind = ? AND name = ?"
+JOURNAL_BYTES = 16 << 20  # to which the write-ahead log shrinks after a large transaction
+TEMPORARY = "SQLITE_FULL", "SQLITE_IOERR", "SQLITE_CANTOPEN", "SQLITE_READONLY", "SQLITE_BUSY"
+
+
+class _Summary(msgspec.Struct, frozen=True):
+    head: Head
+    digest: int = 0  # the XOR of all records' checksums: a missing record shows in it
+
+
+class Database:
+    """With `first`, the file is made if it is empty. Without `writes`, it is not changed. One
+    thread uses it at a time. Everything raises DataUnavailable and DataDamaged."""
+
+    def __init__(self, path: Path, first: Head | None = None, writes: bool = True) -> None:
+        self.path = path
+        mode = "ro" if not writes else "rw" if first is None else "rwc"
+        with self.errors():
+            self.connection = sqlite3.connect(
+                f"{path.absolute().as_uri()}?mode={mode}",
+                uri=True,
+                isolation_level=None,
+                check_same_thread=False,
+            )
+        try:
+            with self.errors():
+                self._summary = self._open(first, writes)
+        except BaseException:
+            self.close()
+            raise
+
+    @property
+    def head(self) -> Head:
+        return self._summary.head
+
+    def stamps(self) -> list[tuple[Key, Stamp]]:
+        with self.errors():
+            rows = self.connection.execute("SELECT channel, kind, name, epoch, number FROM records")
+            return [(row[:3], row[3:]) for row in rows]
+
+    def records(self) -> Iterator[Record]:
+        """All records; that none is missing is known only at the end."""
+        digest = 0
+        with self.errors():
+            for *key, epoch, number, checksum, value in self.connection.execute(
+                "SELECT * FROM records"
+            ):
+                record = Record(tuple(key), (epoch, number), value)
+                if not isinstance(value, bytes) or _checksum(record) != checksum:
+                    raise self.damaged(f"the record {record.key!r} is not what was written")
+                digest ^= checksum
+                yield record
+        if digest != self._summary.digest:
+            raise self.damaged("records are missing")
+
+    def verify(self) -> None:
+        with self.errors():
+            (found,) = self.connection.execute("PRAGMA integrity_check(1)").fetchone()
+        if found != "ok":
+            raise self.damaged(" ".join(found.split()))
+        for _ in self.records():
+            pass
+
+    def write(self, head: Head, records: Iterable[Record] = ()) -> None:
+        """Change the head and records together, durably. The roster follows from its record."""
+        execute, digest = self.connection.execute, self._summary.digest
+        with self.errors(), self._transaction():
+            for each in records:
+                for (old,) in execute(f"SELECT checksum FROM records {WHERE}", each.key):
+                    digest ^= old
+                if each.value is None:
+                    execute(f"DELETE FROM records {WHERE}", each.key)
+                    continue
+                digest ^= (checksum := _checksum(each))
+                row = *each.key, *each.stamp, checksum, each.value
+                execute("REPLACE INTO records VALUES (?, ?, ?, ?, ?, ?, ?)", row)
+                if each.key == ROSTER:
+                    head = replace(head, roster=decode(each.value, type=Roster))
+            summary = _Summary(head, digest)
+            execute("UPDATE head SET value = ?, checksum = ?", _row(summary))
+        self._summary = summary
+
+    def close(self) -> None:
+        with suppress(sqlite3.Error):  # all that counts is durable already
+            self.connection.close()
+
+    def damaged(self, how: str) -> DataDamaged:
+        return damaged(self.path, how)
+
+    @contextmanager
+    def errors(self) -> Iterator[None]:
+        try:
+            yield
+        except (sqlite3.Error, UnicodeDecodeError) as error:
+            if not getattr(error, "sqlite_errorname", "").startswith(TEMPORARY):
+                raise self.damaged(str(error)) from error
+            raise DataUnavailable(
+                f"{self.path} cannot be used: {error}. Make room on its disk, or correct its "
+                "permissions.",
+                path=str(self.path),
+            ) from error
+
+    def _open(self, first: Head | None, writes: bool) -> _Summary:
+        execute = self.connection.execute
+        (application,), (version,) = (
+            execute(f"PRAGMA {each}").fetchone() for each in ("application_id", "user_version")
+        )
+        if application == APPLICATION and version > FORMAT:
+            raise DataUnavailable(
+                f"{self.path} has format {version}, and this release of activebroker reads up to "
+                f"{FORMAT}. Install the release that wrote it, or a later one.",
+                cause=Cause.NEWER_FORMAT,
+                path=str(self.path),
+            )
+        is_empty = not application and execute("SELECT 1 FROM sqlite_master").fetchone() is None
+        if (application, version) != (APPLICATION, FORMAT) and not (is_empty and first):
+            raise self.damaged("it is empty, or not a database of activebroker")
+        if writes:
+            execute("PRAGMA journal_mode = WAL")
+            execute("PRAGMA synchronous = FULL")
+            execute("PRAGMA fullfsync = ON")  # on macOS an fsync leaves data in the drive's cache
+            execute(f"PRAGMA journal_size_limit = {JOURNAL_BYTES}")
+        if is_empty and first is not None:
+            with self._transaction():
+                for statement in SCHEMA:
+                    execute(statement)
+                execute("INSERT INTO head VALUES (?, ?)", _row(_Summary(first)))
+        for value, checksum in execute("SELECT value, checksum FROM head"):
+            if isinstance(value, bytes) and _signed(xxh3_64_intdigest(value)) == checksum:
+                with suppress(*UNDECODABLE):
+                    return decode(value, type=_Summary)
+        raise self.damaged("its head is not what was written")
+
+    @contextmanager
+    def _transaction(self) -> Iterator[None]:
+        self.connection.execute("BEGIN IMMEDIATE")
+        try:
+            yield
+            self.connection.execute("COMMIT")
+        except BaseException:
+            with suppress(sqlite3.Error):  # SQLite may have rolled back by itself
+                self.connection.execute("ROLLBACK")
+            raise
+
+
+def damaged(path: Path, how: str) -> DataDamaged:
+    return DataDamaged(
+        f"{path} is damaged: {how}. If other brokers have copies, start this one with --join and "
+        "their addresses: it is rebuilt from them. Otherwise use `activebroker restore` with a "
+        "backup.",
+        path=str(path),
+    )
+
+
+def _row(summary: _Summary) -> tuple[bytes, int]:
+    value = encode(summary)
+    return value, _signed(xxh3_64_intdigest(value))
+
+
+def _checksum(record: Record) -> int:
+    seed = xxh3_64_intdigest(encode((*record.key, *record.stamp)))
+    return _signed(xxh3_64_intdigest(record.value or b"", seed))
+
+
+def _signed(checksum: int) -> int:
+    return checksum - (checksum >> 63 << 64)

@@ -1,0 +1,203 @@
+"""A data directory: the database, the lock on it, and the note of its last write."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import struct
+import threading
+import time
+from collections.abc import Iterable, Iterator, MutableMapping
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from msgspec.structs import replace
+from xxhash import xxh3_64_intdigest
+
+from activebroker.core.errors import (
+    DataDamaged,
+    DataInUse,
+    DataUnavailable,
+    InvalidOption,
+    LogInUse,
+    LogUnavailable,
+)
+from activebroker.log.disk import make_directory, sync_directory
+from activebroker.log.lock import Lock
+from activebroker.protocol.copies import BLOCK, EMPTY, Head, Key, Record, Stamp, Stored
+from activebroker.storage.database import Database, damaged
+
+DATABASE = "fabric.db"
+# SQLite takes a damaged or missing write-ahead log for one that ends earlier. This file tells.
+WRITTEN = "written"
+STAMP = struct.Struct("<qq")
+FILES = DATABASE, f"{DATABASE}-wal", f"{DATABASE}-shm", WRITTEN
+
+
+class DataDirectory:
+    """Locks a directory, which is made if there is none, and checks all that is in it. If that is
+    damaged, `damage` says so, and only `clear` and `close` work. Any thread may use it.
+
+    Raises DataInUse, DataUnavailable, InvalidOption.
+    """
+
+    def __init__(self, path: str | os.PathLike[str]) -> None:
+        if not isinstance(path, str | os.PathLike) or not os.fspath(path):
+            raise InvalidOption(f"Expected the path of a data directory, got {path!r}.")
+        self.path = Path(path).expanduser().absolute()
+        self.damage: DataDamaged | None = None
+        self._head = Head("")
+        self._database: Database | None = None
+        self._guard = threading.RLock()
+        self._lock: Lock | None = lock(self.path)
+        try:
+            with self._opened() as database:
+                database.verify()
+        except DataDamaged as error:
+            self.damage, self._head = error, Head("")
+        except BaseException:
+            self.close()
+            raise
+
+    @property
+    def head(self) -> Head:
+        return self._head
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether it has nothing of any channel, and no other directory counts on it."""
+        others = self._head.roster.holders.keys() - {self._head.id}
+        return not others and not any(channel for (channel, _, _), _ in self.stamps())
+
+    def load(self, blocks: MutableMapping[str, bytes]) -> Stored:
+        """All records; the bytes of blocks go into `blocks`."""
+        records, sizes = [], {}
+        with self._opened() as database:
+            for each in database.records():
+                _, kind, name = each.key
+                if kind == BLOCK and each.value is not None:
+                    blocks[name], sizes[name] = each.value, len(each.value)
+                records.append(Record(each.key, each.stamp, b"") if kind == BLOCK else each)
+        return Stored(self._head, records, sizes)
+
+    def stamps(self) -> list[tuple[Key, Stamp]]:
+        with self._opened() as database:
+            return database.stamps()
+
+    def promise(self, fabric: str, epoch: int) -> None:
+        with self._opened() as database:
+            database.write(replace(database.head, fabric=fabric, promised=epoch))
+
+    def write(self, stamp: Stamp, records: Iterable[Record]) -> None:
+        with self._opened() as database:
+            database.write(replace(database.head, stamp=stamp), records)
+            note_written(self.path, stamp)
+
+    def clear(self) -> None:
+        """Begin as another, empty directory. Files that were damaged are kept, in a folder."""
+        with self._guard, _errors(self.path):
+            self._shut()
+            folder = self.path / time.strftime(f"damaged-%Y%m%d-%H%M%S-{secrets.token_hex(2)}")
+            # The database goes before its note: until both are gone, the directory is damaged.
+            for file in (self.path / each for each in FILES if (self.path / each).exists()):
+                if self.damage is None:
+                    file.unlink()
+                else:
+                    folder.mkdir(exist_ok=True)
+                    file.rename(folder / file.name)
+            self.damage = None
+            with self._opened():
+                pass
+
+    def close(self) -> None:
+        with self._guard:
+            self._shut()
+            if self._lock is not None:
+                self._lock.close()
+                self._lock = None
+
+    @contextmanager
+    def _opened(self) -> Iterator[Database]:
+        """After a failure the database is opened again: only its files tell what was written."""
+        with self._guard, _errors(self.path):
+            if self._lock is None:
+                raise DataUnavailable(f"The data directory {self.path} is closed.")
+            try:
+                self._database = self._database or self._open()
+                self._head = self._database.head
+                yield self._database
+                self._head = self._database.head
+            except BaseException:
+                self._shut()
+                raise
+
+    def _open(self) -> Database:
+        file, written = self.path / DATABASE, read_written(self.path)
+        if not file.exists():
+            if written is not None:
+                raise damaged(file, "it is missing")
+            file.touch(0o600)  # it holds users' data, and code that brokers run
+            sync_directory(self.path)
+        database = Database(file, Head(secrets.token_hex(8)) if written is None else None)
+        if database.head.stamp < (written or EMPTY):
+            database.close()
+            raise damaged(file, f"its last changes are missing, with {file.name}-wal")
+        return database
+
+    def _shut(self) -> None:
+        database, self._database = self._database, None
+        if database is not None:
+            database.close()
+
+
+def lock(path: Path) -> Lock:
+    """Make a data directory, if there is none, and lock it. Raises DataInUse, DataUnavailable."""
+    try:
+        with _errors(path):
+            make_directory(path)
+            return Lock(path)
+    except LogInUse as error:
+        raise DataInUse(
+            f"The data directory {path} is in use by process {error.details['process']}. Stop that "
+            "one, or give each broker a directory of its own.",
+            path=str(path),
+            process=error.details["process"],
+        ) from None
+
+
+def note_written(path: Path, stamp: Stamp) -> None:
+    """It is not synced: after a power failure it may be older, but never newer."""
+    packed = STAMP.pack(*stamp)
+    with suppress(OSError):  # the write that it tells of is durable all the same
+        descriptor = os.open(path / WRITTEN, os.O_WRONLY | os.O_CREAT, 0o600)
+        try:
+            os.write(descriptor, packed + xxh3_64_intdigest(packed).to_bytes(8, "little"))
+        finally:
+            os.close(descriptor)
+
+
+def read_written(path: Path) -> Stamp | None:
+    """None if nothing was ever written. A note that cannot be read says only that something was."""
+    try:
+        note = (path / WRITTEN).read_bytes()
+    except FileNotFoundError:
+        return None
+    packed, checksum = note[: STAMP.size], int.from_bytes(note[STAMP.size :], "little")
+    is_whole = len(packed) == STAMP.size and xxh3_64_intdigest(packed) == checksum
+    return STAMP.unpack(packed) if is_whole else EMPTY
+
+
+@contextmanager
+def _errors(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except DataUnavailable:
+        raise
+    except LogUnavailable:
+        raise DataUnavailable("A data directory needs the file locks of Linux or macOS.") from None
+    except OSError as error:
+        raise DataUnavailable(
+            f"{path} cannot be used as a data directory: {error}. Name a directory that this user "
+            "may write, on a disk with room.",
+            path=str(path),
+        ) from error

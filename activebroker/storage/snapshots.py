@@ -1,0 +1,60 @@
+"""Copies of a data directory's database, for backups."""
+
+from __future__ import annotations
+
+import secrets
+import shutil
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+from msgspec.msgpack import encode
+from msgspec.structs import replace
+
+from activebroker.core.errors import DataUnavailable
+from activebroker.log.disk import sync_directory
+from activebroker.protocol.copies import EMPTY, ROSTER, Head, Holder, Record, Roster
+from activebroker.storage.database import Database, damaged
+from activebroker.storage.directory import DATABASE, FILES, note_written, read_written
+
+
+def take_snapshot(directory: Path, target: Path) -> Head:
+    """Copy the database of a data directory to a new file, as it is at one moment, and check the
+    copy. A broker may write meanwhile. Raises DataUnavailable, DataDamaged."""
+    file, written = directory / DATABASE, read_written(directory)
+    if not file.exists():
+        raise DataUnavailable(f"{directory} is no data directory: it has no {DATABASE}.")
+    with closing(Database(file, writes=False)) as source, source.errors():
+        target.touch(0o600, exist_ok=False)
+        with closing(sqlite3.connect(target)) as copy:
+            source.connection.backup(copy)
+            copy.execute("PRAGMA journal_mode = DELETE")  # so that it is one file
+    with closing(Database(target, writes=False)) as taken:
+        taken.path = file  # what is wrong with the copy is wrong there
+        taken.verify()
+        if taken.head.stamp < (written or EMPTY):
+            raise damaged(file, f"its last changes are missing, with {file.name}-wal")
+        return taken.head
+
+
+def restore_snapshot(snapshot: Path, directory: Path) -> Head:
+    """Make a snapshot the database of a data directory, which the caller has locked, and which has
+    none. It is the only copy of a fabric with a new id: the directories of the old one may have
+    later changes, and must not be mixed with it. Raises DataUnavailable, DataDamaged, OSError."""
+    if taken := [each for each in FILES if (directory / each).exists()]:
+        raise DataUnavailable(f"{directory} has a {taken[0]}: restore into an empty directory.")
+    with closing(Database(snapshot, writes=False)) as source:
+        source.verify()
+    new = directory / f"{DATABASE}.new"
+    new.touch(0o600)
+    shutil.copyfile(snapshot, new)
+    with closing(Database(new)) as database:
+        old, id = database.head, secrets.token_hex(8)
+        name = own.name if (own := old.roster.holders.get(old.id)) else ""
+        stamp = old.stamp[0], old.stamp[1] + 1
+        roster = Record(ROSTER, stamp, encode(Roster((Holder(id, name, ""),))))
+        database.write(replace(old, id=id, fabric=secrets.token_hex(8), stamp=stamp), [roster])
+    new.rename(directory / DATABASE)
+    sync_directory(directory)
+    note_written(directory, stamp)
+    return database.head
