@@ -53,7 +53,7 @@ class Membership:
         endings: Endings,
         leases: Leases,
         routing: Routing,
-        copies: Copies | None,
+        copies: Copies | None = None,
     ) -> None:
         self._context = context
         self._outside = context.outside

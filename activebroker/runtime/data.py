@@ -9,7 +9,7 @@ from msgspec.msgpack import decode, encode
 from msgspec.structs import replace
 
 from activebroker.filters import Envelope
-from activebroker.filters.payload import _sign
+from activebroker.filters.payload import signed
 from activebroker.node.copy import carry_out
 from activebroker.node.inputs import DataStored, Input
 from activebroker.protocol.copies import CODE, CopyFailed, Head, Record, Stored, ToCopy
@@ -42,11 +42,11 @@ def load(data: DataDirectory, head: Head, blocks: MutableMapping[str, bytes], ke
     """What to found a fabric from. Its filters are signed anew: the directory is trusted as the key
     is, and the key may be another than it was."""
 
-    def signed(record: Record) -> Record:
+    def renewed(record: Record) -> Record:
         if record.key[1] != CODE or record.value is None:
             return record
         envelope = decode(record.value, type=Envelope)
-        return replace(record, value=encode(replace(envelope, signature=_sign(envelope, key))))
+        return replace(record, value=encode(signed(envelope, key)))
 
     stored = data.load(blocks)
-    return Stored(head, [*map(signed, stored.records)], stored.blocks)
+    return Stored(head, [*map(renewed, stored.records)], stored.blocks)

@@ -54,6 +54,7 @@ from activebroker.node.effects import (
     ShowFailures,
     SnapshotStage,
     StoreBlock,
+    StoreData,
     SwitchSubscription,
     TakeBacklog,
     Transmit,
@@ -333,7 +334,7 @@ def test_for_each_effect_it_is_settled_what_its_failure_costs() -> None:
     node: set[type[Any]] = {
         Transmit, ForgetPeer, Knock, EndSubscription, DrainSupplier, EndSupplier, ResumeOutlet,
         UnloadStage, LeaveFabric, ShowFailures, Reply, SetTimer, CancelTimer, Depart,
-        StoreBlock, ReadBlock, DropBlocks, ReadAhead, TakeBacklog,
+        StoreBlock, ReadBlock, DropBlocks, ReadAhead, TakeBacklog, StoreData,
     }  # fmt: skip
     assert instead(SwitchSubscription(1, 2), {}, Planted()) == [InletClosed(2)]
     assert {*stage, LoadStage, Deliver, SwitchSubscription, *node} == set(Effect.__args__)

@@ -1,0 +1,127 @@
+"""Brokers with data directories, which end without a word and are started again."""
+
+import shutil
+import time
+
+import pytest
+from durable_for_tests import Broker, Brokers, Order, Sum, Totals, cents, copies, pay, places, until
+
+from activebroker.core import errors
+
+THREE = "atlanta", "dallas", "houston"
+CURRENT = dict.fromkeys(THREE, "current")
+
+
+@pytest.fixture
+def three(tmp_path):
+    """Three brokers with a filter that has summed up 1."""
+    with Brokers(tmp_path, *THREE) as brokers:
+        brokers.start()
+        with brokers.connect() as fabric:
+            fabric.channel("orders", Order).derive(Sum, name="sums", at="dallas", keep=True)
+            assert pay(fabric, 1) == [1]
+            until(lambda: copies(fabric) == CURRENT)
+        yield brokers
+
+
+@pytest.mark.parametrize("names", [THREE[:1], pytest.param(THREE, marks=pytest.mark.slow)])
+def test_programs_go_on_over_a_restart_with_nothing_lost_or_repeated(tmp_path, names):
+    with Brokers(tmp_path, *names) as brokers:
+        brokers.start()
+        with brokers.connect() as fabric, brokers.connect() as other:
+            orders = fabric.channel("orders", Order)
+            orders.derive(Totals, name="totals", at=names[-1], keep=True)
+            events = other.channel("totals").subscribe(timeout=60)
+            with orders.supplier("till") as till:
+                till.publish(Order("a", 1))
+                till.flush(acknowledged=True)
+                till.publish(Order("a", 2))
+                assert cents(events, 2) == [1, 3]
+                brokers.kill()
+                till.publish(Order("a", 4))
+                brokers.start()
+                till.flush(60, acknowledged=True)
+                till.publish(Order("a", 8))
+                assert cents(events, 2) == [7, 15]
+            assert places(fabric, "totals") == [names[-1]]
+
+
+def test_old_data_that_returns_first_undoes_nothing(three):
+    three.kill("atlanta")
+    with three.connect() as fabric:
+        assert pay(fabric, 2) == [3]
+    three.kill()
+    three.start("atlanta", wait=False)
+    time.sleep(1)
+    assert three.running["atlanta"].keeper is None  # it waits
+    three.start("dallas")
+    with three.connect() as fabric:
+        assert pay(fabric, 4) == [7]
+        assert copies(fabric)["houston"] == "absent"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["atlanta", "houston"])
+@pytest.mark.parametrize("damaged", [False, True])
+def test_a_lost_or_damaged_directory_is_rebuilt_from_the_others(three, name, damaged, caplog):
+    three.kill()
+    file = three.folder / name / "fabric.db"
+    if damaged:
+        file.write_bytes(file.read_bytes().replace(b"orders", b"0rders"))
+    else:
+        shutil.rmtree(file.parent)
+    three.start()
+    other = "dallas"
+    until(lambda: all(each.keeper.node.member(other) for each in three.running.values()))
+    with three.connect() as fabric:
+        until(lambda: copies(fabric) == CURRENT)
+    assert (f"{file} is damaged" in caplog.text) == damaged
+    assert len(list(file.parent.glob("damaged-*/fabric.db"))) == damaged
+    three.kill()
+    three.start(name, other)  # a majority only if the new directory counts
+    with three.connect() as fabric:
+        assert pay(fabric, 2) == [3]
+
+
+@pytest.mark.slow
+def test_a_survivor_resumes_with_one_that_is_back(three):
+    three.kill("atlanta", "houston")
+    three.start("houston")
+    with three.connect() as fabric:
+        assert pay(fabric, 2) == [3]
+
+
+@pytest.mark.slow
+def test_a_broker_that_is_stopped_for_good_does_not_count_any_more(three):
+    with three.connect() as fabric:
+        fabric.stop_broker("atlanta")
+        fabric.stop_broker("houston")
+        assert list(copies(fabric)) == ["dallas"]
+    three.kill()
+    three.start("dallas")
+    with three.connect() as fabric:
+        assert pay(fabric, 2) == [3]
+
+
+@pytest.mark.slow
+def test_damage_to_an_only_copy_is_reported_with_its_file(tmp_path):
+    with Brokers(tmp_path, "atlanta") as brokers:
+        brokers.start()
+        brokers.kill()
+        (file := tmp_path / "atlanta" / "fabric.db").write_bytes(b"x" * 5000)
+        brokers.start(wait=False)
+        error = until(lambda: brokers.running["atlanta"].error)
+    assert isinstance(error, errors.DataDamaged) and error.details["path"] == str(file)
+    assert "activebroker restore" in str(error)
+    assert file.read_bytes() == b"x" * 5000
+
+
+def test_the_directories_of_two_fabrics_are_not_mixed(tmp_path):
+    with Brokers(tmp_path, "atlanta") as one, Brokers(tmp_path, "dallas") as other:
+        other.start()
+        other.kill()
+        one.start()
+        join, listen = one.addresses["atlanta"], other.addresses["dallas"]
+        stranger = Broker("dallas", listen, one.key, tmp_path / "dallas", join)
+        stranger.wait()
+    assert stranger.error.cause == errors.Cause.OTHER_FABRIC
