@@ -449,10 +449,6 @@ def _event_type(cls: type) -> EventType:
     return ANY if cls is object else EventType.of(cls)
 
 
-def signed(envelope: Envelope, key: bytes) -> Envelope:
-    return msgspec.structs.replace(envelope, signature=_sign(envelope, key))
-
-
 def _sign(envelope: Envelope, key: bytes) -> bytes:
     unsigned = msgspec.structs.replace(envelope, signature=b"")
     signs = envelope.version, envelope.python, _said(unsigned)
