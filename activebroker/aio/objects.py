@@ -20,7 +20,8 @@ from activebroker.fabric.closing import CLOSING
 from activebroker.fabric.failures import FailureLog
 from activebroker.fabric.membership import PUBLISHING
 from activebroker.fabric.since import Since
-from activebroker.fabric.subscription import Batches
+from activebroker.fabric.subscription import Batches, NamedSubscription
+from activebroker.node.member import EVERY
 from activebroker.protocol.specs import Ordering
 from activebroker.runtime import Gap, WhenSlow
 from activebroker.spark import SparkPlace
@@ -35,6 +36,8 @@ R = TypeVar("R")
 
 class Subscription(ClosingWrapper[blocking.Subscription]):
     """Iterate over events, or over `batches()`, with `async for`."""
+
+    commit = awaited(blocking.Subscription.commit)
 
     def __init__(
         self,
@@ -107,12 +110,22 @@ class Subscription(ClosingWrapper[blocking.Subscription]):
         task.result()
 
     async def close(self) -> None:
+        await self._finish_callback()
         await super().close()
         await self._join_callback()
 
     async def __aexit__(self, *error: Any) -> None:
+        await self._finish_callback()
         await super().__aexit__(*error)
         await self._join_callback()
+
+    async def _finish_callback(self) -> None:
+        """Let the callback of a named subscription finish its event, so that this is committed."""
+        task = self._task
+        if isinstance(self.sync, NamedSubscription) and task not in (None, asyncio.current_task()):
+            assert task is not None
+            self.sync._queue.end(None)
+            await asyncio.wait([task], timeout=CLOSING)
 
     async def _join_callback(self) -> None:
         if (task := self._task) is not asyncio.current_task():
@@ -186,6 +199,8 @@ class Channel(Wrapper[blocking.Channel]):
     move = awaited(blocking.Channel.move)
     publish_once = awaited(blocking.Channel.publish_once)
     positions = awaited(blocking.Channel.positions)
+    reset_group = awaited(blocking.Channel.reset_group)
+    delete_group = awaited(blocking.Channel.delete_group)
     shared = awaited(blocking.Channel.shared)
     close = awaited(blocking.Channel.close)
     supplier = opening(blocking.Channel.supplier, Supplier)
@@ -253,6 +268,9 @@ class Channel(Wrapper[blocking.Channel]):
         until: int | None = None,
         follow: bool = True,
         where: Predicate | str | None = None,
+        name: str | None = None,
+        key: str | Sequence[str] | None = None,
+        commit_every: float | None = EVERY,
     ) -> Opening[Subscription]:
         """Take events, as `activebroker.Channel.subscribe` does.
 
@@ -271,6 +289,9 @@ class Channel(Wrapper[blocking.Channel]):
             until=until,
             follow=follow,
             where=where,
+            name=name,
+            key=key,
+            commit_every=commit_every,
         )
 
         async def make() -> Subscription:

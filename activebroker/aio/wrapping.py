@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import functools
+import sys
 from collections.abc import Callable, Coroutine, Generator
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 from activebroker.aio.calls import Calls
 from activebroker.fabric.closing import Closing
+from activebroker.runtime.group_queue import closing_for, taker
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -37,8 +39,12 @@ class ClosingWrapper(Wrapper[C]):
     async def _closed_by(self, work: Callable[[], None]) -> None:
         if self.sync._closes_at_once:
             work()
-        else:
+            return
+        token = closing_for.set(taker() if sys.exception() is None else None)
+        try:
             await self._calls.run_to_its_end(work)
+        finally:
+            closing_for.reset(token)
 
     async def __aenter__(self) -> Self:
         return self

@@ -32,6 +32,7 @@ class Cause(StrEnum):
     FABRIC_LOST = "fabric_lost"  # this process is declared dead, or has no directory any more
     NO_BROKER = "no_broker"  # of the name `node`
     NO_SUPPLIER = "no_supplier"  # of the name `supplier`; or, without that, none at all
+    NO_GROUP = "no_group"  # of the name `group`
     # Addresses
     UNKNOWN_HOST = "unknown_host"  # in `address`
     ADVERTISED = "advertised"  # a broker advertises `address`, which does not lead to it
@@ -144,6 +145,11 @@ class InvalidSubscription(ActiveBrokerError, ValueError):
 
 class InvalidOption(ActiveBrokerError, ValueError):
     """An option of a channel or of a Spark query that is unknown, or whose value does not fit."""
+
+
+class CommitRefused(ActiveBrokerError):
+    """Events of a named subscription cannot be committed, since another member of its `group` has
+    their partitions now, or the group was reset."""
 
 
 class SlowConsumer(ActiveBrokerError):

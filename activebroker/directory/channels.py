@@ -32,6 +32,7 @@ from activebroker.directory.names import (
     channel_named,
     check_place,
     free_name,
+    log_of,
     open_names,
     place_named,
     serving,
@@ -248,24 +249,19 @@ class Channels:
         )
 
     def _log_of(self, channel: Channel, since: Since) -> Derived:
-        """The log that keeps a channel's events, or the channel itself, if it is a log."""
-        for each in (channel, *self._graph.children(channel)):
-            if isinstance(each, Derived) and each.home and not each.closed:
-                if since.seqs and each.root.order == CAUSAL:
-                    raise InvalidSubscription(
-                        f"Channel {each.root.name!r} has causal order, one for all suppliers: give "
-                        "since as a position or a time, not by supplier."
-                    )
-                if since.seqs and isinstance(each.parent, Derived):
-                    raise InvalidSubscription(
-                        f"The events of channel {each.parent.name!r} have the sequence numbers of "
-                        "those that its filter was given: give since as a time."
-                    )
-                return each
-        raise InvalidSubscription(
-            f"Channel {channel.known_as!r} has no log, which since=, positions() and "
-            "publish_once() need: keep its events with channel.log(path, at=broker)."
-        )
+        """The log of a channel, if a subscriber can begin there."""
+        log = log_of(self._graph, channel)
+        if since.seqs and log.root.order == CAUSAL:
+            raise InvalidSubscription(
+                f"Channel {log.root.name!r} has causal order, one for all suppliers: give "
+                "since as a position or a time, not by supplier."
+            )
+        if since.seqs and isinstance(log.parent, Derived):
+            raise InvalidSubscription(
+                f"The events of channel {log.parent.name!r} have the sequence numbers of "
+                "those that its filter was given: give since as a time."
+            )
+        return log
 
     def unsubscribe(self, body: Unsubscribe) -> Change:
         channel = self._graph.channels.get(body.channel)

@@ -21,6 +21,7 @@ from activebroker.directory.context import PATIENCE, Context, Done, Outside
 from activebroker.directory.copies import Copies
 from activebroker.directory.deaths import Budget
 from activebroker.directory.endings import Endings
+from activebroker.directory.groups import Groups
 from activebroker.directory.leases import Leases
 from activebroker.directory.membership import Membership
 from activebroker.directory.moves import Moves
@@ -46,6 +47,7 @@ from activebroker.directory.trees import Trees
 from activebroker.directory.wiring import Wiring
 from activebroker.protocol.copies import CopyFailed, CopyOpened, CopyWritten, Stored
 from activebroker.protocol.flows import FlowDropped
+from activebroker.protocol.groups import AwaitGroup, OpenGroup, ResetGroup, SyncGroup
 from activebroker.protocol.messages import (
     CheckpointTaken,
     CopyDiffered,
@@ -115,6 +117,7 @@ class Directory:
         self._wiring = wiring = Wiring(context)
         self._leases = Leases(context)
         self._sharing = Sharing(context)
+        self._groups = Groups(context)
         self._checkpoints = Checkpoints(context, wiring, queue)
         self._recoveries = Recoveries(context, wiring, self._checkpoints, budget)
         self._endings = endings = Endings(
@@ -144,6 +147,7 @@ class Directory:
             case ReportStatus():
                 lacks, clients = self._trees.lack_broker(), self.routing.clients()
                 data = None if self.copies is None else self.copies.status()
+                done = self._groups.reporting(done)
                 report(
                     self.context, self._stories, done, lacks, clients, data, self._recoveries.parked
                 )
@@ -153,6 +157,8 @@ class Directory:
                 self._stories.tell(channel, done)
             case ReadShared(channel):
                 self._sharing.read(channel, done)
+            case OpenGroup() | ResetGroup() | SyncGroup() | AwaitGroup():
+                self._groups.request(body, done)
             case ClaimName():
                 self._membership.claim(body, done)
             case Dismiss(name):
@@ -293,6 +299,7 @@ class Directory:
             match facts.popleft():
                 case ChangeEnded(channel):
                     self._leases.review()
+                    self._groups.review(channel)
                     self.routing.changed(channel)
                     self._grow_trees()
                 case MoveEnded(planned, finish, late):

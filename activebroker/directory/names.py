@@ -9,6 +9,7 @@ from activebroker.core.errors import (
     Cause,
     Closed,
     InvalidFilter,
+    InvalidSubscription,
     UnknownChannel,
     UnknownPlace,
     suggestion,
@@ -66,6 +67,18 @@ def source_named(graph: Graph, name: str) -> Channel:
             channel=source.name,
         )
     return source
+
+
+def log_of(graph: Graph, channel: Channel) -> Derived:
+    """The log that keeps a channel's events, or the channel itself, if it is a log. Raises
+    InvalidSubscription."""
+    for each in (channel, *graph.children(channel)):
+        if isinstance(each, Derived) and each.home and not each.closed:
+            return each
+    raise InvalidSubscription(
+        f"Channel {channel.known_as!r} has no log, which since=, name=, positions() and "
+        "publish_once() need: keep its events with channel.log(path, at=broker)."
+    )
 
 
 def place_named(

@@ -111,6 +111,11 @@ class Batch:
         times: npt.NDArray[np.int64] = self.columns.column(1).to_numpy()
         return times
 
+    @property
+    def positions(self) -> npt.NDArray[np.int64] | None:
+        """The `position` of each event, if a subscription has read them through a log."""
+        return None
+
     def contents(self) -> list[Any]:
         """Build the content objects; numpy arrays in them are read-only views of this batch.
 

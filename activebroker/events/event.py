@@ -15,9 +15,14 @@ class Event:
     supplier's stream (from 0, without gaps when it is published) and `time` the moment of
     publication in nanoseconds since the Unix epoch. Treat an event as immutable: other consumers
     may hold the same object. Nothing enforces it, because building an event must stay cheap.
+
+    `position` is its place in the log through which a subscription has read it, and otherwise None.
+    `subscribe(since=event.position + 1)` continues after it.
     """
 
     __slots__ = ("content", "seq", "supplier", "time", "type")
+
+    position: int | None = None
 
     def __init__(self, content: Any, type: str, supplier: str, seq: int, time: int) -> None:
         self.content = content

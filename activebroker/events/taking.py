@@ -11,7 +11,8 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from activebroker.events.batch import Batch, int_column
+from activebroker.events.batch import Batch, concat, int_column
+from activebroker.events.positioned import PositionedBatch
 from activebroker.events.small_batch import Ints, SmallBatch, listed, row_sizes
 from activebroker.events.types import ANY
 
@@ -29,11 +30,21 @@ def pieces(batch: Batch) -> list[Batch]:
     grow old together, and the garbage collector then takes four fifths of a consumer's time."""
     if batch.num_rows <= 2 * PIECE:
         return [batch]
+    if isinstance(batch, PositionedBatch):
+        return batch.cut_like(pieces(batch.plain))
     if isinstance(batch, SmallBatch) or (lists := listed(batch)) is None:
         step = 4 * PIECE  # each is decoded by itself
     else:
         batch, step = SmallBatch(batch.supplier, batch.type, list(map(tuple, lists))), PIECE
     return [batch.slice(first, step) for first in range(0, batch.num_rows, step)]
+
+
+def joined(parts: Sequence[Batch]) -> Batch:
+    """The pieces of a batch as one, with their positions if they have any."""
+    if len(parts) == 1 or not isinstance(parts[0], PositionedBatch):
+        return concat(parts)
+    positions = [each.positions for each in parts if isinstance(each, PositionedBatch)]
+    return PositionedBatch(concat(parts), np.concatenate(positions))
 
 
 def take_each(batch: Batch, selections: Sequence[Rows]) -> list[Batch]:

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from os import PathLike, fspath
 from typing import Any
-
-from msgspec import structs
 
 from activebroker.core import deprecated
 from activebroker.core.errors import (
@@ -23,12 +21,13 @@ from activebroker.core.errors import (
 from activebroker.core.names import fitted
 from activebroker.events import Event, EventType
 from activebroker.events.match import match_type
+from activebroker.fabric import groups
 from activebroker.fabric.bound import Bound
 from activebroker.fabric.callbacks import check_callback
 from activebroker.fabric.failures import FailureLog
 from activebroker.fabric.membership import PATIENCE, PUBLISHING, Membership
 from activebroker.fabric.since import Since, condition, place
-from activebroker.fabric.subscription import Subscription
+from activebroker.fabric.subscription import NamedSubscription, Subscription
 from activebroker.fabric.supplier import Supplier
 from activebroker.filters import FIFOFilter, FilterSpec, analyse, pack
 from activebroker.filters.analysis import analyse_next
@@ -36,6 +35,7 @@ from activebroker.filters.each import Each, pack_each
 from activebroker.filters.filter import Everything
 from activebroker.filters.shared import News, Replicas, shared_objects
 from activebroker.matching import EVERYTHING, Interest
+from activebroker.node.member import EVERY, Options
 from activebroker.protocol.requests import (
     CloseChannel,
     Derive,
@@ -165,6 +165,9 @@ class Channel(Bound):
         until: int | None = None,
         follow: bool = True,
         where: Predicate | str | None = None,
+        name: str | None = None,
+        key: str | Sequence[str] | None = None,
+        commit_every: float | None = EVERY,
     ) -> Subscription:
         """Take events: all that are published after this call has returned; with `since`, also
         earlier ones, which the channel's log has (see `log`).
@@ -179,6 +182,11 @@ class Channel(Bound):
         With `where`, a predicate or its text, events for which it is false stay at their supplier,
         or at the log's broker. Those for which it raises, as `price > 100` does for None, come.
         It does not hold for a channel to which the subscription switches.
+
+        With a `name`, the subscription reads the channel's log from where that name has committed;
+        `since` counts only the first time. Subscriptions with one name are a consumer group: they
+        share the events by supplier, or by the fields in `key`. What the consumer has finished with
+        is committed every `commit_every` seconds and on closing; with None, by `commit()` alone.
 
         With a callback, a thread calls it for each event; otherwise iterate over the subscription.
         `timeout`: see Subscription.
@@ -196,16 +204,24 @@ class Channel(Bound):
         that come next are no longer kept, and InvalidSubscription if a sequence number fits several
         runs of its supplier.
         """
-        if since is None and (until is not None or not follow):
+        if name is None and since is None and (until is not None or not follow):
             raise InvalidSubscription("until and follow are about a log: give since, too.")
+        if name is None and (key is not None or commit_every != EVERY):
+            raise InvalidSubscription("key and commit_every are for a group: give its name, too.")
+        if until is None and not follow:
+            until = self.positions().stop
         start = None if since is None else place(since, until)
-        if start is not None and until is None and not follow:
-            start = structs.replace(start, until=self.positions().stop)
         interest = EVERYTHING if where is None else Interest(condition(where, self.type).to_json())
         policy = SlowPolicy(when_slow, keep, patience, on_gap)
         if callback is not None:
             check_callback(callback)
         membership = self._membership
+        if name is not None:
+            options = Options(interest, until, commit_every, patience)
+            shared = groups.join(self, name, key, since, options, policy)
+            return membership.remember(
+                NamedSubscription(membership, self, shared, callback, timeout)
+            )
         inlet = membership.new_inlet()
         events = EventQueue(self.name, self.type, policy, start, interest)
 
@@ -367,6 +383,21 @@ class Channel(Bound):
         """
         found = self._membership.find_log(self.name, timeout)
         return range(found.first, found.next)
+
+    def reset_group(self, name: str, *, since: Since | None) -> None:
+        """Let a named subscription, or a consumer group, continue at another place in the log: a
+        position (0: all that is left), a datetime, or None for its end. Running members follow.
+
+        Raises InvalidSubscription if there is no such group, NotInLog, and as `positions` does.
+        """
+        groups.reset(self, name, since)
+
+    def delete_group(self, name: str) -> None:
+        """Forget the positions of a named subscription, or of a consumer group.
+
+        Raises InvalidSubscription if there is no such group, or if it has members.
+        """
+        groups.delete(self, name)
 
     def reconfigure(self, *, timeout: float = 10.0, **values: object) -> None:
         """Set parameters of this channel's filter while events flow: attributes that its class

@@ -59,6 +59,8 @@ from activebroker.protocol.requests import (
 from activebroker.protocol.specs import CAUSAL, ChannelInfo, LogInfo, Ordering
 from activebroker.protocol.status import Status
 from activebroker.runtime import EventQueue, PublishBuffer, Runtime, Succession
+from activebroker.runtime.group_queue import GroupQueue
+from activebroker.runtime.members import Members
 from activebroker.spark import SparkPlace
 
 log = logging.getLogger(__name__)
@@ -96,6 +98,7 @@ class Membership:
         self._inlets = itertools.count(secrets.randbits(60))
         self._names = itertools.count(1)
         self._spark = SparkPlaces(self, host)
+        self._members = Members(reconnect)
         self._closed = False
         self._rejoining: Rejoining | None = None
         try:
@@ -301,6 +304,14 @@ class Membership:
         self._program.subscriptions.pop(inlet, None)
         self._runtime.close_inlet(inlet)
 
+    def join_group(self, events: GroupQueue) -> None:
+        self._program.members[events.member.id] = events
+        self._members.add(events)
+
+    def leave_group(self, events: GroupQueue, patience: float) -> None:
+        self._program.members.pop(events.member.id, None)
+        events.leave(patience)
+
     def switch(self, body: SwitchChannel) -> dict[str, int]:
         with self.steady():  # not repeated on another node: it may have been carried out
             at: dict[str, int] = self._request(body, body.patience + PATIENCE)
@@ -355,6 +366,7 @@ class Membership:
                 self._quietly(lambda: leave(self._runtime, time_left(CLOSING)))
         finally:
             self._closed = True
+            self._members.end(Closed("The fabric was closed."))
             self._runtime.stop()
             self._host.close()
         if failures:
@@ -403,6 +415,7 @@ class Membership:
 
     def _use(self, runtime: Runtime) -> None:
         self._runtime = runtime
+        self._members.use(runtime)
 
     def _on_failures(self, report: FailuresReported) -> None:
         self.failures(report.channel).add(report.count, report.samples)

@@ -5,17 +5,18 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator
 
-from activebroker.core.errors import Closed, DeadlineExceeded, Unreachable
+from activebroker.core.errors import Closed, DeadlineExceeded, InvalidSubscription, Unreachable
 from activebroker.events import Batch, Event, Unreadable
 from activebroker.fabric.bound import Bound
 from activebroker.fabric.calling import Calling
 from activebroker.fabric.closing import CLOSING, Closing, time_left
 from activebroker.fabric.failures import FailureLog
-from activebroker.fabric.membership import Membership
+from activebroker.fabric.membership import PATIENCE, Membership
 from activebroker.fabric.switching import Source, Switching
 from activebroker.filters import Failure
 from activebroker.protocol.requests import Unsubscribe
 from activebroker.runtime import EventQueue, turn
+from activebroker.runtime.group_queue import GroupQueue
 from activebroker.spark import SparkPlace
 
 log = logging.getLogger(__name__)
@@ -81,9 +82,9 @@ class Subscription(Closing, Bound):
         return Batches(self)
 
     def __iter__(self) -> Iterator[Event]:
-        queue = self._queue
+        queue, reader = self._queue, self._queue.reader()
         while True:
-            yield from queue.rows  # rows that are not taken stay there
+            yield from reader.rows  # rows that are not taken stay there
             if not queue.fetch() and not queue.wait(self.timeout):
                 return
 
@@ -92,8 +93,8 @@ class Subscription(Closing, Bound):
 
     async def __anext__(self) -> Event:
         # A wait may be cancelled: an event is taken only right before it is returned.
-        queue = self._queue
-        while (event := next(queue.rows, None)) is None:
+        queue, reader = self._queue, self._queue.reader()
+        while (event := next(reader.rows, None)) is None:
             if queue.fetch(turn(TURN)):
                 await _others_turn()
             elif await queue.arrives(self.timeout):
@@ -101,6 +102,19 @@ class Subscription(Closing, Bound):
             else:
                 raise StopAsyncIteration
         return event
+
+    def commit(self, timeout: float = PATIENCE) -> None:
+        """Of a named subscription: everything that was handed out so far is done. Returns when that
+        is stored, so that nobody with this name gets it again.
+
+        Raises CommitRefused if some of it has gone to another member, which gets it again; the
+        subscription continues. Raises DeadlineExceeded if the fabric is still away, or cannot store
+        it, after `timeout` seconds; Closed; InvalidSubscription without a name.
+        """
+        raise InvalidSubscription(
+            f"This subscription to {self.channel!r} has no positions to commit: subscribe with "
+            "name=, on a channel with a log."
+        )
 
     def switch(
         self,
@@ -186,18 +200,57 @@ class Subscription(Closing, Bound):
         )
 
 
+class NamedSubscription(Subscription):
+    """A member of a consumer group, perhaps the only one."""
+
+    _queue: GroupQueue
+
+    def commit(self, timeout: float = PATIENCE) -> None:
+        if self._queue.member.leaving and self._closed:
+            raise Closed(f"The subscription to channel {self.channel!r} was closed.")
+        self._queue.commit(time_left(timeout))
+
+    def switch(self, to: object, **_: object) -> dict[str, int]:
+        raise InvalidSubscription(
+            f"The positions of group {self._queue.member.name!r} are those of one log, so its "
+            "subscriptions cannot switch: subscribe to the other channel."
+        )
+
+    def close(self) -> None:
+        """Hand out nothing more, commit what the consumer has finished with, and leave the rest to
+        the group. Raises what the callback has raised, and as `commit` does if that is not
+        stored."""
+        first, self._closed = not self._closed, True
+        self._queue.end(None)
+        try:
+            if self._calling is not None and not self._calling.here:
+                self.join(time_left(CLOSING))
+        finally:
+            if first:
+                self._membership.forget(self)
+                self._membership.leave_group(self._queue, time_left(CLOSING))
+
+    @property
+    def _closes_at_once(self) -> bool:
+        return self._calling is None and self._closed
+
+    def __repr__(self) -> str:
+        return f"<subscription {self._queue.member.name!r} to {self.channel!r}>"
+
+
 class Batches:
     """The batches of a subscription, for `for` and for `async for`."""
 
     def __init__(self, subscription: Subscription) -> None:
         self._subscription = subscription
         self._queue = subscription._queue
+        self._reader = self._queue.reader()
 
     def __iter__(self) -> Iterator[Batch]:
         return self
 
     def __next__(self) -> Batch:
-        while (batch := self._queue.batch()) is None:
+        while (batch := self._reader.batch()) is None:
             if not self._queue.wait(self._subscription.timeout):
                 raise StopIteration
         return batch
@@ -208,7 +261,7 @@ class Batches:
     async def __anext__(self) -> Batch:
         if not self._queue.idle:  # else they have it during the wait
             await _others_turn()
-        while (batch := self._queue.batch()) is None:
+        while (batch := self._reader.batch()) is None:
             if not await self._queue.arrives(self._subscription.timeout):
                 raise StopAsyncIteration
         return batch

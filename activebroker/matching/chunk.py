@@ -24,6 +24,7 @@ class Chunk(Struct, gc=False):
     _buffers: list[Any] | None = None
     _rows: np.ndarray | None = None  # None: all rows up to `upto` are here
     nbytes: int = 0  # of the batch
+    positions: range | np.ndarray | None = None  # of its rows, on the way from a log
 
     def __post_init__(self) -> None:
         self.nbytes = self.batch.nbytes

@@ -51,6 +51,7 @@ def counters(
                 queue_length=stage.queue_length,
                 cpu_seconds=stage.cpu_seconds,
                 failure=stage.trouble if isinstance(stage, LogStage) else "",
+                log=stage.outlet.span if isinstance(stage, LogStage) else None,
             )
             for stage in plane.stages.values()
         ],

@@ -13,6 +13,7 @@ from msgspec import Struct, field
 
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.events import Batch, in_order
+from activebroker.events.positioned import Positions
 from activebroker.filters import Envelope
 from activebroker.filters.intercepts import Interception
 from activebroker.filters.shared import News
@@ -56,6 +57,14 @@ class Deliver(Struct, frozen=True, gc=False):
     batch: Batch
     nbytes: int
     certain: bool = True  # False: the subscription's predicate may be false for some rows
+    positions: Positions | None = None  # of the rows, if they come from a log
+
+
+class Advance(Struct, frozen=True):
+    """A subscription has been delivered all its events before a position of its log."""
+
+    inlet: int
+    position: int
 
 
 class SwitchSubscription(Struct, frozen=True):
@@ -319,6 +328,7 @@ Effect = (
     | ForgetPeer
     | Knock
     | Deliver
+    | Advance
     | SwitchSubscription
     | EndSubscription
     | TakeBacklog

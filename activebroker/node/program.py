@@ -24,6 +24,7 @@ from activebroker.core.errors import (
 )
 from activebroker.matching import Interest
 from activebroker.node.effects import Legacy
+from activebroker.protocol.groups import OpenGroup
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.requests import (
     Attach,
@@ -103,6 +104,8 @@ class Program(Generic[S, P]):
     def __init__(self) -> None:
         self.suppliers: dict[int, P] = {}
         self.subscriptions: dict[int, S] = {}
+        # Its members of consumer groups. They join again by themselves, when the rest is restored.
+        self.members: dict[int, S] = {}
         self._router = ""  # the broker that it has chosen, if any
         self._opened: dict[str, OpenChannel] = {}
         self._found: dict[str, OpenChannel] = {}  # creates a channel that was opened by name
@@ -126,6 +129,8 @@ class Program(Generic[S, P]):
             case OpenChannel(name, type):
                 if type is not None or name not in self._opened:
                     self._opened[name] = replace(body, routing=result.routing)
+            case OpenGroup(channel) if result[0] != channel:
+                self._parents[result[0]] = channel  # its log
             case Derive():
                 self._derived[result.name] = replace(
                     body, name=result.name, gated=False, again=True
@@ -215,8 +220,11 @@ class Program(Generic[S, P]):
     def _used(self) -> set[str]:
         """The channels that its suppliers, subscriptions and filters need."""
         names = [each.channel for each in list(self.suppliers.values())]
-        names += [each.channel for each in list(self.subscriptions.values()) if not each.ended]
+        names += [each.channel for each in self._subscribers() if not each.ended]
         return {each for name in (*names, *self._derived) for each in self.above(name)}
+
+    def _subscribers(self) -> list[S]:
+        return [*self.subscriptions.values(), *self.members.values()]
 
     def _explained(self, error: ActiveBrokerError, channel: str) -> ActiveBrokerError:
         parent = self._parents.get(channel)
@@ -229,7 +237,7 @@ class Program(Generic[S, P]):
 
     def give_up(self, error: ActiveBrokerError) -> None:
         """End everything: it will not be restored."""
-        for subscriber in list(self.subscriptions.values()):
+        for subscriber in self._subscribers():
             subscriber.end(error)
         for publisher in list(self.suppliers.values()):
             publisher.fail(error)

@@ -15,6 +15,7 @@ from activebroker.protocol.status import (
     BlockStatus,
     ChannelStatus,
     EndedMove,
+    GroupStatus,
     MemberStatus,
     MoveStatus,
     NodeStatus,
@@ -97,6 +98,7 @@ class Derivation(msgspec.Struct, frozen=True):
     cpu_seconds: float
     per_second: Rates | None = None
     failure: str = ""  # of a log: why it takes no events now
+    log: tuple[int, int] | None = None  # of a log: its first position, and its next
 
 
 class Part(msgspec.Struct, frozen=True):
@@ -181,6 +183,7 @@ class Report(msgspec.Struct, frozen=True):
     registrars: list[str] = []  # the brokers with a copy of the directory
     routers: list[Router] = []
     blocks: BlockStatus = BlockStatus()  # of the directory
+    groups: list[GroupStatus] = []
 
 
 def report(
@@ -226,6 +229,7 @@ def report(
         flows=flows,
         registrars=told.registrars,
         blocks=told.blocks,
+        groups=told.groups,
         routers=[
             router if earlier is None else _with_traffic(router, told, derivations, flows)
             for router in _routers(told, observer)

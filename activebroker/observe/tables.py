@@ -21,7 +21,7 @@ from activebroker.observe.report import (
     Router,
 )
 from activebroker.protocol.specs import DIRECT
-from activebroker.protocol.status import EndedMove
+from activebroker.protocol.status import EndedMove, GroupStatus
 
 RIGHT = ">"  # in front of the heading of a column of numbers
 
@@ -40,6 +40,8 @@ def tables(report: Report) -> RenderableType:
         parts.append(_routers(report.routers))
     if report.derivations:
         parts.append(_derivations(report.derivations))
+    if report.groups:
+        parts.append(_groups(report.groups))
     if report.moves:
         parts.append(_moves(report.moves))
     if report.ended_moves:
@@ -164,6 +166,22 @@ def _derivations(derivations: list[Derivation]) -> Table:
 def _lost(each: Derivation) -> str:
     late = f" ({_count(each.late_events)} late)" if each.late_events else ""
     return f"{_count(each.lost_events)}{late}"
+
+
+def _groups(groups: list[GroupStatus]) -> Table:
+    def row(group: GroupStatus) -> tuple[str, ...]:
+        members = ", ".join(
+            f"{each.node} ({each.partitions}"
+            + (f", handing over {each.handing_over})" if each.handing_over else ")")
+            for each in group.members
+        )
+        lag = "log is away" if group.lag is None else _count(group.lag)
+        lag += f" ({_count(group.dropped)} dropped)" if group.dropped else ""
+        by = ", ".join(group.key) or "supplier"
+        return group.name, group.channel, by, members, _count(group.position), lag
+
+    headings = ("name", "channel", "by", "members (partitions)", ">position", ">lag")
+    return _table("Consumer groups", headings, map(row, groups))
 
 
 def _moves(moves: list[Move]) -> Table:

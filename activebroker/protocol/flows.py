@@ -51,6 +51,13 @@ class Share(msgspec.Struct, frozen=True, array_like=True):
     rows: bytes  # a bit for each row
 
 
+class Placement(msgspec.Struct, frozen=True, array_like=True):
+    """Where in a log the rows of a batch are."""
+
+    first: Count
+    rows: bytes = b""  # a bit for each position from `first` on; empty if the rows are neighbours
+
+
 class Events(Message, frozen=True):
     """One batch for one or more flows; its buffers follow."""
 
@@ -62,6 +69,7 @@ class Events(Message, frozen=True):
     # Empty if each flow gets all rows.
     shares: Annotated[tuple[Share, ...], msgspec.Meta(max_length=MOST_TO)] = ()
     original: bool = True  # it comes from the supplier itself, not from a stage
+    placement: Placement | None = None  # if it comes from a log
 
 
 class StreamEnded(Message, frozen=True):
@@ -95,6 +103,7 @@ class Skipped(Message, frozen=True):
     flow: int
     inlet: int
     upto: Offsets
+    position: Count | None = None  # for a member of a group: it was sent all its events before it
 
 
 BEGUN: Offsets = {"": (0, 0)}  # no supplier has this name

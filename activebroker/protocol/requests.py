@@ -5,6 +5,7 @@ from __future__ import annotations
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
 from activebroker.matching import EVERYTHING, Interest
+from activebroker.protocol.groups import GroupRequest
 from activebroker.protocol.specs import (
     ChannelInfo,
     Had,
@@ -204,7 +205,7 @@ class ReadShared(Request, frozen=True):
 
 
 # Requests that the directory takes up at once. What they change in the picture waits for its turn.
-Question = Attach | ClaimName | Dismiss | ReportStatus | TellStory | ReadShared
+Question = GroupRequest | Attach | ClaimName | Dismiss | ReportStatus | TellStory | ReadShared
 
 # Requests that the directory carries out one after another.
 ChangeRequest = (

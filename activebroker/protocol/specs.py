@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, ClassVar, Final, Literal
+from typing import Annotated, Any, ClassVar, Final, Literal
 
 import msgspec
 
@@ -81,6 +81,19 @@ class LogInfo(msgspec.Struct, frozen=True):
     failure: str = ""  # why it takes no events now; then that offset is not known
 
 
+PARTITIONS = 101  # of a consumer group; stored positions depend on it
+KEY_FIELDS = 16
+Partition = Annotated[int, msgspec.Meta(ge=0, lt=PARTITIONS)]
+Key = Annotated[tuple[str, ...], msgspec.Meta(max_length=KEY_FIELDS)]  # none: the supplier
+
+
+class Partitions(msgspec.Struct, frozen=True):
+    """What a member of a consumer group reads of a log: some partitions, each from a position."""
+
+    key: Key
+    starts: Annotated[tuple[tuple[Partition, Count], ...], msgspec.Meta(max_length=PARTITIONS)]
+
+
 class Since(msgspec.Struct, frozen=True):
     """Where in a log a subscriber begins: by one of the first three, or with the first event that
     is left. It ends at the position `until`; without one it goes on with what comes."""
@@ -90,6 +103,7 @@ class Since(msgspec.Struct, frozen=True):
     seqs: dict[str, int] = {}  # by supplier, the first sequence number of its last stream
     until: int | None = None
     had: Offsets = {}  # what it has already, from an earlier subscription
+    partitions: Partitions | None = None  # None: all events
 
 
 class Had(msgspec.Struct, frozen=True):

@@ -38,6 +38,7 @@ class StageStatus(msgspec.Struct, frozen=True):
     queue_length: int = 0  # events
     cpu_seconds: float = 0.0
     failure: str = ""  # of a log: why it takes no events now
+    log: tuple[int, int] | None = None  # of a log: its first position, and its next
 
 
 class PartStatus(msgspec.Struct, frozen=True):
@@ -182,6 +183,25 @@ class DataStatus(msgspec.Struct, frozen=True):
     works: bool  # a majority is there, and can write
 
 
+class GroupMemberStatus(msgspec.Struct, frozen=True):
+    node: str
+    partitions: int
+    handing_over: int  # of those partitions: another member waits for them
+
+
+class GroupStatus(msgspec.Struct, frozen=True):
+    """A consumer group; a named subscription is a group of one."""
+
+    name: str
+    channel: str
+    log: str
+    key: list[str]  # empty: it is divided by supplier
+    position: int  # all events before it are committed
+    members: list[GroupMemberStatus]
+    lag: int | None = None  # events of the log from that position on; None while the log is away
+    dropped: int = 0  # of those, by retention
+
+
 class Status(msgspec.Struct, frozen=True):
     """The fabric's status."""
 
@@ -195,3 +215,4 @@ class Status(msgspec.Struct, frozen=True):
     clients: list[ClientStatus] | msgspec.UnsetType = msgspec.UNSET  # if any process has a router
     blocks: BlockStatus = BlockStatus()  # of the directory
     data: DataStatus | None = None
+    groups: list[GroupStatus] = []

@@ -11,10 +11,11 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection, Iterator
 from operator import length_hint
+from typing import Protocol
 
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded
-from activebroker.events import Batch, Event, EventType, Unreadable, concat
-from activebroker.events.taking import pieces
+from activebroker.events import Batch, Event, EventType, Unreadable
+from activebroker.events.taking import joined, pieces
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.matching.judging import Objects
 from activebroker.protocol.specs import Since
@@ -22,6 +23,15 @@ from activebroker.runtime.backlog import SlowPolicy, Waiting, backlog_of
 from activebroker.runtime.waiting import Condition
 
 REPORT_BYTES = 512 << 10  # consumption is reported in steps of this many bytes
+
+
+class Reader(Protocol):
+    """What one iteration takes its events from; see `EventQueue`."""
+
+    @property
+    def rows(self) -> Iterator[Event]: ...
+
+    def batch(self) -> Batch | None: ...
 
 
 class EventQueue:
@@ -50,6 +60,7 @@ class EventQueue:
         self.attend: Callable[[], None] = lambda: None  # called when there is something new
         self.called = False  # a callback gets its events
         self.unbounded = False  # credit is given back as events come
+        self.reached = 0  # for a member of a group: all before this position has come
         self._takes = 0
         self._consumed: Callable[[int, int], None] = lambda flow, nbytes: None
         self._ended = False
@@ -118,6 +129,9 @@ class EventQueue:
 
     # --- for the user's threads and coroutines ------------------------------------------------
 
+    def reader(self) -> Reader:
+        return self
+
     def fetch(self, rows: int | None = None) -> bool:
         """Fill `rows`, unless there are some: from the batch in hand, or else from the next batch,
         of which so many `rows` are taken. False if there is nothing to take."""
@@ -144,7 +158,7 @@ class EventQueue:
                 self.ahead.appendleft(self._piece.slice(len(self._piece) - left, left))
             if not self.ahead:
                 return self._take(rows)
-            rest = concat(self.ahead)
+            rest = joined(self.ahead)
             self.ahead.clear()
             return rest
 
@@ -172,6 +186,17 @@ class EventQueue:
         """Whether the channel has ended, and all its events have come."""
         with self._lock:
             return self._ended and self._error is None
+
+    @property
+    def error(self) -> ActiveBrokerError | None:
+        """Why it has ended, if not with its channel."""
+        return self._error
+
+    @property
+    def empty(self) -> bool:
+        """Whether there is nothing to take."""
+        with self._lock:
+            return not (len(self._backlog) or self.ahead or length_hint(self.rows))
 
     @property
     def idle(self) -> bool:

@@ -33,6 +33,7 @@ from activebroker.events import TypeRegistry
 from activebroker.node.dataplane.failing import instead
 from activebroker.node.dataplane.subscribers import WINDOW
 from activebroker.node.effects import (
+    Advance,
     AppendLog,
     CancelTimer,
     ChangeFilter,
@@ -276,6 +277,10 @@ class Runtime:
         return self._wait_for_reply(
             lambda id: RequestMade(id, body, patience), patience, late, GRACE
         )
+
+    def ask(self, body: CallBody, patience: float) -> Future[Any]:
+        """`request`, without waiting. The future's callbacks run in the node's thread."""
+        return self._ask(lambda id: RequestMade(id, body, patience))[1]
 
     def _wait_for_reply(
         self,
@@ -561,6 +566,8 @@ class Runtime:
                 self.transport.transmit(effect.peer, effect.address, effect.frames)
             case Deliver():
                 self._subscriptions.deliver(effect)
+            case Advance():
+                self._subscriptions.advance(effect)
             case LoadStage(stage):
                 self._workers.load(stage)
             case RunStage() | RestoreStage() | SnapshotStage() | ChangeFilter():

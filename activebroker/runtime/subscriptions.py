@@ -6,7 +6,8 @@ import time
 
 from activebroker.core.errors import ActiveBrokerError, SlowConsumer
 from activebroker.events import TypeRegistry
-from activebroker.node.effects import Deliver, SwitchSubscription
+from activebroker.events.positioned import PositionedBatch
+from activebroker.node.effects import Advance, Deliver, SwitchSubscription
 from activebroker.runtime.queue import EventQueue
 from activebroker.runtime.timers import Timers
 
@@ -24,9 +25,16 @@ class Subscriptions:
         if (queue := self.queues.get(effect.inlet)) is None:
             return
         batch = self._registry.conform(effect.batch, queue.type)
+        if effect.positions is not None:
+            batch = PositionedBatch(batch, effect.positions)
         queue.put(effect.flow, batch, effect.nbytes, effect.certain)
         if queue.policy.disconnects and effect.inlet not in self._timers:
             self._timers.set(effect.inlet, queue.policy.patience)
+
+    def advance(self, effect: Advance) -> None:
+        if (queue := self.queues.get(effect.inlet)) is not None:
+            queue.reached = max(queue.reached, effect.position)
+            queue.attend()
 
     def switch(self, effect: SwitchSubscription) -> None:
         if (queue := self.queues.pop(effect.old, None)) is not None:  # else both are being closed

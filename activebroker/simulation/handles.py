@@ -9,6 +9,7 @@ from typing import Any
 
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.events import Batch
+from activebroker.events.positioned import Positions
 
 
 class Answered:
@@ -71,3 +72,9 @@ class Intake:
         self.ended = False
         self.ended_at = math.inf  # when the node ended it
         self.error: ActiveBrokerError | None = None
+
+    def put(self, batch: Batch, positions: Positions | None) -> None:
+        self.batches.append(batch)
+
+    def advance(self, position: int) -> None:
+        """Only members of consumer groups are told that."""

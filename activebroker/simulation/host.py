@@ -302,7 +302,7 @@ class Host:
             return  # given up, as one that could not be delivered to
         if intake.ended:
             world.violated("ended", f"{self.name} gets events of a subscription that has ended")
-        intake.batches.append(effect.batch)
+        intake.put(effect.batch, effect.positions)
         world.saw(self.name, effect)
         consumed = BatchConsumed(effect.inlet, effect.flow, effect.nbytes)
         if intake.pace is None:
@@ -312,6 +312,10 @@ class Host:
             due = max(now, self._free_at.get(effect.inlet, 0.0)) + intake.pace
             self._free_at[effect.inlet] = due
             world.soon(due - now, lambda _: self.give(consumed))
+
+    def _advance(self, effect: fx.Advance) -> None:
+        if (intake := self.intakes.get(effect.inlet)) is not None:
+            intake.advance(effect.position)
 
     def _end_subscription(self, effect: fx.EndSubscription) -> None:
         if (intake := self.intakes.get(effect.inlet)) is None:
@@ -416,6 +420,7 @@ def _by_workers(work: Callable[[Workers, Any], None]) -> Callable[[Host, Any], N
 _PERFORM: dict[type, Callable[[Host, Any], None]] = {
     fx.Transmit: Host._transmit,
     fx.Deliver: Host._deliver,
+    fx.Advance: Host._advance,
     fx.SwitchSubscription: lambda host, effect: host.switches.pop(effect.inlet)(),
     fx.EndSubscription: Host._end_subscription,
     fx.TakeBacklog: Host._take_backlog,

@@ -20,9 +20,9 @@ from activebroker.matching import Chunk, received
 from activebroker.node.dataplane.inlet import InFlow, Inlet, Item, offsets_after
 from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.dataplane.plane import Arrival, InputBegan, InputEnded, Plane, SwitchAdvanced
-from activebroker.node.dataplane.sharing import part_of, shares_of
+from activebroker.node.dataplane.sharing import part_of, positions_of, shares_of
 from activebroker.node.dataplane.subscribers import WINDOW
-from activebroker.node.effects import Deliver, EndSubscription
+from activebroker.node.effects import Advance, Deliver, EndSubscription
 from activebroker.node.inputs import InletOpened
 from activebroker.protocol.flows import (
     Acknowledged,
@@ -164,6 +164,8 @@ class Inlets:
         elif (flow := inlet.flows.get(arrival.flow)) is not None and not flow.after:
             if (stage := self._plane.stages.get(inlet.id)) is None:
                 inlet.took(arrival.item.upto)
+                if arrival.item.position is not None:
+                    self._context.effects.append(Advance(inlet.id, arrival.item.position))
             else:
                 stage.skipped.update(arrival.item.upto)
                 self._plane.touch(inlet.id)
@@ -214,7 +216,10 @@ class Inlets:
     def _read(self, head: Events, buffers: Sequence[Any]) -> Chunk:
         if (type_ := self._context.registry.get(head.type)) is None:
             raise ProtocolError("events of a type that was not announced.")
-        return received(load(type_, head.supplier, buffers), head.certain, head.upto, buffers)
+        chunk = received(load(type_, head.supplier, buffers), head.certain, head.upto, buffers)
+        if head.placement is not None:
+            chunk.positions = positions_of(head.placement, chunk.batch.num_rows)
+        return chunk
 
     def _break(
         self, inlet: Inlet, flow: int, source: str, head: Events, error: ProtocolError
@@ -330,7 +335,7 @@ class Inlets:
         switch = inlet.switch
         if isinstance(item, Chunk):
             events = self._context.registry.renew(item.batch)
-            batch = Deliver(inlet.id, flow.id, events, item.nbytes, item.certain)
+            batch = Deliver(inlet.id, flow.id, events, item.nbytes, item.certain, item.positions)
             flow.unpaid += batch.nbytes
             if events.supplier in inlet.absent:  # an end hook made it of events before the switch
                 self.consumed(inlet.id, flow.id, batch.nbytes)

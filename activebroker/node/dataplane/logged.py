@@ -11,10 +11,13 @@ from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
 from activebroker.core.errors import NotInLog, flatten
-from activebroker.matching import Chunk, Interest, Selection
+from activebroker.matching import Chunk, Interest, Selection, renumbered
 from activebroker.node.dataplane.inlet import supplier_of
 from activebroker.node.dataplane.outlet import Carry, Outlet
+from activebroker.node.dataplane.partitions import Share
 from activebroker.node.dataplane.subscribers import OutFlow, Subscriber, Tally
 from activebroker.node.effects import ReadLog
 from activebroker.node.inputs import LogRead, LogState
@@ -47,6 +50,14 @@ class Cursor:
     wanted: deque[Wanted] = field(default_factory=deque)  # later
     # The `error` and `retains` with which its flow ends, for good, when the subscriber is live.
     end: tuple[Error | None, bool] | None = None
+    share: Share | None = None  # of a member of a consumer group
+    told: int = 0  # the last position that such a member was told of
+
+    @property
+    def untold(self) -> int | None:
+        """The position that a member of a group has come to, if it does not know that yet."""
+        is_news = self.share is not None and (self.position or 0) > self.told
+        return self.position if is_news else None
 
 
 class LogOutlet(Outlet):
@@ -59,6 +70,12 @@ class LogOutlet(Outlet):
         self.opened = False  # until then, where the log ends is not known
         self.cursors: dict[str, Cursor] = {}
         self._ends: list[StreamEnded] = []  # of streams, after the last event
+        self._shift = 0  # of the batch that is being offered: its positions, less its counts
+
+    @property
+    def span(self) -> tuple[int, int] | None:
+        """The first position that is left, and the next; None while they are not known."""
+        return (self.first, self.position) if self.opened or self.position else None
 
     def begin(self, log: LogState) -> None:
         """Go on after what the log has. Subscribers that were live read what is new to them."""
@@ -104,6 +121,8 @@ class LogOutlet(Outlet):
             until = spec.log.until if spec.log is not None else None
             cursor = Cursor(None if late else self.position, spec.log, until)
             cursor.early = not (late or self.opened)
+            if spec.log is not None and spec.log.partitions is not None:
+                cursor.share = Share(spec.log.partitions)
         cursor.reading = False  # for another flow, and not taken when it comes
         self.cursors[spec.subscriber] = cursor
         super().open(spec, False, beside)
@@ -130,7 +149,7 @@ class LogOutlet(Outlet):
     def emit(self, chunk: Chunk) -> None:
         """Give a batch, which the log has by now, to the subscribers that are live."""
         self.emitted.events += chunk.batch.num_rows
-        self._emit(chunk)
+        self._emit(renumbered(chunk, chunk.upto))  # its rows count as they do on disk
 
     def end_stream(self, supplier: str, upto: Offset | None = None) -> None:
         assert upto is not None
@@ -185,7 +204,7 @@ class LogOutlet(Outlet):
     @property
     def has_skipped(self) -> bool:
         """Whether `tell_skipped` has something to tell."""
-        return any(cursor.skipped for cursor in self.cursors.values())
+        return any(cursor.skipped or cursor.untold for cursor in self.cursors.values())
 
     def tell_skipped(self) -> None:
         """Tell subscribers how far the log has had nothing for them."""
@@ -260,7 +279,10 @@ class LogOutlet(Outlet):
             if subscriber.flow is not None:
                 subscriber.flow.tally.events += item.batch.num_rows
                 subscriber.flow.tally.bytes += item.nbytes
+            self._shift = cursor.position - item.upto[1]
             part = selection.of(subscriber.interest)
+            if part is not None and cursor.share is not None:
+                part = cursor.share.of(part, self._shift)
         if part is None:
             cursor.skipped[supplier] = item.upto
         else:
@@ -268,10 +290,18 @@ class LogOutlet(Outlet):
             self._give(subscriber, supplier, part)
         subscriber.since.pop(supplier, None)
 
+    def _put(self, subscriber: Subscriber, supplier: str, item: Chunk | StreamEnded) -> None:
+        if isinstance(item, Chunk):
+            end, rows = item.upto[1] + self._shift, item._rows
+            whole = range(end - item.batch.num_rows, end)
+            item = replace(item, positions=whole if rows is None else rows + self._shift)
+        super()._put(subscriber, supplier, item)
+
     def _tell_skipped(self, subscriber: Subscriber, cursor: Cursor) -> None:
-        if cursor.skipped and (flow := subscriber.flow) is not None:
-            self._queue(flow, Skipped(flow.spec.id, flow.spec.inlet, cursor.skipped))
-        cursor.skipped = {}
+        position = cursor.untold
+        if (cursor.skipped or position) and (flow := subscriber.flow) is not None:
+            self._queue(flow, Skipped(flow.spec.id, flow.spec.inlet, cursor.skipped, position))
+        cursor.skipped, cursor.told = {}, position or cursor.told
 
     def _lacks(self, cursor: Cursor, flow: OutFlow) -> bool:
         """Whether there is something to read for a subscriber, which can take it."""
@@ -287,10 +317,10 @@ class LogOutlet(Outlet):
         flow = subscriber.flow if subscriber is not None else None
         if flow is None or cursor.position is None or cursor.position < self._end_of(cursor):
             return
-        if cursor.end is not None:
-            super().end_flow(flow.spec.id, True, *cursor.end)
-        elif cursor.until is not None and cursor.position >= cursor.until:
-            super().end_flow(flow.spec.id, finished=True)
+        if cursor.end is not None or (cursor.until is not None and cursor.position >= cursor.until):
+            if subscriber is not None and cursor.untold:
+                self._tell_skipped(subscriber, cursor)
+            super().end_flow(flow.spec.id, True, *(cursor.end or (None, False)))
 
 
 def _selection(item: Chunk | StreamEnded) -> Selection | None:

@@ -10,8 +10,9 @@ from msgspec import Struct
 
 from activebroker.core.errors import ProtocolError
 from activebroker.events import Batch, concat
+from activebroker.events.positioned import Positions, as_array
 from activebroker.matching import Chunk
-from activebroker.protocol.flows import Events, Share
+from activebroker.protocol.flows import Events, Placement, Share
 
 To = tuple[int, int]  # a flow and its inlet
 
@@ -50,7 +51,10 @@ class Shipment(Struct):
         if whole.batch.num_rows < len(rows):
             batch = concat([each.batch for each in chunks])
             batch = Batch(batch.supplier, batch.type, batch.columns.take(firsts))
-            whole = Chunk(batch, upto=whole.upto)
+            positions = whole.positions
+            if positions is not None:  # within one batch of a log, they go up as the counts do
+                positions = rows + (positions[0] - whole.rows[0])
+            whole = Chunk(batch, upto=whole.upto, positions=positions)
         shares = tuple(
             Share(len(flows), chunk.certain, np.packbits(np.isin(rows, its)).tobytes())
             for (chunk, flows), its in zip(selections, offsets, strict=True)
@@ -59,7 +63,32 @@ class Shipment(Struct):
 
     def _head(self, chunk: Chunk, to: Sequence[To], shares: tuple[Share, ...] = ()) -> Events:
         supplier, type_ = chunk.batch.supplier, chunk.batch.type.fingerprint
-        return Events(tuple(to), supplier, type_, chunk.certain, chunk.upto, shares, self.original)
+        placement = None if chunk.positions is None else _placement(chunk.positions)
+        return Events(
+            tuple(to), supplier, type_, chunk.certain, chunk.upto, shares, self.original, placement
+        )
+
+
+def _placement(positions: Positions) -> Placement:
+    first, span = int(positions[0]), int(positions[-1] - positions[0]) + 1
+    if span == len(positions):
+        return Placement(first)
+    bits = np.zeros(span, np.bool_)
+    bits[as_array(positions) - first] = True
+    return Placement(first, np.packbits(bits).tobytes())
+
+
+def positions_of(placement: Placement, rows: int) -> Positions:
+    """The positions of a batch's rows. Raises ProtocolError if they are not so many."""
+    if not placement.rows:
+        return range(placement.first, placement.first + rows)
+    bits = np.frombuffer(placement.rows, np.uint8)
+    used = np.flatnonzero(bits)  # only these are unpacked, however long the bitmap is
+    if len(used) <= rows:
+        which, bit = np.nonzero(np.unpackbits(bits[used]).reshape(-1, 8))
+        if len(bit) == rows:
+            return used[which] * 8 + bit + placement.first
+    raise ProtocolError(f"{len(bits)} bytes that are not the positions of {rows} events.")
 
 
 def shares_of(head: Events) -> dict[To, Share | None]:
@@ -78,4 +107,5 @@ def part_of(whole: Chunk, share: Share) -> Chunk:
     keep = np.unpackbits(np.frombuffer(share.rows, np.uint8), count=count).view(np.bool_)
     if len(share.rows) != (count + 7) // 8 or not keep.any():
         raise ProtocolError(f"{len(share.rows)} bytes that are no selection from {count} events.")
-    return Chunk(whole.batch.filter(keep), share.certain, whole.upto)
+    positions = None if whole.positions is None else as_array(whole.positions)[keep]
+    return Chunk(whole.batch.filter(keep), share.certain, whole.upto, positions=positions)

@@ -27,6 +27,7 @@ from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.dataplane.stage import Stage
 from activebroker.node.dataplane.subscribers import Subscribers
 from activebroker.node.effects import (
+    Advance,
     AppendLog,
     CancelTimer,
     ChangeFilter,
@@ -334,7 +335,7 @@ def test_for_each_effect_it_is_settled_what_its_failure_costs() -> None:
     node: set[type[Any]] = {
         Transmit, ForgetPeer, Knock, EndSubscription, DrainSupplier, EndSupplier, ResumeOutlet,
         UnloadStage, LeaveFabric, ShowFailures, Reply, SetTimer, CancelTimer, Depart,
-        StoreBlock, ReadBlock, DropBlocks, ReadAhead, TakeBacklog, StoreData,
+        StoreBlock, ReadBlock, DropBlocks, ReadAhead, TakeBacklog, StoreData, Advance,
     }  # fmt: skip
     assert instead(SwitchSubscription(1, 2), {}, Planted()) == [InletClosed(2)]
     assert {*stage, LoadStage, Deliver, SwitchSubscription, *node} == set(Effect.__args__)
