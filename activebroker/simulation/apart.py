@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from activebroker.routing.policies import VARIANTS
 from activebroker.simulation.chains import chained
+from activebroker.simulation.group_scenarios import GROUPS, with_groups
 from activebroker.simulation.logs import DAMAGED, DISK_FAULTS
 from activebroker.simulation.outages import restarting
 from activebroker.simulation.registrars import replicated
@@ -48,6 +49,8 @@ Drawn = tuple[tuple[Step, ...], tuple[Fault, ...]]
 
 def vary(scenario: Scenario) -> Scenario:
     """The scenario, or one of a rare kind that is made of it."""
+    if scenario.seed // AIMED == GROUPS:
+        return with_groups(random.Random(f"groups {scenario.seed}"), scenario)
     if 0 <= (kind := scenario.seed // AIMED) - SWITCHING <= 4:
         rng = random.Random(f"all switching {scenario.seed}")
         return switching(rng, _of_kind(kind - SWITCHING, scenario))

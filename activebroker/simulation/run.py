@@ -15,6 +15,7 @@ from activebroker.simulation.acknowledgements import Acknowledgements
 from activebroker.simulation.allowance import Allowance
 from activebroker.simulation.committed import STEPS, Committed
 from activebroker.simulation.faults import Faults
+from activebroker.simulation.groups import Groups
 from activebroker.simulation.losses import losses
 from activebroker.simulation.outcome import Outcome
 from activebroker.simulation.rejoining import Rejoining
@@ -84,6 +85,7 @@ def _play(world: World, scenario: Scenario) -> None:
     users = Users(world, options)
     committed = Committed(users)
     acknowledgements = Acknowledgements(users)
+    groups = Groups(users)
     faults = Faults(world)
     world.rejoin = Rejoining(users).departed
     allowance = Allowance(world, scenario)
@@ -98,7 +100,7 @@ def _play(world: World, scenario: Scenario) -> None:
         world.refusing.add(BROKER_NAMES[options.brokers - 1])
     for step in scenario.steps:
         who = Switches(users) if step.do == "switch" else committed if step.do in STEPS else users
-        world.soon(step.at, partial(who.do, step))
+        world.soon(step.at, partial(groups.do if step.do in groups.STEPS else who.do, step))
     faults.plan(scenario.faults)
     world.run_for(scenario.length)
     faults.heal()
@@ -107,6 +109,7 @@ def _play(world: World, scenario: Scenario) -> None:
         world.run_for(DEEPEST * (options.lease + 1.0) + LONGEST_WAIT)
         _calm(world, users)
         world.violations += checkers.leases(users)
+    groups.finish(partial(_calm, world, users))
     world.violations += committed.converged()
     asker = world.asker
     for channel in users.channels:

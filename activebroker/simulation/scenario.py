@@ -46,6 +46,10 @@ Do = Literal[
     "derive committing",
     "move committing",
     "close committing",
+    "join group",
+    "leave group",
+    "commit",
+    "reset group",
 ]
 
 FaultKind = Literal[

@@ -93,6 +93,7 @@ class Users:
         self.requests: list[tuple[str, Host, Answered]] = []
         self.on_close: Callable[[Channel], None] = lambda channel: None
         self.on_publish: Callable[[Supplier, int], None] = lambda supplier, first_seq: None
+        self.on_restored: Callable[[Host], None] = lambda host: None
         self._last_inlet = 1_000_000
 
     def open_roots(self) -> None:
@@ -172,6 +173,7 @@ class Users:
 
     def restored(self, host: Host) -> None:
         """A process has all that it had again. Those that were back before it wait only so long."""
+        self.on_restored(host)
         now, directory = self.world.env.now, self.world.directory
         back = [each for each in self.world.alive() if is_member(directory, each.member)]
         waited = {each: now - each.born for each in back if each.rejoins and each.born}

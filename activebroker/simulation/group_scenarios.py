@@ -1,0 +1,72 @@
+"""Scenarios with consumer groups; `groups.py` carries their steps out."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+
+from activebroker.simulation.outages import restarting
+from activebroker.simulation.registrars import replicated
+from activebroker.simulation.scenario import (
+    LOGGED,
+    STATELESS,
+    Do,
+    Fault,
+    FaultKind,
+    Scenario,
+    Step,
+)
+
+GROUPS = 16  # so many thousand million, and the seeds from there on, have groups
+KEPT = ("open supplier", "publish", "close supplier", "subscribe", "unsubscribe")
+STRIKES: tuple[FaultKind, ...] = "crash", "crash", "pause", "cut"
+CHANGES: tuple[Do, ...] = ("join group",) * 4 + ("leave group",) * 3 + ("commit",)
+
+
+def with_groups(rng: random.Random, scenario: Scenario) -> Scenario:
+    """A channel, or the output of a filter, has a log. Members come, go and die while events flow,
+    and the log's broker may die, or the directory's leader, or all brokers."""
+    pick = rng.choice
+    options = replace(scenario.options, roots=1, sinks=2, blob=0, refusing=False, undialable=False)
+    options = replace(options, rejoining=rng.random() < 0.4, noticed=pick((0.0, 0.05, 0.05)))
+    turn, first_sink = 10 * options.slowest + 0.02, 1 + options.brokers + options.sources
+    length, home = pick((1.0, 3.0, 15.0)) + 4 * turn, rng.randrange(options.brokers)
+    steps = [each for each in scenario.steps if each.do in KEPT]
+    filtered = rng.random() < 0.3
+    if filtered:
+        steps.append(Step(0.0, "derive", 0, 0, pick(STATELESS), 1 + options.brokers))
+    steps.append(Step(turn * filtered, "derive", 0, int(filtered), LOGGED, home))
+    numbers = [rng.randrange(12) for _ in range(pick((1, 1, 1, 2)))]
+
+    def publish(at: float, over: float) -> None:
+        size, times = pick((1, 2, 4, 20)), pick((2, 4, 6))
+        steps.append(Step(max(0.1, at), "publish", 0, rng.randrange(64), size, 0, times, over))
+
+    def change(at: float, do: Do) -> None:
+        host = first_sink + rng.randrange(2) if rng.random() < 0.85 else rng.randrange(64)
+        choice = rng.randrange(16) & pick((14, 14, 15)) if do == "join group" else pick((0, 0, 1))
+        steps.append(Step(at, do, host, rng.randrange(64), choice, pick(numbers)))
+        publish(at - turn, 2 * turn)
+
+    for _ in range(pick((1, 2, 2, 3))):
+        change(3 * turn, "join group")
+    for _ in range(pick((1, 2, 4, 6))):
+        change(rng.uniform(3 * turn, length), pick(CHANGES))
+    if rng.random() < 0.08:
+        change(rng.uniform(3 * turn, length), "reset group")
+    faults = [each for each in scenario.faults if each.when is None]
+    for _ in range(pick((0, 1, 1, 2))):
+        at, do = rng.uniform(3 * turn, length), pick(STRIKES)
+        host = pick((first_sink, first_sink + 1, 1 + home))
+        seconds = pick((0.0, 0.05, 3.0)) if do == "crash" else pick((1.0, 14.0, 20.0))
+        # A cut is from the hub, which comes after the last host.
+        faults.append(Fault(at, do, host, first_sink + 1 - host, seconds, again=True))
+        publish(at - turn, 2 * turn)
+        publish(at, seconds + turn)
+    if rng.random() < 0.1:
+        faults.append(Fault(rng.uniform(turn, length), "disk", 1 + home, pick((0, 1)), 2.0))
+    steps.sort(key=lambda step: step.at)
+    scenario = Scenario(scenario.seed, options, tuple(steps), tuple(faults))
+    if (chance := rng.random()) < 0.2:
+        return restarting(rng, scenario)
+    return replicated(rng, scenario) if chance < 0.4 else scenario
