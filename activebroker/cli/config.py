@@ -55,7 +55,7 @@ def _value(path: Path, key: str, value: Any, kind: type) -> Any:
                 option=key,
             )
         return path.parent / Path(value).expanduser()
-    if type(value) is kind and (kind is not int or value > 0):
+    if type(value) is kind and not (type(value) is int and value < 1):
         return value
     expected = _EXPECTED[kind] + (", or a list of them" if key in LISTS else "")
     got = "something else" if key == "key" else shortened(repr(value), 200)

@@ -51,7 +51,7 @@ class Topology:
     def parents(self, name: str) -> list[str]:
         """The channels that a channel is derived from, as its user has named them."""
         channel = self._all[name]
-        found = []
+        found: list[str] = []
         for parent in channel["branches"] or filter(None, [channel["parent"]]):
             found += self.parents(parent) if parent in self._hidden else [parent]
         return found
