@@ -15,7 +15,7 @@ import typer
 
 from activebroker.cli.config import read_options
 from activebroker.cli.log_lines import log_to_stderr
-from activebroker.core.errors import Closed, DeadlineExceeded, Unreachable
+from activebroker.core.errors import Closed, DeadlineExceeded, InvalidOption, Unreachable
 from activebroker.directory.deaths import Budget
 from activebroker.fabric import find_key
 from activebroker.fabric.endpoints import check_listening, outermost
@@ -41,6 +41,12 @@ def _configure(context: typer.Context, path: Path | None) -> Path | None:
             log_to_stderr()
             log.warning("%s has the fabric's key, and all users may read it: chmod o-r.", path)
     return path
+
+
+def _directory(given: str | Path) -> Path:
+    if not given:  # a variable that is not set; as a path it would be the working directory
+        raise InvalidOption("--data is empty: name the broker's data directory.")
+    return Path(given)
 
 
 def broker(
@@ -116,6 +122,16 @@ def broker(
             "user's key file serves."
         ),
     ] = None,
+    data: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="DIR",
+            parser=_directory,
+            help="Store the fabric's channels, filters and state here, and resume from them after "
+            "a restart. Each broker needs a directory of its own, and a fixed port; all may have "
+            "the same --join, whose first broker founds the fabric.",
+        ),
+    ] = None,
     config: Annotated[
         Path | None,
         typer.Option(
@@ -134,21 +150,25 @@ def broker(
     key = find_key(key, address=outermost(listen, advertise))
     name = platform.node() if name is None else name
     budget = Budget(deaths_by_one_event, deaths_in_a_minute)
-    broker = Keeper(
-        name,
-        listen,
-        key,
-        join,
-        replace,
-        advertise=advertise,
-        budget=budget,
-        zone=zone,
-        routing=routing,
-        replicated=replicated,
-    )
+    try:
+        broker = Keeper(
+            name,
+            listen,
+            key,
+            join,
+            replace,
+            data=data,
+            advertise=advertise,
+            budget=budget,
+            zone=zone,
+            routing=routing,
+            replicated=replicated,
+        )
+    except KeyboardInterrupt:  # while it waits for the other brokers
+        return
     try:
         with contextlib.suppress(KeyboardInterrupt):
-            typer.echo(_welcome(name, broker.node.transport.address or listen))
+            typer.echo(_welcome(name, broker.node.transport.address or listen, data))
             while not broker.node.dismissed:
                 # No endless wait: a signal that another thread happens to receive ends none.
                 time.sleep(LOOK_UP)
@@ -157,7 +177,7 @@ def broker(
                 broker.look()
         _leave(broker.node)
     finally:
-        broker.node.stop()
+        broker.close()
 
 
 def _leave(node: Runtime) -> None:
@@ -167,10 +187,11 @@ def _leave(node: Runtime) -> None:
         log.warning("left without an answer: %s", error)
 
 
-def _welcome(name: str, address: str) -> str:
+def _welcome(name: str, address: str, data: Path | None) -> str:
+    durable = "" if data is None else " --data DIR"
     return f"""\
 Broker {name!r} listens at {address}
   programs      activebroker.connect({address!r})
-  more brokers  activebroker broker --listen tcp://HOST:PORT --name NAME --join {address}
+  more brokers  activebroker broker --listen tcp://HOST:PORT --name NAME --join {address}{durable}
   look inside   activebroker status {address}
 They need the same key. Ctrl-C ends the broker."""

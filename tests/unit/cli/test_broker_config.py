@@ -112,3 +112,11 @@ def test_the_key_is_never_shown_and_should_be_private(file, caplog):
         file.chmod(mode)
         options(file)
         assert ("all users may read it" in caplog.text) == warns
+
+
+def test_a_relative_data_directory_is_beside_the_file(file):
+    file.write_text("listen = 'x'\ndata = 'data/atlanta'")
+    assert options(file)["data"] == file.parent / "data" / "atlanta"
+    assert "--data is empty" in run("broker", "--config", file, "--data", "", code=2)
+    file.write_text('data = "C:\\temp"')
+    assert "use single quotes" in run("broker", "--config", file, code=2)
