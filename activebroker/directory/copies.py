@@ -183,12 +183,10 @@ class Copies:
 
     def trouble(self) -> DataUnavailable:
         """The error for a change that is not stored."""
-        lacking = [each for each in self.status().copies if each.state != "current"]
-        why = "; ".join(f"{each.name!r}: {each.failure or each.state}" for each in lacking)
         return DataUnavailable(
-            f"The change is made, but a restart would undo it: no majority of the fabric's data "
-            f"directories has stored it ({why}). It is stored when they work again; repeat the "
-            "call to be sure of that.",
+            "The change is made, but a restart would undo it: no majority of the fabric's data "
+            f"directories has stored it. {self.status().trouble} It is stored when they work "
+            "again; repeat the call to be sure of that.",
             cause=Cause.NO_MAJORITY,
         )
 

@@ -8,7 +8,7 @@ import math
 import secrets
 import time
 from collections.abc import Callable, Iterable
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
@@ -57,7 +57,7 @@ from activebroker.protocol.requests import (
     SwitchChannel,
 )
 from activebroker.protocol.specs import CAUSAL, ChannelInfo, LogInfo, Ordering
-from activebroker.protocol.status import Status
+from activebroker.protocol.status import Status, why_not_stored
 from activebroker.runtime import EventQueue, PublishBuffer, Runtime, Succession
 from activebroker.runtime.group_queue import GroupQueue
 from activebroker.runtime.members import Members
@@ -291,7 +291,16 @@ class Membership:
                 raise DeadlineExceeded(f"{late} {cause}") from cause
             except ActiveBrokerError:
                 pass  # no log is the cause, as far as anybody says
+            if why := self._why_not_stored(buffer.channel):
+                raise DeadlineExceeded(f"{late} {why}") from None
             raise
+
+    def _why_not_stored(self, channel: str) -> str:
+        """What keeps the checkpoints of a channel's filters from being stored, if that is known."""
+        if self._runtime.data_id is not None:
+            with suppress(ActiveBrokerError):
+                return why_not_stored(self.status(DIAGNOSIS), channel)
+        return ""
 
     def publish_no_more(self, buffer: PublishBuffer) -> None:
         self._program.remove_supplier(id(buffer))

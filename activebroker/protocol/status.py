@@ -182,6 +182,12 @@ class DataStatus(msgspec.Struct, frozen=True):
     stored: int  # the number of the last write that a majority has
     works: bool  # a majority is there, and can write
 
+    @property
+    def trouble(self) -> str:
+        """What is wrong with the copies that lack changes."""
+        lacking = (each for each in self.copies if each.state != "current")
+        return " ".join(f"Broker {e.name!r}: {e.failure or f'{e.state}.'}" for e in lacking)
+
 
 class GroupMemberStatus(msgspec.Struct, frozen=True):
     node: str
@@ -216,3 +222,12 @@ class Status(msgspec.Struct, frozen=True):
     blocks: BlockStatus = BlockStatus()  # of the directory
     data: DataStatus | None = None
     groups: list[GroupStatus] = []
+
+
+def why_not_stored(status: Status, channel: str) -> str:
+    """Why the events of a channel are not acknowledged, if data directories or a filter without a
+    place are the cause."""
+    if status.data is not None and not status.data.works:
+        return f"No majority of the fabric's data directories works. {status.data.trouble}"
+    waiting = (each for each in status.channels if each.waits and each.parent == channel)
+    return next((f"The filter of channel {e.name!r} waits: {e.waits}." for e in waiting), "")
