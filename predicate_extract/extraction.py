@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import inspect
 import warnings
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from types import FunctionType
@@ -53,6 +53,7 @@ def extract(
     parameters: Mapping[str, object] | None = None,
     header: bool = False,
     event_channel: str | None = None,
+    carried_over: Collection[str] = (),
     **kwargs: object,
 ) -> Extraction:
     """Find the predicate of a filter class, of an instance of one, or of a function of the content.
@@ -61,7 +62,8 @@ def extract(
     to learn its constants. With a `schema`, only its fields count as plain data; without one, every
     attribute of the content does. `content` is the class of the contents: its properties, methods
     and constants are followed too. `parameters` are the values that attributes of a filter are
-    given once it is made. What cannot be analysed weakens the predicate and never fails.
+    given once it is made; those that are `carried_over` may have any value. What cannot be analysed
+    weakens the predicate and never fails.
 
     With `header`, `event.supplier`, `.type`, `.seq` and `.time` are the fields `$supplier`,
     `$type`, `$seq` and `$time`, and a test for a subtype `T` needs `$is.T`. Such a predicate is
@@ -78,7 +80,9 @@ def extract(
         parameters = former
         del kwargs["modulated"]
     known = Content(schema, content, header, event_channel)
-    return _unfailing(target, lambda: _extract(target, known, args, kwargs, parameters))
+    return _unfailing(
+        target, lambda: _extract(target, known, args, kwargs, parameters, carried_over)
+    )
 
 
 def _unfailing(target: object, extraction: Callable[[], Extraction]) -> Extraction:
@@ -99,6 +103,7 @@ def _extract(
     args: tuple[object, ...],
     kwargs: dict[str, object],
     parameters: Mapping[str, object] | None,
+    carried: Collection[str],
 ) -> Extraction:
     if isinstance(target, FunctionType):
         _refuse_arguments(target.__qualname__, args, kwargs)
@@ -108,14 +113,16 @@ def _extract(
             raise NotAFilter(
                 f"{target.__qualname__} is not a filter: it has no method enqueue(self, event)."
             )
-        return _with_outputs(FilterInstance(target, None, args, kwargs, parameters), known)
+        return _of_filter(
+            FilterInstance(target, None, args, kwargs, parameters, carried=carried), known
+        )
     if isinstance(target, functools.partial):
         _refuse_arguments(repr(target), args, kwargs)
         return _of_function(_extract_partial(target, known), known)
     cls = type(target)
     if callable(getattr(cls, "enqueue", None)):
         _refuse_arguments(f"an instance of {cls.__qualname__}", args, kwargs)
-        return _with_outputs(FilterInstance(cls, target, (), {}, parameters), known)
+        return _of_filter(FilterInstance(cls, target, (), {}, parameters, carried=carried), known)
     if callable(target):
         _refuse_arguments(repr(target), args, kwargs)
         name = getattr(target, "__qualname__", cls.__qualname__)
@@ -134,6 +141,13 @@ def _of_function(found: Extraction, content: Content) -> Extraction:
     """With what holds for every function: its events go on as they came."""
     outputs = None if found.stateful else (Output(TRUE, content.scalars()),)
     return replace(found, in_step=True, outputs=outputs)
+
+
+def _of_filter(instance: FilterInstance, content: Content) -> Extraction:
+    """With what is known of its attributes."""
+    found = _with_outputs(instance, content)
+    assumed = frozenset(instance.assumed)
+    return replace(found, assigned=instance.assigned, varying=instance.varying(), assumed=assumed)
 
 
 def _with_outputs(instance: FilterInstance, content: Content) -> Extraction:

@@ -53,6 +53,10 @@ class Extraction:
     `in_step` says that it forwards one event at most for each that it is given, at once and with
     the same header, whatever its attributes are. `outputs` are the ways in which it forwards, in
     step, if it does nothing else but raise; otherwise None. See `precondition`.
+
+    Of a filter's attributes, methods other than `__init__` set those that are `assigned`; these and
+    the others that are `varying` may differ from their initial values; and the analysis has
+    `assumed` the initial values of some.
     """
 
     name: str
@@ -69,6 +73,9 @@ class Extraction:
     raises: bool = False
     in_step: bool = False
     outputs: tuple[Output, ...] | None = None
+    assigned: frozenset[str] = frozenset()
+    varying: frozenset[str] = frozenset()
+    assumed: frozenset[str] = frozenset()
 
     def to_dict(self) -> dict[str, Any]:
         """As plain data, with the predicate as text and in the form that is sent to brokers."""

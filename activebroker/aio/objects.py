@@ -203,17 +203,18 @@ class Channel(Wrapper[blocking.Channel]):
     delete_group = awaited(blocking.Channel.delete_group)
     shared = awaited(blocking.Channel.shared)
     close = awaited(blocking.Channel.close)
+    upgrade = awaited(blocking.Channel.upgrade)
     supplier = opening(blocking.Channel.supplier, Supplier)
 
     derive = making(
         blocking.Channel.derive,
         lambda made, calls: Channel(made, calls),
-        undo=blocking.Channel.close,
+        undo=blocking.Channel._take_back,
     )
     derive_each = making(
         blocking.Channel.derive_each,
         lambda made, calls: Channel(made, calls),
-        undo=blocking.Channel.close,
+        undo=blocking.Channel._take_back,
     )
     log = making(blocking.Channel.log, lambda made, calls: Channel(made, calls))
 
@@ -347,7 +348,7 @@ class Fabric(ClosingWrapper[blocking.Fabric]):
             given = [each.sync if isinstance(each, Channel) else each for each in parents]
         made = await self._calls.run(
             lambda: self.sync.derive(given, filter, at=at, name=name, keep=keep, lease=lease),
-            blocking.Channel.close,
+            blocking.Channel._take_back,
         )
         return Channel(made, self._calls)
 

@@ -52,6 +52,7 @@ class Cause(StrEnum):
     # Filters and events
     CANNOT_LOAD = "cannot_load"  # `node` cannot run the filter, because of `error`
     REFUSED = "refused"  # by `node`, a party of the move or reconfiguration
+    OUTDATED = "outdated"  # another process has upgraded the filter of `channel` meanwhile
     FILTER_FAILED = "filter_failed"  # that of `channel`, with `error`
     MALFORMED = "malformed"  # events cannot be read; those of `supplier`, if that is known
     # Ends of channels and subscriptions. `channel` is the one whose filter is not recovered.
@@ -203,6 +204,11 @@ class SwitchInterrupted(SwitchFailed):
 
 class ReconfigurationFailed(ActiveBrokerError):
     """A filter did not get its new parameters, has not got them yet, or at some places only. The
+    message says which."""
+
+
+class UpgradeFailed(ReconfigurationFailed):
+    """A filter did not get its new code and continues as it was; or has not got it yet. The
     message says which."""
 
 

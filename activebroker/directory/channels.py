@@ -50,6 +50,7 @@ from activebroker.directory.parts import (
     Root,
 )
 from activebroker.directory.placing import Placing
+from activebroker.directory.redeployment import found_again, name_of_twin, remedy
 from activebroker.directory.requests import Change
 from activebroker.directory.routing import Routing
 from activebroker.directory.switching import admit
@@ -290,20 +291,14 @@ class Channels:
                 )
             engine = LOG
         check_place(body.envelope, parent, body.at)
-        name = body.name or free_name(self._graph, f"{parent.known_as}.{body.envelope.name}")
+        name = body.name or name_of_twin(self._graph, body)
+        name = name or free_name(self._graph, f"{parent.known_as}.{body.envelope.name}")
         known = self._graph.channels.get(name)
         if known is not None and not known.closed:
-            if isinstance(known, Derived) and self._adopts(known, body):
-                known.owned, known.lease = True, body.lease
-                return known.info
-            if (
-                isinstance(known, Derived)
-                and body.log is not None
-                and (known.info.parent, known.home, known.log) == (body.channel, body.at, body.log)
-            ):
-                return known.info
+            if (info := found_again(known, body)) is not None:
+                return info
             if isinstance(known, Root) or known.owned or known.lease is None:
-                raise NameTaken(f"A channel {name!r} exists already: {_remedy(known, body)}")
+                raise NameTaken(f"A channel {name!r} exists already: {remedy(known, body)}")
             if self._leases.taken(known):
                 raise NameTaken(
                     f"A channel {name!r} exists already and is still taken, though "
@@ -358,10 +353,6 @@ class Channels:
             yield from self._endings.recover(child, f"{body.at!r} is away")
         return child.info
 
-    def _adopts(self, known: Derived, body: Derive) -> bool:
-        """Whether a process asks for a channel that an earlier process of its name derived."""
-        return not known.owned and known.owner == body.node and _is_same(known, body)
-
     def end_unheld(self, name: str) -> Change:
         """End a channel whose lease has run out, unless somebody holds it again by now."""
         channel = self._graph.channels.get(name)
@@ -369,25 +360,3 @@ class Channels:
             log.info("channel %r ends:%s", name, why)
             channel.ended, channel.cause = why, Cause.LEASE_EXPIRED
             yield from self._endings.close(channel)
-
-
-def _is_same(known: Derived, body: Derive) -> bool:
-    """Whether a request is for the filter that a channel has, on the same parents."""
-    old, new = known.envelope, body.envelope
-    assert old is not None
-    same_code = bool(new.identity) and (old.identity, old.python) == (new.identity, new.python)
-    parents = [each.parent.known_as for each in known.branches]
-    return (
-        (same_code or old == new)
-        and (known.info.parent, known.log) == (body.channel, body.log)
-        and parents == [parent for parent, _ in body.branches]
-    )
-
-
-def _remedy(known: Channel, body: Derive) -> str:
-    """What to do about a name that a channel has."""
-    if not isinstance(known, Derived) or known.owned:
-        return "choose another name."
-    if _is_same(known, body):
-        return f"choose another name, or connect as {known.owner!r}, which derived it."
-    return "choose another name, or close that channel, which has another filter or parent."

@@ -97,7 +97,7 @@ class Checkpoints:
         """A filter has a new checkpoint, which was taken after a `change` of it."""
         channel.fresh = False
         if (next := channel.next) is not None and next.id == change:
-            channel.envelope, channel.next = next.envelope, None
+            channel.take(next.envelope)
             if next.late:
                 narrow = self._wiring.pushdown.narrow(channel)
                 self._queue.submit(narrow, lambda result, error: None)

@@ -48,6 +48,8 @@ def hindrance(channel: Derived) -> str:
         return "it is below a log, or a filter that may forward several events or forward later"
     if channel.wide:
         return "its parameters are changing"
+    if channel.leaves_step:
+        return "a filter above it is being upgraded"
     if channel.awaits:
         return "its subscribers may be about to join the fabric again"
     interests = set()

@@ -28,7 +28,7 @@ from activebroker.directory.moves import Moves
 from activebroker.directory.names import serving
 from activebroker.directory.parts import SUPPLIER, Channel, Derived, Root
 from activebroker.directory.placing import Placing
-from activebroker.directory.reconfiguration import reconfigure
+from activebroker.directory.reconfiguration import describe_filter, reconfigure
 from activebroker.directory.recoveries import Recoveries
 from activebroker.directory.report import report
 from activebroker.directory.requests import (
@@ -64,6 +64,7 @@ from activebroker.protocol.requests import (
     CloseChannel,
     CloseSupplier,
     Derive,
+    DescribeFilter,
     Dismiss,
     Distribute,
     FindLog,
@@ -159,6 +160,8 @@ class Directory:
                 self._sharing.read(channel, done)
             case OpenGroup() | ResetGroup() | SyncGroup() | AwaitGroup():
                 self._groups.request(body, done)
+            case DescribeFilter(channel):
+                describe_filter(self.context, channel, done)
             case ClaimName():
                 self._membership.claim(body, done)
             case Dismiss(name):

@@ -24,6 +24,7 @@ from activebroker.directory.parts import (
 )
 from activebroker.directory.shapes import Branch, attach
 from activebroker.filters import Envelope
+from activebroker.filters.lineage import Version
 from activebroker.matching import union
 from activebroker.protocol.specs import UNPLACED
 
@@ -86,6 +87,11 @@ class Graph:
     def children(self, channel: Channel) -> list[Derived]:
         """The channels derived from `channel`."""
         return [each for each in self.channels.under(channel) if isinstance(each, Derived)]
+
+    def kept_as(self, version: Version) -> list[Derived]:
+        """The kept channels without a name whose filters may have been of this version."""
+        found = self.channels.under((_KEPT, version.text))
+        return [each for each in found if isinstance(each, Derived)]
 
     def below(self, *channels: Channel) -> Iterator[Derived]:
         """The channels derived from these, directly or not, parents first."""
@@ -373,14 +379,18 @@ class Graph:
         return flows
 
 
-_BRANCH = "branch"
+_BRANCH, _KEPT = "branch", "kept"
 
 
 def _ties(channel: Channel) -> list[Hashable]:
-    """The channels of which it is a child, and whether it is a branch."""
+    """The channels of which it is a child, whether it is a branch, and its first filter."""
     if not isinstance(channel, Derived):
         return []
-    return [channel.parent, *channel.branches, *[_BRANCH] * bool(channel.junction)]
+    lineage = channel.envelope.lineage
+    kept = [(_KEPT, lineage.earlier[0].text if lineage.earlier else lineage.text)] * bool(
+        lineage.place
+    )
+    return [channel.parent, *channel.branches, *[_BRANCH] * bool(channel.junction), *kept]
 
 
 def _suppliers(relay: Relay) -> list[Hashable]:

@@ -299,6 +299,10 @@ class Derived(_Channel):
     # By inlet, the subscriptions that were lost with their processes: where each had begun.
     away: dict[int, Had] = field(default_factory=dict)
 
+    def take(self, envelope: Envelope) -> None:
+        """The change under way is done: the checkpoint, if there is one, is of this envelope."""
+        self.envelope, self.type, self.next = envelope, envelope.output, None
+
     def remember(self, inlet: Inlet) -> int | None:
         """A subscription is lost with its process, which may make it again. Returns the inlet of
         one that is forgotten instead."""
@@ -375,6 +379,20 @@ class Derived(_Channel):
         return self.envelope.in_step and not self.home and self.parent.sequenced
 
     @property
+    def began_sequenced(self) -> bool:
+        """Whether it was `sequenced` before any upgrade, of its own filter or of one above."""
+        envelope, parent = self.envelope, self.parent
+        began = envelope.in_step or envelope.lineage.began_in_step
+        return began and not self.home and _began_sequenced(parent)
+
+    @property
+    def leaves_step(self) -> bool:
+        """Whether an upgrade is under way after which it is not `sequenced`."""
+        if self.next is not None and self.envelope.in_step and not self.next.envelope.in_step:
+            return True
+        return isinstance(self.parent, Derived) and self.parent.leaves_step
+
+    @property
     def wide(self) -> bool:
         """Whether the filter is sent events for old and new parameters."""
         feeding = (self.parent.inlets[stage] for stage in self.stages)
@@ -404,8 +422,8 @@ class Derived(_Channel):
             checkpoint,
             stream=stage.stream,
             log=self.log,
-            sequenced_input=self.parent.sequenced,
-            sequenced=self.sequenced,
+            sequenced_input=_began_sequenced(self.parent),
+            sequenced=self.began_sequenced,
             gated=self.gated,
             horizon=self.horizon,
             prefix=self.prefix,
@@ -499,6 +517,10 @@ class Relay:
 
 Channel = Root | Derived
 Made = Derived | Relay  # made by stages: those of a filter, or that of a relay
+
+
+def _began_sequenced(channel: Channel) -> bool:
+    return channel.began_sequenced if isinstance(channel, Derived) else channel.sequenced
 
 
 def inputs_of(made: Made) -> Offsets:

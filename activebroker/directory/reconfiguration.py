@@ -1,84 +1,189 @@
-"""Gives a derived channel's filter other parameters, at one event of each stream.
+"""Gives a derived channel's filter other parameters, or other code, at one event of each stream.
 
 First the filter is sent all events that it wants with the old or with the new parameters. When it
 has filtered what was published before that, it takes the new parameters; then it is sent only what
 these want. So it gets every event that it would forward, with the old parameters or the new ones.
+
+An upgrade is the same change with one step more. New code may fail, so all stages prepare it before
+any of them takes it.
 """
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, NamedTuple
 
-from activebroker.core.errors import ActiveBrokerError, Cause, InvalidFilter, ReconfigurationFailed
-from activebroker.directory.context import Context
-from activebroker.directory.names import channel_named
-from activebroker.directory.parts import Derived, Flow, Next, Outlet
+from msgspec import structs
+
+from activebroker.core.errors import (
+    ActiveBrokerError,
+    Cause,
+    InvalidFilter,
+    ReconfigurationFailed,
+    UpgradeFailed,
+)
+from activebroker.directory.context import Context, Done
+from activebroker.directory.graph import Graph
+from activebroker.directory.homes import Home
+from activebroker.directory.names import channel_named, check_place
+from activebroker.directory.parts import SPARK, Derived, Flow, Next, Outlet
 from activebroker.directory.pushdown import Pushdown
 from activebroker.directory.requests import Attempt, Change
+from activebroker.directory.versions import add_version
 from activebroker.directory.wiring import Wiring
+from activebroker.filters import Envelope
+from activebroker.filters.succession import history
 from activebroker.matching import EVERYTHING, Interest, union
 from activebroker.protocol.orders import SOURCE_LOST, ChangeStage, KeepStage, ReportSent
 from activebroker.protocol.requests import Reconfigure
-from activebroker.protocol.specs import Offsets, later
+from activebroker.protocol.specs import FilterInfo, Offsets, later
 
 STAYS = "stays as it was"
 LATE = "did not get so far in time"
 CHANGING = "is still changing: what it has made before is not acknowledged"
 
-Failure = tuple[Cause, str]
+Orders = list[tuple[str, ChangeStage]]  # each for its node
+
+
+class Failure(NamedTuple):
+    """Why a filter has not changed; `text` is what to say of it."""
+
+    cause: Cause
+    text: str
+    details: tuple[tuple[str, str], ...] = ()
+
+
+def describe_filter(context: Context, name: str, done: Done) -> None:
+    """Answer with the filter of a derived channel, once no restart can undo that."""
+    try:
+        channel = _with_filter(context.graph, name)
+    except ActiveBrokerError as error:
+        done(None, error)
+        return
+    parents = tuple(each.parent.info for each in channel.branches or [channel])
+    branches = tuple(each.envelope for each in channel.branches)
+    context.records.when_stored(done, FilterInfo(channel.envelope, parents, branches))
 
 
 def reconfigure(context: Context, wiring: Wiring, body: Reconfigure) -> Change:
-    """Give the filter of a derived channel the parameters of another envelope.
+    """Give the filter of a derived channel the parameters, or the code, of another envelope.
 
-    Raises ReconfigurationFailed, or an error about the request.
+    Raises ReconfigurationFailed, UpgradeFailed, or an error about the request.
     """
-    graph = wiring.graph
-    channel = channel_named(graph, body.channel)
+    channel = _with_filter(wiring.graph, body.channel)
+    old, new = channel.envelope.lineage, body.envelope.lineage
+    expected = history(channel.envelope) if body.upgrades else old.earlier
+    if (new.number, new.earlier) != (old.number + body.upgrades, expected):
+        why = f"{STAYS}: another process has upgraded it meanwhile"
+        raise _error(body, Failure(Cause.OUTDATED, why))
+    if len(body.branches) != len(channel.branches) or len(body.between) != len(body.branches):
+        raise InvalidFilter(f"The filter of channel {channel.name!r} has several parents.")
+    if body.upgrades:
+        _check_upgrade(channel, body.envelope)
+    before = [each.envelope for each in channel.branches]
+    failure = yield from _change_branches(context, wiring, channel, body.between, body)
+    if failure is None:
+        failure = yield from _change(context, wiring, channel, body.envelope, body)
+    if channel.next is None:  # a branch that stays wide only passes on more than it has to
+        after = [each for _, each in body.branches] if failure is None else before
+        yield from _change_branches(context, wiring, channel, after, body)
+    if failure is not None:
+        raise _error(body, failure)
+
+
+def _with_filter(graph: Graph, name: str) -> Derived:
+    channel = channel_named(graph, name)
     if not isinstance(channel, Derived):
         raise InvalidFilter(f"Channel {channel.name!r} is not derived: it has no filter.")
-    if channel.branches:
-        raise InvalidFilter(f"The filter of channel {channel.name!r} has several parents.")
+    if channel.home or channel.is_sequencer:
+        what = "log" if channel.home else "sequencer"
+        raise InvalidFilter(
+            f"Channel {channel.name!r} is a {what}, and has no filter that could be changed.",
+            cause=Cause.IS_LOG if channel.home else "",
+        )
+    return channel
+
+
+def _check_upgrade(channel: Derived, envelope: Envelope) -> None:
+    """Raise unless the new filter can run where the old one does, and its events fit."""
+    on_spark = any(stage.engine == SPARK for stage in channel.stages.values())
+    check_place(envelope, channel.parent, SPARK if on_spark else channel.at)
+    add_version(replace(channel, versions=list(channel.versions)), envelope.output)
+
+
+def _error(body: Reconfigure, failure: Failure) -> ReconfigurationFailed:
+    kind = UpgradeFailed if body.upgrades else ReconfigurationFailed
+    text = f"The filter of channel {body.channel!r} {failure.text.removesuffix('.')}."
+    return kind(text, cause=failure.cause, channel=body.channel, **dict(failure.details))
+
+
+def _change_branches(
+    context: Context, wiring: Wiring, join: Derived, to: Sequence[Envelope], body: Reconfigure
+) -> Change:
+    """Give the branches of a filter other predicates. Returns as `_change` does."""
+    for branch, envelope in zip(join.branches, to, strict=True):
+        if envelope.predicate == branch.envelope.predicate or branch.next or branch.closed:
+            continue
+        failure = yield from _change(context, wiring, branch, envelope, body)
+        if failure is not None and failure.cause == Cause.UNDER_WAY:  # the branch's, not its own
+            return Failure(Cause.TIMEOUT, f"{STAYS}: its branch {branch.name!r} {LATE}")
+        if failure is not None:
+            return failure
+    return None
+
+
+def _change(
+    context: Context, wiring: Wiring, channel: Derived, envelope: Envelope, body: Reconfigure
+) -> Change:
+    """Widen, change, and narrow. Returns what went wrong, None if nothing did."""
+    graph, pushdown = wiring.graph, wiring.pushdown
     feeds = [(outlet, flows) for outlet, flows in graph.feeds(channel) if flows]
     relays = [relay for outlet, _ in feeds if (relay := graph.relay_at(outlet)) is not None]
     if relays:
-        raise ReconfigurationFailed(
-            f"The filter of channel {channel.name!r} {STAYS}: supplier "
-            f"{relays[0].supplier!r} has handed it over to {relays[0].at!r}. Derive it anew.",
-            cause=Cause.RELAYED,
+        return Failure(
+            Cause.RELAYED,
+            f"{STAYS}: supplier {relays[0].supplier!r} has handed it over to {relays[0].at!r}. "
+            "Derive it anew",
         )
     wanted = [channel.interest, *(each.interest for each in graph.feeding_inlets(channel))]
-    predicates = [*(each.json for each in wanted), body.envelope.predicate]
+    predicates = [*(each.json for each in wanted), envelope.predicate]
     wide = union(map(Interest, predicates), certain=False)
-    change = graph.begin_change(channel, body.envelope)
+    change = graph.begin_change(channel, envelope)
     if channel.onward != EVERYTHING:
         channel.onward, channel.whole_after = EVERYTHING, None
-    outcome: Failure | None = (
+    # Filters that count have to be given the same events again when they are recovered.
+    below = [channel, *graph.below(channel)] if channel.leaves_step else []
+    will_count = [each for each in below if each.sequenced and not each.closed]
+    outcome: Failure | None = Failure(
         Cause.TIMEOUT,
         f"{STAYS}: a source of its events did not answer, or {LATE} (is a consumer slow?)",
     )
     until = context.now + body.patience
     try:
-        widened = yield from _widen(wiring.pushdown, channel, wide, until)
+        widened = yield from _widen(pushdown, channel, wide, until)
         if widened is not None:
+            for each in will_count:
+                yield from pushdown.widen(each)
             sent = yield Attempt(
                 [(outlet.node, ReportSent(outlet.id, channel.name)) for outlet, _ in feeds]
             )
             if None not in sent:
-                outcome = yield from _change(
-                    wiring, channel, change, body.patience, feeds, sent, widened
-                )
+                orders = _orders(channel, change, feeds, sent, widened)
+                upgrades = body.upgrades and not channel.junction
+                step = _upgrade_stages if upgrades else _change_stages
+                outcome = yield from step(context, wiring, channel, change, orders, body.patience)
     except ActiveBrokerError:
         channel.next = None
-        yield from wiring.pushdown.narrow(channel)
+        yield from pushdown.narrow(channel)
         raise
     if not change.late:
         channel.next = None
         if outcome is None or channel.envelope is not change.envelope:  # else some did not change
-            yield from wiring.pushdown.narrow(channel)
-    if outcome is not None:
-        cause, text = outcome
-        raise ReconfigurationFailed(f"The filter of channel {channel.name!r} {text}.", cause=cause)
+            yield from pushdown.narrow(channel)
+        for each in will_count[1:]:
+            yield from pushdown.update(each)
+    return outcome
 
 
 def _widen(pushdown: Pushdown, channel: Derived, wide: Interest, until: float) -> Change:
@@ -88,6 +193,9 @@ def _widen(pushdown: Pushdown, channel: Derived, wide: Interest, until: float) -
     widened = yield from pushdown.want(channel, wide)
     if widened is None:
         return None
+    for branch in channel.branches:
+        if not (yield from pushdown.flush(branch, until, backlogs=True)):
+            return None
     if isinstance(parent, Derived):
         if parent.sequenced:
             whole = yield from pushdown.widen(parent)
@@ -99,62 +207,104 @@ def _widen(pushdown: Pushdown, channel: Derived, wide: Interest, until: float) -
     return widened if (yield from pushdown.await_backlogs(channel, until)) else None
 
 
-def _change(
-    wiring: Wiring,
+def _orders(
     channel: Derived,
     change: Next,
-    patience: float,
     feeds: list[tuple[Outlet, list[Flow]]],
     sent: list[Any],
     widened: dict[int, Offsets],
-) -> Change:
-    """Let the stages change, each after what it was `sent`. Returns what went wrong, None if
-    nothing did."""
-    stages = list(channel.stages.values())
-    after: dict[int, dict[int, Offsets]] = {stage.id: {} for stage in stages}
-    passed: dict[int, Offsets] = {stage.id: {} for stage in stages}
+) -> Orders:
+    """What lets the stages change, each after what it was `sent`."""
+    after: dict[int, dict[int, Offsets]] = {id: {} for id in channel.stages}
+    passed: dict[int, Offsets] = {id: {} for id in channel.stages}
     for (outlet, flows), upto in zip(feeds, sent, strict=True):
         for flow in flows:
             stage_id = flow.inlet.id
             after[stage_id][outlet.id] = upto
             passed[stage_id] = later(passed[stage_id], widened[outlet.id])
-    answers = yield Attempt(
-        [
-            (
-                stage.node,
-                ChangeStage(
-                    stage.id, change.id, change.envelope, after[stage.id], passed[stage.id]
-                ),
-            )
-            for stage in stages
-        ],
-        patience,
-    )
+    return [
+        (stage.node, ChangeStage(id, change.id, change.envelope, after[id], passed[id]))
+        for id, stage in channel.stages.items()
+    ]
+
+
+def _refusal(node: str, answer: bool | str | None) -> Failure:
+    """Why a stage has not changed."""
+    if answer is None:
+        return Failure(Cause.TIMEOUT, f"{STAYS}: {node!r} {LATE}", (("node", node),))
+    if not isinstance(answer, str):
+        return Failure(Cause.CLOSED, f"{STAYS}: its filter has ended")
+    cause = Cause.PROCESS_LOST if answer == SOURCE_LOST else Cause.REFUSED
+    return Failure(cause, f"{STAYS}: {answer}", (("node", node), ("error", answer)))
+
+
+def _change_stages(
+    context: Context,
+    wiring: Wiring,
+    channel: Derived,
+    change: Next,
+    orders: Orders,
+    patience: float,
+) -> Change:
+    """Give the stages their parameters. Returns as `_change` does."""
+    answers = yield Attempt([*orders], patience)
     failures: list[Failure] = []
     others: list[str] = []  # the stages that go on as they were, and why
     changing = False
-    for stage, answer in zip(stages, answers, strict=True):
-        if answer is False:
-            failures.append((Cause.CLOSED, f"{STAYS}: its filter has ended"))
-        elif isinstance(answer, str):
-            cause = Cause.PROCESS_LOST if answer == SOURCE_LOST else Cause.REFUSED
-            failures.append((cause, f"{STAYS}: {answer}"))
-            others.append(f"{stage.node!r} could not ({answer})")
+    for (node, order), answer in zip(orders, answers, strict=True):
+        if answer is not True:
+            failures.append(_refusal(node, answer))
+        if isinstance(answer, str):
+            others.append(f"{node!r} could not ({answer})")
         elif answer is None:
-            kept = yield from wiring.tidy([(stage.node, KeepStage(stage.id, change.id))])
-            changing = changing or kept == [False]
+            kept = yield from wiring.tidy([(node, KeepStage(order.stage, change.id))])
+            # An upgrade that is prepared is carried out, unless its node is lost.
+            upgrades = change.envelope.lineage.number != channel.envelope.lineage.number
+            changing = changing or kept == [False] or (upgrades and node in context.members)
             if kept == [True]:
-                others.append(f"{stage.node!r} {LATE}")
-            failures.append((Cause.TIMEOUT, f"{STAYS}: {stage.node!r} {LATE}"))
+                others.append(f"{node!r} {LATE}")
     if channel.envelope is change.envelope:  # a checkpoint with it has come meanwhile
         return None
     if failures and channel.recovers:
         change.late = changing  # then the predicate is narrowed when the checkpoint comes
-        return (Cause.UNDER_WAY, CHANGING) if changing else failures[0]
-    if stages and not changing and len(failures) == len(stages):
+        return Failure(Cause.UNDER_WAY, CHANGING) if changing else failures[0]
+    if orders and not changing and len(failures) == len(orders):
         return failures[0]
     # A filter at its suppliers: some of its stages may be lost, or have ended.
-    channel.envelope, channel.next = change.envelope, None
+    channel.take(change.envelope)
     if not others:
         return None
-    return Cause.PARTLY_DONE, f"has changed, but {' and '.join(others)}: reconfigure it again"
+    partly = f"has changed, but {' and '.join(others)}: reconfigure it again"
+    return Failure(Cause.PARTLY_DONE, partly)
+
+
+def _upgrade_stages(
+    context: Context,
+    wiring: Wiring,
+    channel: Derived,
+    change: Next,
+    orders: Orders,
+    patience: float,
+) -> Change:
+    """Give all stages the new code, or none. Returns as `_change` does."""
+    preparing = [(node, structs.replace(order, prepares=True)) for node, order in orders]
+    answers = yield Attempt([*preparing], patience)
+    ready = [each for each, answer in zip(orders, answers, strict=True) if answer is True]
+    failures = [
+        _refusal(node, answer)
+        for (node, _), answer in zip(orders, answers, strict=True)
+        # At its suppliers, it goes on without the stages that are lost or have ended.
+        if answer is not True
+        and (channel.recovers or (answer is not False and node in context.members))
+    ]
+    if failures:
+        yield from wiring.tidy((node, KeepStage(each.stage, change.id)) for node, each in orders)
+        return failures[0]
+    add_version(channel, change.envelope.output)
+    if change.envelope.shares and channel.shared is None:
+        channel.shared = Home(context.tell)
+    if channel.recovers:
+        return (yield from _change_stages(context, wiring, channel, change, ready, patience))
+    channel.take(change.envelope)
+    yield from wiring.tidy(ready)
+    return None

@@ -25,15 +25,17 @@ from activebroker.fabric import groups
 from activebroker.fabric.bound import Bound
 from activebroker.fabric.callbacks import check_callback
 from activebroker.fabric.failures import FailureLog
-from activebroker.fabric.membership import PATIENCE, PUBLISHING, Membership
+from activebroker.fabric.membership import PATIENCE, PUBLISHING, Described, Membership
 from activebroker.fabric.since import Since, condition, place
 from activebroker.fabric.subscription import NamedSubscription, Subscription
 from activebroker.fabric.supplier import Supplier
+from activebroker.fabric.upgrading import Upgrades
 from activebroker.filters import FIFOFilter, FilterSpec, analyse, pack
 from activebroker.filters.analysis import analyse_next
 from activebroker.filters.each import Each, pack_each
 from activebroker.filters.filter import Everything
 from activebroker.filters.shared import News, Replicas, shared_objects
+from activebroker.filters.succession import Migrate
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.node.member import EVERY, Options
 from activebroker.protocol.requests import (
@@ -79,6 +81,16 @@ class Channel(Bound):
         self.extraction = extraction
         self._membership = membership
         self._derived: tuple[FilterSpec, EventType] | None = None  # set by `derive`
+        self._upgrades = Upgrades(membership, name, None)
+
+    @classmethod
+    def _of(
+        cls, membership: Membership, known: Described, extraction: Extraction | None = None
+    ) -> Channel:
+        name, type, parent, routing, order, later = known
+        channel = cls(membership, name, type, parent, routing, order, None if later else extraction)
+        channel._upgrades = Upgrades(membership, name, later)
+        return channel
 
     @property
     def errors(self) -> FailureLog:
@@ -262,7 +274,8 @@ class Channel(Bound):
 
         The channel lives as long as this process is in the fabric or the channel has consumers
         (subscriptions or derived channels), and `lease` seconds more, by default those of the
-        fabric. With `keep` it lives until it is closed.
+        fabric. With `keep` it lives until it is closed, and the same call, from any process,
+        returns that channel as it is: also after it was upgraded.
 
         Raises InvalidFilter, FilterNotPicklable, UnknownField, EventTypeError, UnknownPlace,
         NameTaken, Closed, and PayloadRefused if the place cannot run the filter.
@@ -294,7 +307,7 @@ class Channel(Bound):
         """
         membership = self._membership
         envelope, together, input_type = pack_each(
-            filters, self.type, key=membership.signing_key, named=bool(name)
+            filters, self.type, key=membership.signing_key, named=bool(name) or keep
         )
         membership.register(match_type(input_type))
         seconds = None if keep else membership.lease if lease is None else lease
@@ -304,7 +317,7 @@ class Channel(Bound):
                 Derive(self.name, name, envelope, place, membership.node, seconds)
             ),
         )
-        channel = Channel(membership, *known, together)
+        channel = Channel._of(membership, known, together)
         channel._derived = FilterSpec(Each), input_type
         return channel
 
@@ -320,7 +333,8 @@ class Channel(Bound):
         spec = FilterSpec.of(filter)
         input_type = spec.input_type(self.type)
         extraction = analyse_next(spec, input_type)
-        envelope = pack(spec, input_type, extraction, key=membership.signing_key, named=bool(name))
+        named = bool(name) or lease is None
+        envelope = pack(spec, input_type, extraction, key=membership.signing_key, named=named)
         # So that events come as instances of this class, wherever the filter runs.
         membership.register(spec.output_type(input_type))
         known = membership.at_place(
@@ -329,8 +343,8 @@ class Channel(Bound):
                 Derive(self.name, name, envelope, place, membership.node, lease, gated=gated)
             ),
         )
-        channel = Channel(membership, *known, extraction)
-        channel._derived = spec, input_type
+        channel = Channel._of(membership, known, extraction)
+        channel._derived = spec.continuing(envelope), input_type
         return channel
 
     def log(
@@ -373,7 +387,7 @@ class Channel(Bound):
         known = membership.derive_channel(
             Derive(self.name, name, envelope, at, membership.node, None, log)
         )
-        return Channel(membership, *known, extraction)
+        return Channel._of(membership, known, extraction)
 
     def positions(self, timeout: float = PATIENCE) -> range:
         """The positions of the events that the channel's log has.
@@ -428,6 +442,37 @@ class Channel(Bound):
         envelope = pack(spec, input_type, extraction, key=membership.signing_key)
         membership.reconfigure(self.name, envelope, timeout)
         self._derived, self.extraction = (spec, input_type), extraction
+
+    def upgrade(
+        self, filter: object, *, migrate: Migrate | None = None, timeout: float = 30.0
+    ) -> bool:
+        """Replace this channel's filter while events flow, and keep its state. From any process.
+
+        `filter` is as for `derive`, or for `derive_each` if that made the channel. For each
+        supplier, the old code handles all events published before this call, and the new code all
+        published after it has returned, with one point between them. The predicate changes with it.
+
+        Attributes carry over, and new ones get their initial values. Those that only `__init__`
+        sets, and that have not changed since, are settings, and come from the new code. `migrate`
+        is called with a dict of each instance's attributes, and returns that of the new instance.
+
+        Returns False, and changes nothing, if the channel has this filter already; or had it, after
+        the one with which `derive` has found the channel.
+
+        Raises as `derive` does, ChannelTypeConflict, and UpgradeFailed: then the old filter
+        continues with its state, unless the cause is "under_way".
+        """
+        input_type = None if self._derived is None else self._derived[1]
+        new, changed = self._upgrades.upgrade(filter, migrate, input_type, timeout)
+        if new is not None:
+            self.type, self.extraction = new.output, new.extraction
+            self._derived = new.spec, new.input
+        return changed
+
+    def _take_back(self) -> None:
+        """Undo `derive`, whose caller was cancelled."""
+        if not self._upgrades.found:
+            self.close()
 
     def modulate(self, *, timeout: float = 10.0, **values: object) -> None:
         """Deprecated: use `reconfigure`."""

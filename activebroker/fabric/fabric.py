@@ -132,7 +132,7 @@ class Fabric(Closing, Bound):
             if order == CAUSAL:
                 sequencer = pack_sequencer(event_type, key=self._membership.signing_key)
         opening = OpenChannel(name, described, routing, order, sequencer)
-        channel = Channel(self._membership, *self._membership.open_channel(opening))
+        channel = Channel._of(self._membership, self._membership.open_channel(opening))
         if order is None and type is not None and channel.order == CAUSAL:
             # After the fabric is lost, this process may be the first to create the channel again.
             return self.channel(name, type, routing=routing, order=CAUSAL)

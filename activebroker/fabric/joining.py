@@ -35,7 +35,7 @@ def derive_from(
     spec = FilterSpec.of(filter)
     types = [(each.name, spec.input_type(each.type)) for each in parents]
     envelope, output, branches = pack_join(
-        spec, types, key=membership.signing_key, named=bool(name)
+        spec, types, key=membership.signing_key, named=bool(name) or lease is None
     )
     membership.register(output)
     first = parents[0].name
@@ -45,6 +45,6 @@ def derive_from(
             Derive(first, name, envelope, place, membership.node, lease, branches=branches)
         ),
     )
-    channel = Channel(membership, *known)
-    channel._derived = spec, types[0][1]
+    channel = Channel._of(membership, known)
+    channel._derived = spec.continuing(envelope), types[0][1]
     return channel

@@ -12,6 +12,8 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
+from msgspec.structs import replace
+
 from activebroker.core.errors import (
     ActiveBrokerError,
     Closed,
@@ -39,13 +41,16 @@ from activebroker.fabric.rejoining import Rejoining
 from activebroker.fabric.spark_brokers import SparkPlaces
 from activebroker.fabric.stalls import Stalls
 from activebroker.filters import Envelope
+from activebroker.filters.lineage import Version
 from activebroker.filters.sequencer import pack_sequencer
+from activebroker.filters.succession import placed
 from activebroker.node.program import LOOK_UP, Program
 from activebroker.protocol.messages import CallBody, FailuresReported
 from activebroker.protocol.requests import (
     Attach,
     CloseChannel,
     Derive,
+    DescribeFilter,
     Dismiss,
     Distribute,
     FindLog,
@@ -56,7 +61,7 @@ from activebroker.protocol.requests import (
     ReportStatus,
     SwitchChannel,
 )
-from activebroker.protocol.specs import CAUSAL, ChannelInfo, LogInfo, Ordering
+from activebroker.protocol.specs import CAUSAL, ChannelInfo, FilterInfo, LogInfo, Ordering
 from activebroker.protocol.status import Status, why_not_stored
 from activebroker.runtime import EventQueue, PublishBuffer, Runtime, Succession
 from activebroker.runtime.group_queue import GroupQueue
@@ -80,6 +85,7 @@ class Described(NamedTuple):
     parent: str | None
     routing: str
     order: Ordering
+    later: tuple[Version, ...] | None
 
 
 class Membership:
@@ -201,11 +207,16 @@ class Membership:
         return described
 
     def derive_channel(self, body: Derive) -> Described:
+        if body.name is None and body.lease is None:
+            body = replace(body, envelope=placed(body.envelope, body.at, self.signing_key))
         return self._described(self.request(body))
 
     def _described(self, info: ChannelInfo) -> Described:
-        type_ = self._runtime.registry.resolve(info.type)
-        return Described(info.name, type_, info.parent, info.routing, info.order)
+        type_ = self.type_of(info)
+        return Described(info.name, type_, info.parent, info.routing, info.order, info.later)
+
+    def type_of(self, info: ChannelInfo) -> EventType:
+        return self._runtime.registry.resolve(info.type)
 
     def derive_elsewhere(self, body: Move | Offload | Distribute) -> None:
         """Ask for a move or an offload; copying ahead and each of the two phases may take the
@@ -217,9 +228,20 @@ class Membership:
         self.derive_elsewhere(Move(channel, to, self.node, timeout))
 
     def reconfigure(self, channel: str, envelope: Envelope, timeout: float) -> None:
-        body = Reconfigure(channel, envelope, self.node, timeout)
         with self.steady():
-            self._request(body, timeout + PATIENCE)
+            self.change_filter(Reconfigure(channel, envelope, self.node, timeout))
+
+    def describe_filter(self, channel: str) -> FilterInfo:
+        """A channel's filter. If this process has to derive the channel again, it takes that."""
+        info: FilterInfo = self.request(DescribeFilter(channel))
+        branches = tuple(zip((each.name for each in info.parents), info.branches, strict=False))
+        running = Reconfigure(channel, info.envelope, self.node, 0.0, branches=branches)
+        self._program.answered(running, None, None)
+        return info
+
+    def change_filter(self, body: Reconfigure) -> None:
+        """Each step of it may take the request's patience: two of each branch, too."""
+        self._request(body, (3 + 4 * len(body.branches)) * body.patience + PATIENCE)
 
     def register(self, type: EventType) -> None:
         """Let events of this type come as instances of its class."""

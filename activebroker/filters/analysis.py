@@ -52,6 +52,7 @@ def extraction_of(
         parameters=spec.values,
         header=header,
         event_channel=channel,
+        carried_over=spec.carried,
     )
 
 

@@ -126,6 +126,12 @@ class States:
         self._journals: list[Journal] = []  # of the last snapshot
         self._early: dict[str, bytes] = {}  # blocks for the next one
 
+    def fork(self) -> States:
+        """For the filter's next version at the same stage, whose blocks need other names."""
+        other = States(0, self._size)
+        other._names = self._names
+        return other
+
     def write_early(self) -> None:
         """Between two pieces of work: write the journals whose changes fill a few blocks, so that
         the next snapshot has little to do, however late it comes. Not those whose same keys change

@@ -8,8 +8,11 @@ from __future__ import annotations
 import copy
 import sys
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
+
+from msgspec import structs
 
 from activebroker.core.errors import (
     ActiveBrokerError,
@@ -22,6 +25,7 @@ from activebroker.filters.analysis import Analyser
 from activebroker.filters.declarations import intercepts, is_deterministic
 from activebroker.filters.filter import FIFOFilter, FunctionFilter
 from activebroker.filters.keyed import KeyedFilter
+from activebroker.filters.lineage import Attributes, Lineage
 from activebroker.filters.payload import Envelope, FilterSpec, pack, signed
 from activebroker.filters.shared import shared_objects
 from activebroker.filters.state_format import dumps, loads
@@ -79,7 +83,12 @@ class Each(FIFOFilter):
 
 
 def pack_each(
-    filters: Mapping[str, object], channel: EventType, *, key: bytes, named: bool = False
+    filters: Mapping[str, object],
+    channel: EventType,
+    *,
+    key: bytes,
+    named: bool = False,
+    lineage: Lineage | None = None,
 ) -> tuple[Envelope, Extraction, EventType]:
     """The envelope for all these filters, what is known of them together, and the type of the
     channel's events as they know it.
@@ -92,8 +101,12 @@ def pack_each(
             f"{filters if isinstance(filters, Mapping) else type(filters).__name__}."
         )
     specs = {name: _named(name, FilterSpec.of, each) for name, each in filters.items()}
+    lineage = lineage or Lineage()
+    known = dict(lineage.members)
+    for name in specs.keys() & known.keys():
+        specs[name] = replace(specs[name], lineage=Lineage(lineage.number, attributes=known[name]))
     members = Members(Member(name, *spec.code[:3]) for name, spec in specs.items())
-    whole = FilterSpec(Each, (members,))
+    whole = FilterSpec(Each, (members,), lineage=lineage)
     input_type = whole.input_type(channel)
     found, analyser = [], Analyser(input_type)
     for number, (name, spec) in enumerate(_shown(specs)):
@@ -122,7 +135,12 @@ def pack_each(
         for (name, spec), its in zip(specs.items(), found, strict=True):  # which of them is it?
             _named(name, partial(pack, key=key), spec, input_type, its)
         raise
-    return signed(envelope, key, several=True), together, input_type
+    each = zip(specs.items(), found, strict=True)
+    after = ((name, spec.lineage.attributes.then(its)) for (name, spec), its in each)
+    lineage = structs.replace(
+        envelope.lineage, members=tuple(e for e in after if e[1] != Attributes())
+    )
+    return signed(envelope, key, several=True, lineage=lineage), together, input_type
 
 
 def _analysed(spec: FilterSpec, analyser: Analyser) -> Extraction:

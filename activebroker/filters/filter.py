@@ -187,7 +187,10 @@ class FunctionFilter(FIFOFilter):
             super().enqueue(event)
 
     def snapshot(self) -> bytes:
-        return dumps(({}, ())) if is_as_shipped(self.function) else super().snapshot()
+        if not is_as_shipped(self.function):
+            return super().snapshot()
+        carried = {name: each for name, each in state_of(self).items() if name != "function"}
+        return dumps((carried, ()))  # of the filters that its channel had before
 
 
 def truth(answer: object) -> bool:

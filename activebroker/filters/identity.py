@@ -7,6 +7,8 @@ seed, and code has its file and line numbers.
 from __future__ import annotations
 
 import hashlib
+import inspect
+from contextlib import suppress
 from types import CodeType, FunctionType
 from typing import Any
 
@@ -18,11 +20,48 @@ _BEHAVIOUR = (
     *("co_name", "co_code", "co_consts", "co_names", "co_varnames", "co_freevars", "co_cellvars"),
     *("co_argcount", "co_posonlyargcount", "co_kwonlyargcount", "co_flags", "co_exceptiontable"),
 )
+_RUNTIME = ("activebroker", "builtins", "typing")
+# What Python notes in a class, differently from one version to the next.
+_NOTES = frozenset(
+    {
+        *("__annotate__", "__annotate_func__", "__annotations__", "__annotations_cache__"),
+        *("__dict__", "__doc__", "__firstlineno__", "__module__", "__slotnames__"),
+        *("__static_attributes__", "__weakref__"),
+    }
+)
 
 
 def identity(value: Any) -> str:
     """Equal for values with the same code, globals and data. Raises whatever pickling raises."""
     return hashlib.sha256(pickled_by(_Canonical, value)).hexdigest()
+
+
+def text_digest(cls: type, *given: Any) -> str:
+    """A weaker digest of a filter, which is the same for all versions of Python: of the source of
+    its methods, its plain class attributes, and the arguments or attributes that it is given."""
+    own = (each for each in cls.__mro__ if each.__module__.partition(".")[0] not in _RUNTIME)
+    members = [sorted(item for item in vars(each).items() if item[0] not in _NOTES) for each in own]
+    return hashlib.sha256(_text([cls.__qualname__, members, given]).encode()).hexdigest()[:32]
+
+
+def _text(value: Any, depth: int = 12) -> str:
+    if isinstance(value, FunctionType) and depth:
+        parts = [value.__name__, _text([value.__defaults__, value.__kwdefaults__], depth // 2)]
+        with suppress(ValueError):  # an empty cell
+            parts += [_text(each.cell_contents, depth // 2) for each in value.__closure__ or ()]
+        used = map(value.__globals__.get, sorted(value.__code__.co_names))
+        parts += [ascii(each) for each in used if isinstance(each, int | float | str)]
+        with suppress(Exception):  # there may be no source, or the file may have changed
+            parts.append(inspect.getsource(value))
+        return ascii(parts)
+    if value is None or isinstance(value, int | float | str | bytes):
+        return ascii(value)
+    if isinstance(value, dict):
+        value = list(value.items())
+    if not depth or not isinstance(value, tuple | list | set | frozenset):
+        return getattr(value, "__name__", "") if isinstance(value, type) else type(value).__name__
+    parts = [_text(each, depth - 1) for each in value]
+    return f"[{', '.join(sorted(parts) if isinstance(value, set | frozenset) else parts)}]"
 
 
 class _Canonical(Pickler):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from itertools import islice
 from typing import Any, Self
 
 from activebroker.core.errors import InvalidFilter, LateEvent
@@ -12,8 +13,10 @@ from activebroker.filters.joins import JoinRunner
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.keyed_stream import KeyedStream
 from activebroker.filters.keys import Keys
+from activebroker.filters.migration import Migration
 from activebroker.filters.payload import Envelope, Payload
 from activebroker.filters.runner import Failure, FilterRunner, RunResult
+from activebroker.filters.state import state_of
 
 SAMPLES = 10  # late events of a run of which more is told than that there were some
 
@@ -137,6 +140,28 @@ class KeyedRunner(FilterRunner):
             raise InvalidFilter(self._result.failures[0].error)
         self._payload = payload
         self._keys.anew()
+
+    def succeed(self, old: FilterRunner, migration: Migration) -> None:
+        if self._differs(old):
+            super().succeed(old, migration)
+            return
+        assert isinstance(old, KeyedRunner)
+        states = iter(migration.carried(old._states()))
+        for name, before in old._streams.items():
+            keys = self._keys.meant(old._keys.plain(before.instances))
+            self._stream(name).succeed(before, keys, islice(states, len(keys)))
+
+    def _states(self) -> list[dict[str, Any]]:
+        self._result = RunResult()
+        streams = self._streams.values()
+        found = [
+            state_of(each.awake(one)) | {"key": one.key}
+            for each in streams
+            for one in list(each.instances.values())
+        ]
+        if self._result.failures:  # of states that cannot be restored
+            raise InvalidFilter(self._result.failures[0].error)
+        return found
 
     def _stream(self, name: str) -> KeyedStream:
         name = self._name_of(name)

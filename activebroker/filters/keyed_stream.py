@@ -284,6 +284,9 @@ class KeyedStream:
         self._lateness = span(0 if lateness is None else lateness)
         self._ttl = None if ttl is None else span(ttl)
         self.newest, self._clock = time, _shifted(time, -self._lateness)
+        for key, each in self.instances.items():  # of a version without a clock
+            each._keyed_last, each._keyed_changed = time, True
+            self._schedule(key, each)
 
     def _run_due(self) -> None:
         due = self._due
@@ -383,10 +386,44 @@ class KeyedStream:
         for key, (_, number, last, timers, state) in rows:
             each = self.instances[key] = Asleep(self, key, number, last)
             each._keyed_timers, each.state = timers, state
-            self._due += [(at, TIMER, set_as, key) for at, set_as in (timers or {}).items()]
-            if self._ttl is not None:
-                self._due.append((_shifted(last, self._ttl), EXPIRY, number, key))
-        heapq.heapify(self._due)
+            self._schedule(key, each)
+
+    def succeed(
+        self, old: KeyedStream, keys: Sequence[Hashable], states: Iterable[dict[str, Any]]
+    ) -> None:
+        """Continue a stream of the version before, with its clock and its timers. `keys` and
+        `states` are those of its instances. Raises InvalidFilter, and what `on_start` raises."""
+        cls, before = self._cls, old._cls
+        same_clock = cls.moves_clock() and cls.time == before.time and old.newest is not None
+        timers = any(each._keyed_timers for each in old.instances.values())
+        if timers and cls.time != before.time and cls.on_timer is not KeyedFilter.on_timer:
+            raise InvalidFilter(
+                f"{cls.__qualname__} goes by another time, and so cannot take over the timers of "
+                f"{before.__qualname__}. Derive a new channel."
+            )
+        self._numbers = old._numbers
+        self.event = None if old.event is None else old.event.replace(None)
+        if same_clock:
+            self._measure(old.newest)
+        for key, each, state in zip(keys, old.instances.values(), states, strict=True):
+            last = self.newest if before.ttl is None or not same_clock else each._keyed_last
+            instance = self._place(self._make(), Asleep(self, key, each._keyed_number, last))
+            with self.again():
+                instance.on_start()
+            vars(instance).update(state)
+            instance._forwarded, instance._keyed_changed = self.forwarded, True
+            if same_clock and each._keyed_timers:
+                instance._keyed_timers = dict(each._keyed_timers)
+            self.instances[key] = instance
+            self._schedule(key, instance)
+
+    def _schedule(self, key: Hashable, each: Each) -> None:
+        """Let the timers and the expiry of an instance that was taken over come due."""
+        for at, set_as in (each._keyed_timers or {}).items():
+            heapq.heappush(self._due, (at, TIMER, set_as, key))
+        if self._ttl is not None:
+            until = _shifted(each._keyed_last, self._ttl)
+            heapq.heappush(self._due, (until, EXPIRY, each._keyed_number, key))
 
 
 def _shifted(time: Any, span: Any) -> Any:

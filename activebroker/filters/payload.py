@@ -40,9 +40,10 @@ from activebroker.filters.declarations import intercepts, is_deterministic, para
 from activebroker.filters.definitions import classes_of, is_live, meant, subtypes
 from activebroker.filters.filter import FIFOFilter, FunctionFilter
 from activebroker.filters.fitting import check_class, check_function
-from activebroker.filters.identity import identity
+from activebroker.filters.identity import identity, text_digest
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.keys import check_keyed
+from activebroker.filters.lineage import Lineage
 from activebroker.filters.namespace import Namespace
 from activebroker.filters.outputs import PackedOutput
 from activebroker.filters.shared import shared_objects
@@ -83,6 +84,7 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
     shares: Literal["", "freely", "by lease"] = ""  # objects with its replicas
     several: bool = False  # it is the filters of `derive_each`
     identity: str = ""  # of a named filter: equal in each run of its program, unlike `body`
+    lineage: Lineage = Lineage()
     output: TypeDescription
     body: bytes
     signature: bytes = b""
@@ -107,6 +109,7 @@ class Payload:
     cls: type[FIFOFilter] = FIFOFilter
     parents: Mapping[str, EventType] = field(default_factory=dict)  # if it has several
     namespace: Namespace = field(default_factory=Namespace)
+    spec: FilterSpec | None = None  # as it was packed
 
     def own(self, batch: Batch) -> Batch:
         """A batch as events of the filter's own classes, whichever this process knows besides."""
@@ -134,6 +137,17 @@ class FilterSpec:
     args: tuple[Any, ...] = ()
     instance: FIFOFilter | None = None
     values: Mapping[str, Any] = field(default_factory=dict)
+    lineage: Lineage = field(default_factory=Lineage)  # of the filters before it
+    identity: str = ""  # of its envelope, if it has been packed before
+
+    def continuing(self, envelope: Envelope) -> FilterSpec:
+        """As the filter that runs from this envelope."""
+        return replace(self, lineage=envelope.lineage, identity=envelope.identity)
+
+    @property
+    def carried(self) -> tuple[str, ...]:
+        """The attributes that may have values from the filters before it."""
+        return self.lineage.attributes.varying if self.lineage.number else ()
 
     @property
     def code(self) -> tuple[Any, ...]:
@@ -262,8 +276,8 @@ def pack(
     named: bool = False,
 ) -> Envelope:
     """Serialise a filter with what the analysis found in it, and sign it with `key`. `parents`
-    are the types of its parents' events, if it has several. `named`: the user names its channel,
-    and so may derive it again.
+    are the types of its parents' events, if it has several. `named`: its channel has a name
+    or is kept, and so the user may derive it again.
 
     Raises InvalidFilter for one that cannot run; UnknownField, where a keyed filter goes by a field
     that the events lack; FilterNotPicklable, with the reason, where the
@@ -279,12 +293,15 @@ def pack(
             f"{spec.name} has both shared objects and intercept hooks: derive two filters, one "
             "from the other."
         )
-    commits = bool(parents or modes) or not is_deterministic(spec.cls)
+    commits = bool(parents or modes) or not is_deterministic(spec.cls) or spec.lineage.commits
     try:
         special = [cls for each in inputs for cls in subtypes(spec.classes, each)]
         classes = {name: each.cls for name, each in (parents or {}).items()}
-        body = dumps(shipped := (*spec.code, input_type.cls, output.cls, special, classes))
-        digest = identity(shipped) if named else ""
+        body = dumps((*spec.code, input_type.cls, output.cls, special, classes))
+        digest, text = spec.identity, spec.lineage.text
+        if named and not digest:
+            given = spec.args, getattr(spec.instance, "__dict__", None)
+            digest, text = identity(spec.code[:3]), text_digest(spec.cls, *given)
     except Exception as error:
         raise FilterNotPicklable(
             f"Filter {spec.name} cannot be shipped: {error}. Create such objects in on_start, "
@@ -305,7 +322,7 @@ def pack(
         exact=extraction.exact and input_type is not ANY and spec.output is None and not commits,
         only_looks=(extraction.raises or spec.cls is FunctionFilter) and spec.output is None,
         reads=_reads(extraction, input_type) if spec.output is None and not keyed else None,
-        in_step=in_step and not (keyed or commits),
+        in_step=in_step and not (keyed or commits or spec.lineage.counts),
         outputs=outputs,
         stateful=extraction.stateful,
         shared=spec.cls.shared or bool(parents),
@@ -315,6 +332,9 @@ def pack(
         commits=commits,
         shares="by lease" if "lease" in modes else "freely" if modes else "",
         identity=digest,
+        lineage=msgspec.structs.replace(
+            spec.lineage, text=text, attributes=spec.lineage.attributes.then(extraction)
+        ),
         output=describe(output),
         body=body,
     )
@@ -430,6 +450,7 @@ def unpack(envelope: Envelope, key: bytes) -> Payload:
         values,
         live=is_live(args[0] if cls is FunctionFilter else cls),
         cls=cls,
+        spec=FilterSpec(cls, args, instance, values).continuing(envelope),
         parents={name: _event_type(each) for name, each in parents.items()},
         namespace=Namespace(defined, imported, cls),
     )

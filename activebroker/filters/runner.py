@@ -20,9 +20,11 @@ from activebroker.events.small_batch import SmallBatch
 from activebroker.filters.blocks import COMPARING, of_stream, set_to
 from activebroker.filters.filter import FIFOFilter, FunctionFilter, refuse_unrun, truth
 from activebroker.filters.intercepts import Interception
+from activebroker.filters.keyed import KeyedFilter
+from activebroker.filters.migration import Migration, begin
 from activebroker.filters.payload import Envelope, Payload
 from activebroker.filters.shared import Update
-from activebroker.filters.state import note_start
+from activebroker.filters.state import note_start, state_of
 from activebroker.filters.state_format import untagged
 
 _HERE = __file__.removesuffix("runner.py")
@@ -343,6 +345,26 @@ class FilterRunner:
         self._payload, self._only_looks = payload, envelope.only_looks
         self._reads = envelope.reads
 
+    def succeed(self, old: FilterRunner, migration: Migration) -> None:
+        """Continue the streams of the version before, which stays as it is. Raises whatever the
+        migration raises."""
+        if change := self._differs(old):
+            migration.refuse_state(old._states(), change)
+            return
+        for name, state in zip(old._instances, migration.carried(old._states()), strict=True):
+            self._instances[name] = instance = self._payload.make()
+            begin(instance, state)
+
+    def _states(self) -> list[dict[str, Any]]:
+        return [state_of(each) for each in self._instances.values()]
+
+    def _differs(self, old: FilterRunner) -> str:
+        """Why its instances are not those of another filter; empty if they are."""
+        if self._shared != old._shared:
+            return "is shared" if self._shared else "is not shared"
+        keys = [_key_of(each._payload.cls) for each in (self, old)]
+        return "" if keys[0] == keys[1] else "has another key" if keys[0] else "has no key"
+
     def _name_of(self, supplier: str) -> str:
         """The name of the stream that a supplier's events belong to."""
         return SHARED if self._shared else supplier
@@ -419,6 +441,13 @@ def _stand_in(name: str, fields: tuple[str, ...]) -> tuple[type, Callable[..., I
     """A class with some fields of a content, and what fills an instance with one row after
     another."""
     return make_dataclass(name, fields, slots=True), filler(fields)
+
+
+def _key_of(cls: type[FIFOFilter]) -> object:
+    """What tells the instances of one stream apart. Two methods are taken to do that alike."""
+    if not issubclass(cls, KeyedFilter):
+        return None
+    return callable(cls.key) or cls.key
 
 
 def _tell(instance: FIFOFilter, hook: str, fact: object) -> None:

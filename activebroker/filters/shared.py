@@ -19,6 +19,7 @@ from msgspec import Struct
 from activebroker.core.errors import InvalidFilter
 from activebroker.filters import shipping
 from activebroker.filters.blocks import set_to
+from activebroker.filters.identity import identity
 from activebroker.filters.namespace import Namespace
 from activebroker.filters.state_format import dumps, loads
 from derivation.protocol import Count
@@ -178,6 +179,25 @@ class Replicas:
         """Run user code, whose shared objects these are."""
         with set_to(_REPLICAS, self._all):
             return action()
+
+    def take_over(self, old: Replicas, copied: Callable[[Any], Any]) -> None:
+        """Continue from copies of the objects of the version before. Raises InvalidFilter unless
+        this version has them all: their home has only their updates."""
+        leases = [
+            {e._shared.consistency == "lease" for e in each._all.values()} for each in (old, self)
+        ]
+        for name, each in old._all.items():
+            own, was = self._all.get(name), each._shared
+            same = own is not None and own._shared.consistency == was.consistency
+            if own is None or not same or identity(own._shared.initial) != identity(was.initial):
+                raise InvalidFilter(
+                    f"The new filter needs the shared object {name!r} with the same initial value "
+                    "and consistency as before. Keep it, and add another one."
+                )
+            own._agreed, own.value = copied((each._agreed, each.value))
+        if max(leases[0]) != max(leases[1]):
+            raise InvalidFilter("A filter with shared objects cannot begin to use a lease.")
+        self._made, self._unconfirmed = old._made, list(old._unconfirmed)
 
     def take(self) -> Update | None:
         """The changes since the last call, if there were any."""

@@ -3,12 +3,13 @@
 from typing import TYPE_CHECKING
 
 from activebroker.core.deprecated import former_names
-from activebroker.matching.chunk import Chunk, doubted, received, renumbered, split
+from activebroker.matching.chunk import COUNTED, Chunk, doubted, received, renumbered, split
 from activebroker.matching.index import Index, Selected
 from activebroker.matching.interest import EVERYTHING, Interest, union
 from activebroker.matching.selection import Audience, Selection, select
 
 __all__ = [
+    "COUNTED",
     "EVERYTHING",
     "Audience",
     "Chunk",

@@ -12,6 +12,11 @@ from msgspec import Struct
 from activebroker.events import Batch, dump
 from activebroker.events.small_batch import SmallBatch
 
+# A filter in step passes on the sequence numbers as its offsets. If it is upgraded to one that is
+# not, it counts from here on, and so do the filters in step below it. Each offset thus tells its
+# kind, and counts come after all sequence numbers of their stream.
+COUNTED = 2**62 - 2**50
+
 
 class Chunk(Struct, gc=False):
     """A batch that flows share, so that it is serialised once for all of them."""
@@ -71,7 +76,7 @@ def split(chunk: Chunk, since: tuple[int, int], by_seq: bool) -> tuple[Chunk | N
         return chunk, None
     if since[0] != chunk.upto[0]:
         return None, chunk
-    batch, rows = chunk.batch, None if by_seq else chunk.rows
+    batch, rows = chunk.batch, None if by_seq and chunk.upto[1] < COUNTED else chunk.rows
     after = (batch.seqs if rows is None else rows) >= since[1]
     if after.all():
         return None, chunk

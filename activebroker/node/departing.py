@@ -72,7 +72,9 @@ class Departing:
     def begin(self, left: Legacy) -> None:
         """The fabric is lost: bring what was published to its subscribers, and end all flows."""
         self._left = left
-        self._counting = [each for each in self._plane.outlets.values() if each.numbers]
+        self._counting = [
+            each for each in self._plane.outlets.values() if each.numbers or each.in_step
+        ]
         self._served = tuple(dict.fromkeys(self._targets()))
         self._context.effects.append(SetTimer("departure", DEPARTURE))
         for stage in self._plane.stages.values():
@@ -137,7 +139,9 @@ class Departing:
 
     def departed(self, reason: str) -> Legacy:
         """What this node leaves behind if it ends now."""
-        self._counting += [each for each in self._plane.outlets.values() if each.numbers]
+        self._counting += [
+            each for each in self._plane.outlets.values() if each.numbers or each.in_step
+        ]
         return self._complete(self.left(reason))
 
     def note_lost(self, peer: str) -> None:

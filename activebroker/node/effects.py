@@ -242,11 +242,13 @@ class RestoreStage(Struct, frozen=True):
 
 
 class ChangeFilter(Struct, frozen=True):
-    """Give the stage's filter the parameters of this envelope; `StageChanged` answers."""
+    """Give the stage the parameters, or the code, of this envelope; `StageChanged` answers."""
 
     stage: int
     envelope: Envelope
     known: tuple[str, ...] = ()  # as for `SnapshotStage`
+    prepares: bool = False  # only make the new filter: other work drops it again
+    saves: bool = True  # the new filter's state has to go into a checkpoint
 
 
 class StoreBlock(Struct, frozen=True):

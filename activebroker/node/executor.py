@@ -8,12 +8,30 @@ leaves the executor.
 from __future__ import annotations
 
 import logging
+import traceback
 from collections.abc import Callable, Mapping
 from typing import TypeVar
 
-from activebroker.core.errors import ActiveBrokerError, LogUnavailable, error_line, flatten
-from activebroker.filters import Envelope, Failure, Payload, Runner, RunResult, make_runner
+from msgspec.structs import replace
+
+from activebroker.core.errors import (
+    ActiveBrokerError,
+    InvalidFilter,
+    LogUnavailable,
+    error_line,
+    flatten,
+)
+from activebroker.filters import (
+    Envelope,
+    Failure,
+    FilterRunner,
+    Payload,
+    Runner,
+    RunResult,
+    make_runner,
+)
 from activebroker.filters.blocks import Ahead, States, Taken
+from activebroker.filters.migration import Migration
 from activebroker.filters.shared import News, Replicas
 from activebroker.matching.running import EachRunner
 from activebroker.node.effects import (
@@ -45,6 +63,7 @@ from derivation.protocol import State
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
+_PACKAGE = __file__.rpartition("node")[0]
 
 MakeRunner = Callable[[Payload, Envelope, StageSpec], Runner | LogWriter]
 Unpack = Callable[[Envelope], Payload]
@@ -62,7 +81,7 @@ Answer = (
 )
 
 
-def python_runner(payload: Payload, envelope: Envelope, stage: StageSpec) -> Runner:
+def python_runner(payload: Payload, envelope: Envelope, stage: StageSpec) -> FilterRunner:
     """Runs the filter in this process."""
     if envelope.several:
         return EachRunner(payload, stage.channel)
@@ -87,6 +106,8 @@ class Executor:
         self._engines = engines
         self._runner: Runner | LogWriter | None = None
         self._replicas: Replicas | None = None
+        self._payload: Payload | None = None
+        self._next: tuple[Executor, Taken] | None = None  # the new code, once it is prepared
 
     def load(self) -> StageLoaded:
         envelope = self.spec.envelope
@@ -95,7 +116,7 @@ class Executor:
             make = self._engines.get(self.spec.engine)
             if make is None:
                 raise ActiveBrokerError(f"This node cannot run filters on {self.spec.engine!r}.")
-            payload = self._unpack(envelope)
+            payload = self._payload = self._unpack(envelope)
             self._replicas = Replicas(payload.cls, payload.namespace) if envelope.shares else None
             self._runner = make(payload, envelope, self.spec)
             log = None
@@ -108,9 +129,16 @@ class Executor:
 
     def carry_out(self, work: Work) -> list[Answer]:
         """Do a piece of work. The answer is empty if the filter was not loaded: the node knows."""
-        if self._replicas is not None:
-            return self._replicas.during(lambda: self._carry_out(work))
-        return self._carry_out(work)
+        prepared, self._next = self._next, None
+        if prepared is not None:
+            asked = work.envelope if isinstance(work, ChangeFilter) and not work.prepares else None
+            if asked == prepared[0].spec.envelope:
+                return self._become(*prepared)
+            prepared[0].close()
+        return self._during(lambda: self._carry_out(work))
+
+    def _during(self, action: Callable[[], T]) -> T:
+        return action() if self._replicas is None else self._replicas.during(action)
 
     def _carry_out(self, work: Work) -> list[Answer]:
         runner, stage = self._runner, self.spec.id
@@ -141,14 +169,75 @@ class Executor:
             case SnapshotStage(_, known, last):
                 taken, told = self._snapshot(runner, known, last)
                 return [*told, StateSnapshotted(stage, *taken)]
+            case ChangeFilter(prepares=True):
+                return [StageChanged(stage, {}, self._prepare(runner, work))]
             case ChangeFilter(_, envelope, known):
                 try:
-                    runner.reconfigure(self._unpack(envelope), envelope)
+                    if _number(envelope) != _number(self.spec.envelope):
+                        raise ActiveBrokerError("Its new code was not prepared here.")
+                    runner.reconfigure(payload := self._unpack(envelope), envelope)
                 except BaseException as error:  # noqa: BLE001 - a payload can raise anything
                     return [StageChanged(stage, {}, error_line(error))]
+                self._payload, self.spec = payload, replace(self.spec, envelope=envelope)
                 taken, told = self._snapshot(runner, known)
                 return [*told, StageChanged(stage, taken.state, None, taken.blocks)]
         return []  # for a log, and this is none
+
+    def _prepare(self, runner: Runner, work: ChangeFilter) -> str | None:
+        """Load new code beside the filter, and give it a copy of the state. Returns why that has
+        failed, if it has; the filter is as it was in any case."""
+        new = Executor(
+            replace(self.spec, envelope=work.envelope), self._unpack, self._engines, self._store
+        )
+        new._states = self._states.fork()
+        if (failed := new.load().error) is not None:
+            return f"its new code cannot be loaded: {failed}"
+        try:
+            self._next = new, new._succeed(self, self._in_process(runner), work.saves)
+        except BaseException as error:
+            log.info("the state of channel %r was not migrated", self.spec.channel, exc_info=True)
+            new.close()
+            return f"its state cannot be migrated: {error_line(error)}{_place_of(error)}"
+        return None
+
+    def _succeed(self, old: Executor, running: FilterRunner, saves: bool) -> Taken:
+        """Continue the streams of the version before. Returns a snapshot, if the stage `saves`."""
+        runner, before, after = self._runner, old.spec.envelope, self.spec.envelope
+        assert runner is not None and not isinstance(runner, LogWriter)
+        assert old._payload and before and self._payload and after
+        migration = Migration(old._payload, before, self._payload, after)
+        if self._replicas is not None and old._replicas is not None:
+            self._replicas.take_over(old._replicas, migration.copied)
+        elif old._replicas is not None:
+            raise InvalidFilter(
+                f"{after.name} needs the shared objects of {before.name}: keep them."
+            )
+
+        def succeed() -> Taken:
+            if not migration.needless:
+                local = self._in_process(runner)
+                local.succeed(running, migration)
+                if local is not runner:
+                    runner.restore(local.snapshot())
+            return self._states.take(runner.snapshot, ()) if saves else Taken({}, {})
+
+        return self._during(succeed)
+
+    def _in_process(self, runner: Runner) -> FilterRunner:
+        """The runner; or a copy of its instances, if it has them elsewhere, as on Spark."""
+        if isinstance(runner, FilterRunner):
+            return runner
+        assert self._payload is not None and self.spec.envelope is not None
+        local = python_runner(self._payload, self.spec.envelope, self.spec)
+        local.restore(runner.snapshot())
+        return local
+
+    def _become(self, new: Executor, taken: Taken) -> list[Answer]:
+        """Go on with the code that was prepared."""
+        self.close()
+        self.spec, self._payload, self._runner = new.spec, new._payload, new._runner
+        self._replicas, self._states = new._replicas, new._states
+        return [StageChanged(self.spec.id, taken.state, None, taken.blocks)]
 
     def _share(self, replicas: Replicas, news: News | None, result: RunResult) -> None:
         """Merge news into shared objects, or take what the work has updated. If that fails the
@@ -208,6 +297,8 @@ class Executor:
         return []  # it has no state
 
     def close(self) -> None:
+        if self._next is not None:
+            self._next[0].close()
         if self._runner is not None:
             self._runner.close()
         self._states.close()
@@ -222,6 +313,18 @@ class Executor:
 
     def _state_failed(self, failed: list[Failure]) -> list[Answer]:
         return [StateFailed(self.spec.id, tuple(failed))] if failed else []
+
+
+def _number(envelope: Envelope | None) -> int:
+    return 0 if envelope is None else envelope.lineage.number
+
+
+def _place_of(error: BaseException) -> str:
+    """Where the user's code has raised an error, if it has."""
+    frames = traceback.extract_tb(error.__traceback__)
+    if not frames or frames[-1].filename.startswith(_PACKAGE):
+        return ""
+    return f" (in {frames[-1].name}, line {frames[-1].lineno} of {frames[-1].filename})"
 
 
 def _opened(log: LogWriter) -> LogState:

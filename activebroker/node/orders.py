@@ -156,9 +156,7 @@ class Orders:
                 stage.saving.fails |= saving
             case StageChanged(_, state, error, blocks) if stage is not None:
                 self._plane.blocks.put(blocks)
-                stage.changed(state, error)
-                if error is None:
-                    self._stages.keeping.taken(stage)
+                self._stages.changed(stage, state, error)
         self._plane.touch(answer.stage)
 
     # --- inside -------------------------------------------------------------------------------
@@ -212,6 +210,7 @@ class Orders:
                 stage = self._plane.stages.get(stage_id)
                 if kept := stage is None or stage.keep(change):
                     self._changing.pop(stage_id, None)
+                    self._plane.touch(stage_id)
                 return kept
             case StepDown():
                 self._context.effects.append(LeaveFabric())
@@ -278,7 +277,7 @@ class Orders:
             done(False, None)
             return
         self._changing[order.stage] = done
-        stage.change(order.change, order.envelope, order.after, order.passed)
+        stage.change(order.change, order.envelope, order.after, order.passed, order.prepares)
         self._plane.touch(order.stage)
 
     def _close_outlet(self, outlet_id: int, finished: bool) -> None:

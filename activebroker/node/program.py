@@ -138,7 +138,8 @@ class Program(Generic[S, P]):
             case Move(channel, to) if channel in self._derived:
                 self._derived[channel] = replace(self._derived[channel], at=to)
             case Reconfigure(channel, envelope) if channel in self._derived:
-                self._derived[channel] = replace(self._derived[channel], envelope=envelope)
+                now = replace(self._derived[channel], envelope=envelope)
+                self._derived[channel] = replace(now, branches=body.branches or now.branches)
             case OpenSupplier(channel, supplier):
                 self._trees.pop((channel, supplier), None)  # of an earlier one with this name
             case Distribute(channel, supplier):

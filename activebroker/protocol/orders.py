@@ -169,6 +169,9 @@ class ChangeStage(Request, frozen=True):
     # What was not sent up to here, the old parameters did not want: should it be sent again, the
     # new ones do not get it.
     passed: Offsets
+    # Only make the new filter, and answer True. The stage then waits: for the same change without
+    # this flag, which cannot fail, or for `KeepStage`.
+    prepares: bool = False
 
     answer = bool | str
 

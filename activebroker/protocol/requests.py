@@ -8,6 +8,7 @@ from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.groups import GroupRequest
 from activebroker.protocol.specs import (
     ChannelInfo,
+    FilterInfo,
     Had,
     LogInfo,
     LogSpec,
@@ -142,12 +143,16 @@ class Move(Request, frozen=True):
 
 
 class Reconfigure(Request, frozen=True):
-    """Give a channel's filter the parameters of this envelope."""
+    """Give a channel's filter the parameters of this envelope; or its code, if it `upgrades`."""
 
     channel: str
     envelope: Envelope
     node: str
     patience: float
+    upgrades: bool = False
+    # Of a filter with several parents: the branches as in `Derive`, and each for both versions.
+    branches: tuple[tuple[str, Envelope], ...] = ()
+    between: tuple[Envelope, ...] = ()
 
 
 class Offload(Request, frozen=True):
@@ -204,8 +209,25 @@ class ReadShared(Request, frozen=True):
     answer = tuple[bytes | None, list[bytes]]
 
 
+class DescribeFilter(Request, frozen=True):
+    """Answer with the filter that a derived channel has now."""
+
+    channel: str
+
+    answer = FilterInfo
+
+
 # Requests that the directory takes up at once. What they change in the picture waits for its turn.
-Question = GroupRequest | Attach | ClaimName | Dismiss | ReportStatus | TellStory | ReadShared
+Question = (
+    GroupRequest
+    | Attach
+    | ClaimName
+    | Dismiss
+    | ReportStatus
+    | TellStory
+    | ReadShared
+    | DescribeFilter
+)
 
 # Requests that the directory carries out one after another.
 ChangeRequest = (

@@ -9,6 +9,7 @@ import msgspec
 
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
+from activebroker.filters.lineage import Version
 from activebroker.matching import EVERYTHING, Interest
 from derivation.protocol import Count as Count
 from derivation.protocol import Message, State
@@ -61,6 +62,16 @@ class ChannelInfo(msgspec.Struct, frozen=True):
     parent: str | None
     routing: str = DIRECT
     order: Ordering = BY_SUPPLIER
+    # If a request to derive has found the channel there: the versions that came after its filter.
+    later: tuple[Version, ...] | None = None
+
+
+class FilterInfo(msgspec.Struct, frozen=True):
+    """The filter of a derived channel; with several parents, it has a branch for each."""
+
+    envelope: Envelope
+    parents: tuple[ChannelInfo, ...]
+    branches: tuple[Envelope, ...] = ()
 
 
 class LogSpec(msgspec.Struct, frozen=True):

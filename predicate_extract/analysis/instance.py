@@ -12,11 +12,12 @@ from __future__ import annotations
 import ast
 import inspect
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import cached_property
 from types import FunctionType, MemberDescriptorType, MethodType
 from typing import Any
 
+from predicate_extract.algebra.constants import is_plain
 from predicate_extract.analysis.changes import may_change_something
 from predicate_extract.analysis.code import Code, code_of
 from predicate_extract.analysis.effects import leaks_self, stores
@@ -63,7 +64,7 @@ class FilterInstance:
     """A filter class, or an instance of one, with the arguments to make one.
 
     `parameters` are values that some attributes are given then. Where nothing may be run (`runs`),
-    what `__init__` sets is followed by `evaluate`.
+    what `__init__` sets is followed by `evaluate`. The `carried` attributes may have any value.
     """
 
     def __init__(
@@ -74,6 +75,7 @@ class FilterInstance:
         kwargs: dict[str, object],
         parameters: Mapping[str, object] | None = None,
         runs: bool = True,
+        carried: Collection[str] = (),
     ) -> None:
         self.cls = cls
         self.base = find_base(cls)
@@ -81,6 +83,8 @@ class FilterInstance:
         self._args, self._kwargs = args, kwargs
         self._parameters = parameters or {}
         self._runs = runs
+        self._carried = carried
+        self.assumed: set[str] = set()  # the attributes whose values were taken for constants
         self.evaluate: Callable[[ast.expr, Code], Value] | None = None
         runtime = (self.base or object).__mro__
         self.classes = tuple(parent for parent in cls.__mro__ if parent not in runtime)
@@ -150,6 +154,9 @@ class FilterInstance:
                 self._check_lookup(name)
                 return Function(code_of(plain), (Known(self.cls),))
         self._check_methods(name)
+        if name in self._carried:
+            self._state(name)
+            return Unknown(None, f"self.{name}, which may be carried over from earlier code")
         if name in self._changed:
             return self._state(name)
         fixed = self._class_attribute(name)
@@ -181,7 +188,32 @@ class FilterInstance:
                 f"self.{name} is a {type(value).__name__} that may change",
                 f"make self.{name} a tuple or a frozenset",
             )
+        self.assumed.add(name)
         return wrap(value)
+
+    @property
+    def assigned(self) -> frozenset[str]:
+        """The attributes that something other than `__init__` sets or deletes."""
+        return self._changed
+
+    def varying(self) -> frozenset[str]:
+        """The attributes that may differ from those of a new instance. No instance is made."""
+        made = {*self._init_values, *getattr(self.given, "__dict__", ())} - self._names_of_base
+        if not (self._opaque or self._leaks):
+            made = {name for name in made - self.assumed if not self._stays(name)}
+        return self._changed | made
+
+    def _stays(self, name: str) -> bool:
+        if name in self._kept:
+            return is_plain(self._kept[name]) and not is_mutable(self._kept[name])
+        places = self._init_values.get(name, ())
+        if len(places) != 1:
+            return False
+        node, method = places[0]
+        assigned = assigned_once(node, method.source)
+        if not is_repeatable(assigned, method.source, method.function):
+            return False
+        return isinstance(assigned, ast.Constant) or self._only_read(name, deep=1)
 
     def _state(self, name: str) -> Unknown:
         """An attribute that changes: it is there, and perhaps its family is known."""

@@ -154,7 +154,7 @@ def test_a_program_deploys_its_filters_again(broker, tmp_path):
     with Programs(tmp_path, KEY) as programs:
         assert deploy("deploy", "1") == deploy("deploy", "1") == ["one", "each", "both"]
         assert ["has another filter" in each for each in deploy("deploy", "2")] == [True] * 3
-        assert ["connect as 'deploy'" in each for each in deploy("other", "1")] == [True] * 3
+        assert deploy("other", "1") == ["one", "each", "both"]
 
 
 def test_a_class_that_is_defined_anew_has_its_channel_again(broker):

@@ -13,7 +13,7 @@ from typing import TypeGuard
 from msgspec.structs import replace
 
 from activebroker.core.errors import LogUnavailable, flatten
-from activebroker.matching import Chunk, renumbered
+from activebroker.matching import COUNTED, Chunk, renumbered
 from activebroker.node.dataplane.inbox import Item, size_of
 from activebroker.node.dataplane.inlet import Inlet, supplier_of
 from activebroker.node.dataplane.logged import LogOutlet
@@ -216,28 +216,39 @@ class LogStage(Stage):
         if self.failure is not None or self.saving.holds:
             return False
         if self.spec.sequenced_input or not self.spec.derived_input:
-            return self.inbox.skip(self._has, counts=True)
+            found = self.inbox.skip(self._has, counts=True)
+            if not (found and self.spec.derived_input and _first_count(self.inbox.items[0][1])):
+                return found
         # A filter repeats only what was written before this stage began.
-        if not self.inbox.skip(self.inbox.had.get, counts=True):
+        elif not self.inbox.skip(self.inbox.had.get, counts=True):
             return False
         if not self._counts_anew(item := self.inbox.items[0][1]):
             return True
         if self._in_hand:
             return False
-        name = supplier_of(item)
-        self._shifts[name] = self.outlet.offsets[name]
-        self.saving.covered({name: (item.upto[0], 0)}, 0)
+        name, first = supplier_of(item), _first_count(item)
+        stream, on_disk = self.outlet.offsets[name]
+        self._shifts[name] = stream, on_disk - first
+        self.saving.covered({name: (item.upto[0], first)}, 0)
         self.saving.commit()
         return not self.saving.holds
 
     def _counts_anew(self, item: Item | Mark) -> TypeGuard[Item]:
-        """Whether an item begins before where its stream has come to: see `_shift`."""
+        """Whether an item begins before where its stream has come to (see `_shift`), or is the
+        first one that a filter counts which was in step."""
         if isinstance(item, Mark):
             return False
         stream, count = self._has(supplier_of(item)) or NOWHERE
         rows = item.batch.num_rows if isinstance(item, Chunk) else 1
-        return item.upto[0] == stream and item.upto[1] - rows < count
+        return item.upto[0] == stream and (
+            item.upto[1] - rows < count or count < _first_count(item)
+        )
 
     def _has(self, supplier: str) -> Offset | None:
         """How far it has a supplier's events, with those in hand."""
         return self._in_hand.get(supplier, self.saving.inputs.get(supplier))
+
+
+def _first_count(item: Item | Mark) -> int:
+    """Where the counts of an item's kind begin."""
+    return 0 if isinstance(item, Mark) or item.upto[1] < COUNTED else COUNTED

@@ -1,4 +1,4 @@
-"""Gives a stage's filter other parameters, at one event.
+"""Gives a stage's filter other parameters, or other code, at one event.
 
 The filter goes on as it is until it has filtered all that was sent for the old parameters. If it
 was recovered, it has also made again by then all that its subscribers have already. Then it takes
@@ -6,6 +6,9 @@ the new parameters, between two pieces of work.
 
 A filter that is recovered when its node is lost filters nothing more until the directory has its
 new state. So what it makes with the new parameters is never made again with the old ones.
+
+New code may fail, and so it is *prepared* first, beside the old filter. The stage then waits until
+the directory has heard from all stages of the filter.
 """
 
 from __future__ import annotations
@@ -13,7 +16,9 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from activebroker.filters import Envelope
+from activebroker.matching import COUNTED
 from activebroker.node.dataplane.inlet import InFlow, Item, offsets_after
+from activebroker.node.dataplane.outlet import Outlet
 from activebroker.protocol.orders import SOURCE_LOST
 from activebroker.protocol.specs import NOWHERE, Offsets
 
@@ -31,10 +36,12 @@ class Changing:
         passed: Offsets,  # what was not sent up to here, the filter did not want
         ending: frozenset[int],  # flows from other outlets, which come first as a whole
         inbox: Waiting,  # what waits for the filter, and comes first, too
+        prepares: bool = False,
     ) -> None:
         self.id = id
         self.envelope = envelope
         self.passed = passed
+        self.prepares = prepares
         self.outcome: bool | str | None = None  # the answer to `ChangeStage`, once it is known
         self._after = dict(after)
         self._ending = ending
@@ -60,6 +67,22 @@ class Changing:
                 self.outcome = SOURCE_LOST
                 return False
         return not self._after and _reached(inputs, self._arrived)
+
+    def awaits_repeats(self, outlet: Outlet, suppliers: Collection[str] | None) -> bool:
+        """Whether the filter has yet to make again what a subscriber has of these suppliers: after
+        the change, it would not give the same events the same offsets."""
+        if not outlet.in_step or outlet.left_step:
+            return outlet.repeats(suppliers)
+        # Sequence numbers mean the same after the change, unless the filter counts from then on.
+        leaves = self.envelope is not None and not self.envelope.in_step
+        return any(
+            at[1] >= COUNTED or (leaves and at > each.acknowledged.get(supplier, NOWHERE))
+            for each in outlet.subscribers.values()
+            if not each.closed
+            for supplier, at in each.since.items()
+            if suppliers is None or supplier in suppliers
+            if outlet.offsets.get(supplier, NOWHERE) < at
+        )
 
 
 def _end(inbox: Waiting) -> Offsets:

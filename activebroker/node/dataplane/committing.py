@@ -15,7 +15,7 @@ from activebroker.events import TypeRegistry, describe, load
 from activebroker.filters.shared import Update
 from activebroker.matching import Chunk
 from activebroker.node.dataplane.inlet import supplier_of
-from activebroker.node.dataplane.outlet import Outlet, advanced
+from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.dataplane.replica import Replica
 from activebroker.node.dataplane.saving import Saving
 from activebroker.protocol.flows import StreamEnded
@@ -114,10 +114,12 @@ class Committing:
         for item in self.unsent:
             if isinstance(item, StreamEnded):
                 name = item.supplier
-                offsets[name] = advanced(offsets, name, item.upto[0], 1)
+                offsets[name] = self._outlet.counted(offsets, name, item.upto[0], 1)
                 yield SavedOutput(name, offsets[name])
             else:
                 name = item.batch.supplier
-                offsets[name] = advanced(offsets, name, item.upto[0], item.batch.num_rows)
+                offsets[name] = self._outlet.counted(
+                    offsets, name, item.upto[0], item.batch.num_rows
+                )
                 data = tuple(map(bytes, item.buffers)) if buffers else ()
                 yield SavedOutput(name, offsets[name], describe(item.batch.type), data)

@@ -38,7 +38,7 @@ class Intercepting:
 
     def __init__(self, hooks: tuple[str, ...], horizon: Horizon, outlet: Outlet) -> None:
         self.horizon = horizon
-        self._hooks = hooks
+        self.hooks = hooks
         self._outlet = outlet
         self._suppliers: set[str] = set()  # whose events have passed the horizon
         self._samples: deque[Sample] = deque(maxlen=MEAN_OF + 1)
@@ -63,7 +63,7 @@ class Intercepting:
                 link.metered, carried[link.peer] = True, link.carried
         self._samples.append(Sample(now, cpu_seconds, own, carried))
         if now > self._samples[0].now:
-            facts = {hook: self._fact(hook, links, waiting) for hook in self._hooks}
+            facts = {hook: self._fact(hook, links, waiting) for hook in self.hooks}
             self._news |= facts != self._facts
             self._facts, self._measured = facts, True
 

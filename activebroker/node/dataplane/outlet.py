@@ -18,6 +18,7 @@ from collections.abc import Callable, Collection, Mapping
 from msgspec import structs
 
 from activebroker.matching import (
+    COUNTED,
     Chunk,
     Interest,
     renumbered,
@@ -74,6 +75,8 @@ class Outlet:
         # filter. Otherwise items have their offsets already.
         self.numbers = numbers
         self.by_seq = not numbers  # offsets are sequence numbers
+        self.in_step = False  # its filter was at first: see `COUNTED`
+        self.left_step = False  # and is no longer
         self.tracks = supplier is None  # a stage acknowledges its inputs after its subscribers do
         self.awaited: dict[str, None] = {}  # subscribers of before, which will come back
         self.spared: dict[int, None] = {}  # flows whose inlets went before they were opened
@@ -108,6 +111,7 @@ class Outlet:
             for subscriber in self._open()
             for supplier, at in subscriber.since.items()
             if suppliers is None or supplier in suppliers
+            if at[1] >= COUNTED or not self.left_step
         )
 
     @property
@@ -283,8 +287,8 @@ class Outlet:
         if self._stalled or self._full:
             self._stalled = dict.fromkeys(filter(self._is_stalled, self._stalled))
             self._full = dict.fromkeys(filter(self._is_full, self._full))
-        if self.numbers:
-            chunk = renumbered(chunk, advanced(self.offsets, supplier, chunk.upto[0], rows))
+        if self._counts(chunk.upto):
+            chunk = renumbered(chunk, self.counted(self.offsets, supplier, chunk.upto[0], rows))
         self.offsets[supplier], self.advanced[supplier] = chunk.upto, None
         parts = largest = 0
         for subscriber, part in self.subscribers.wanting(chunk):
@@ -302,12 +306,17 @@ class Outlet:
         end in the input, at a stage."""
         if upto is None:
             upto = advanced(self.offsets, supplier, self.stream, 1)
-        elif self.numbers:
-            upto = advanced(self.offsets, supplier, upto[0], 1)
+        elif self._counts(upto):
+            upto = self.counted(self.offsets, supplier, upto[0], 1)
         self.offsets[supplier], self.advanced[supplier] = upto, None
         for subscriber in self._open():
             self._give(subscriber, supplier, StreamEnded(0, 0, supplier, upto))
         self._finish()
+
+    def counted(self, offsets: Offsets, supplier: str, stream: int, count: int) -> Offset:
+        """The offset that it gives the next `count` items of a stream after `offsets`."""
+        stream, upto = advanced(offsets, supplier, stream, count)
+        return stream, max(upto, COUNTED + count) if self.in_step else upto
 
     def mark(self, mark: Mark) -> None:
         """Send a mark to the subscribers on its route, after what they have been given."""
@@ -393,6 +402,10 @@ class Outlet:
             self._send(flow, flow.waiting.popleft())
 
     # --- inside -------------------------------------------------------------------------------
+
+    def _counts(self, upto: Offset) -> bool:
+        """Whether an item with this offset gets another one here."""
+        return self.numbers or self.left_step or (self.in_step and upto[1] >= COUNTED)
 
     def _now(self) -> Offset | None:
         """Where a supplier's stream is now."""

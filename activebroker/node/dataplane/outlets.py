@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from msgspec import structs
 
 from activebroker.core.errors import ActiveBrokerError, ProtocolError
-from activebroker.matching import Chunk, Interest
+from activebroker.matching import COUNTED, Chunk, Interest
 from activebroker.node.dataplane.logged import LogOutlet
 from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.dataplane.plane import Arrival, Plane
@@ -314,7 +314,8 @@ class Outlets:
         # Share only the last batch: to join an earlier one could overtake what this flow has sent.
         if not shipments or shipments[-1].batch != batch or len(shipments[-1].parts) == MOST_TO:
             outlet = self._plane.outlets[spec.outlet]
-            shipments.append(Shipment(batch, outlet.by_seq, outlet.supplier is not None, []))
+            by_seq = outlet.by_seq and item.upto[1] < COUNTED
+            shipments.append(Shipment(batch, by_seq, outlet.supplier is not None, []))
         shipments[-1].parts.append((item, (spec.id, spec.inlet)))
 
     def _acknowledged(self, body: Acknowledged) -> None:

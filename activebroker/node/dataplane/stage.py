@@ -19,7 +19,7 @@ from activebroker.core.errors import Cause, FilterStopped, flatten
 from activebroker.events import Batch
 from activebroker.filters import Envelope, RunResult
 from activebroker.filters.shared import Update
-from activebroker.matching import Chunk
+from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane.changing import Changing
 from activebroker.node.dataplane.committing import Committing
 from activebroker.node.dataplane.inbox import Inbox, Item, size_of
@@ -71,18 +71,32 @@ class Stage:
         self._in_hand: Offsets = {}  # how far the filter has come after the work in hand
         self._bytes_in_hand = 0
         self.changing: Changing | None = None
+        self._begun_change: Changing | None = None  # on which the driver works
         self._last_change = 0
         self.marking = Marking(spec.id, spec.gated)
         self.saving = Saving(spec, inlet, outlet)
-        hooks = () if spec.envelope is None else spec.envelope.intercepts
-        self.intercepting = Intercepting(hooks, spec.horizon, outlet) if hooks else None
-        shares = spec.envelope is not None and spec.envelope.shares
-        self.replica = Replica(spec.id, shares == "by lease") if shares else None
-        commits = spec.envelope is not None and spec.envelope.commits
-        self.committing = Committing(self.saving, outlet, self.replica) if commits else None
+        self.intercepting: Intercepting | None = None
+        self.replica: Replica | None = None
+        self.committing: Committing | None = None
+        if spec.envelope is not None:
+            self._equip(spec.envelope)
         self.updates: tuple[Update, ...] = ()  # that go with the checkpoint under way
         if spec.checkpoint is not None:
             self.take_over(spec.checkpoint.inputs, spec.checkpoint.outputs)
+
+    def _equip(self, envelope: Envelope) -> None:
+        """Add what its filter needs. A later version needs no less, but may have other hooks."""
+        spec, outlet, hooks = self.spec, self.outlet, envelope.intercepts
+        outlet.in_step, outlet.left_step = spec.sequenced, spec.sequenced and not envelope.in_step
+        if self.intercepting is None or self.intercepting.hooks != hooks:
+            horizon = spec.horizon if self.intercepting is None else self.intercepting.horizon
+            self.intercepting = Intercepting(hooks, horizon, outlet) if hooks else None
+        if envelope.shares and self.replica is None:
+            self.replica = Replica(spec.id, envelope.shares == "by lease")
+            if self.committing is not None:
+                self.committing.replica = self.replica
+        if envelope.commits and self.committing is None:
+            self.committing = Committing(self.saving, outlet, self.replica)
 
     def take_over(self, inputs: Offsets, outputs: Offsets) -> None:
         """Go on from where another place has come to."""
@@ -137,6 +151,11 @@ class Stage:
     def exact(self) -> bool:
         """Whether the predicate alone decides, so that the filter need not run."""
         return self.spec.envelope is None or self.spec.envelope.exact
+
+    @property
+    def stateless(self) -> bool:
+        """Whether it has no state: its filter is exact, and keeps none of an earlier version."""
+        return self.exact and not (self.spec.envelope and self.spec.envelope.lineage.carries)
 
     @property
     def sequences(self) -> bool:
@@ -208,6 +227,10 @@ class Stage:
             self.inbox.items.append((None, last))
         if self.state is StageState.LOADING or self.state in BUSY:
             return None
+        if self.state is StageState.PREPARED and not self.outlet.ended:
+            if self.changing is None or self.changing.prepares:
+                return None
+            return self._change_filter(self.changing)
         if self.committing is not None and (merge := self._release(self.committing)):
             return merge
         if self._captures and (self.outlet.ended or (self.settled and not self.saving.holds)):
@@ -227,7 +250,7 @@ class Stage:
         resumes, self._resumes = self._resumes, False
         if self.saving.due and not (resumes and self.inbox):
             self.saving.begin()
-            if not self.exact and not self.saving.fails:
+            if not self.stateless and not self.saving.fails:
                 self._enter(StageState.SNAPSHOTTING)
                 return SnapshotStage(self.spec.id, self.saving.blocks)
             self._save({})
@@ -349,8 +372,9 @@ class Stage:
                 self.lost_events += batch.num_rows
                 continue
             had = self.saving.inputs.get(batch.supplier, (0, 0))
-            stream, _ = self._in_hand.get(batch.supplier, had)
-            count = batch.last_seq + 1 if self.spec.sequenced else 0  # else the outlet counts
+            stream, count = self._in_hand.get(batch.supplier, had)
+            if count < COUNTED:
+                count = batch.last_seq + 1 if self.spec.sequenced else 0  # else the outlet counts
             made.append(Chunk(batch, upto=(stream, count)))
         if self._stream_ended is not None:
             made.append(self._stream_ended)
@@ -395,6 +419,8 @@ class Stage:
         filter."""
         if self._then is Then.GO_ON:
             self._then = Then.WIND_UP
+        if self.state in (StageState.PREPARING, StageState.PREPARED):
+            self.keep(0)
         if self.committing is not None and not self.saving.recovers:
             self.committing.give_up_home()
 
@@ -410,14 +436,24 @@ class Stage:
         return RunStage(self.spec.id, idle=True)
 
     def change(
-        self, id: int, envelope: Envelope | None, after: dict[int, Offsets], passed: Offsets
+        self,
+        id: int,
+        envelope: Envelope | None,
+        after: dict[int, Offsets],
+        passed: Offsets,
+        prepares: bool = False,
     ) -> None:
         """Go on with another envelope after these events; see `ChangeStage`."""
         others = (flow.id for flow in self.inlet.flows.values() if flow.outlet not in after)
-        self.changing = Changing(id, envelope, after, passed, frozenset(others), self.inbox.items)
+        self.changing = Changing(
+            id, envelope, after, passed, frozenset(others), self.inbox.items, prepares
+        )
 
     def keep(self, change: int) -> bool:
         """Do not carry out a change, after all. Returns whether the filter goes on as it was."""
+        if self.state is StageState.PREPARED:
+            self.changing = None
+            self._enter(StageState.IDLE)
         taken = self.state in (StageState.CHANGING, StageState.HOLDING)
         if self.changing is not None and self.changing.outcome is None and not taken:
             self.changing = None
@@ -434,25 +470,36 @@ class Stage:
             return None
         if self.saving.recovers and not self.saving.possible:
             return None
-        # New parameters would not repeat the same events. Above a sequenced filter the directory
-        # has waited for all that is repeated.
-        coming = None if self.saving.recovers else beside
-        if not self.spec.sequenced and self.outlet.repeats(coming):
+        if changing.awaits_repeats(self.outlet, None if self.saving.recovers else beside):
             return None
         if not changing.due(self.saving.inputs, self.inlet.flows, self.inbox.items):
             return None
         self._go_past(changing.passed)
-        self._enter(StageState.CHANGING)
-        return ChangeFilter(self.spec.id, changing.envelope, self.saving.blocks)
+        return self._change_filter(changing)
 
-    def changed(self, state: dict[str, State], error: str | None) -> None:
-        """The driver has given the filter its new parameters, and this is its state."""
-        assert self.changing is not None
-        if error is not None:
+    def _change_filter(self, changing: Changing) -> Effect:
+        assert changing.envelope is not None
+        self._begun_change = changing
+        self._enter(StageState.PREPARING if changing.prepares else StageState.CHANGING)
+        saves = self.saving.recovers and not self.saving.fails
+        return ChangeFilter(
+            self.spec.id, changing.envelope, self.saving.blocks, changing.prepares, saves
+        )
+
+    def changed(self, state: dict[str, State], error: str | None) -> bool:
+        """The driver has changed the filter, and this is its state; or has prepared that. Returns
+        whether the filter is another one now."""
+        begun, self._begun_change = self._begun_change, None
+        if self.changing is None or self.changing is not begun:  # called off while it was prepared
             self._enter(StageState.IDLE)
-            self.changing.outcome = error
-            return
+            return False
+        if error is not None or self.changing.prepares:
+            self._enter(StageState.PREPARED if error is None else StageState.IDLE)
+            self.changing.outcome = True if error is None else error
+            return False
+        assert self.changing.envelope is not None
         self.spec = structs.replace(self.spec, envelope=self.changing.envelope)
+        self._equip(self.changing.envelope)
         self._last_change = self.changing.id
         if self.saving.recovers:
             self._enter(StageState.HOLDING)
@@ -461,6 +508,7 @@ class Stage:
         else:
             self._enter(StageState.IDLE)
             self.changing.outcome = True
+        return True
 
     def take_change(self) -> bool | str | None:
         """How the change has ended, once."""
@@ -489,7 +537,8 @@ class Stage:
         where a predicate raises, the subscribers' filters report it."""
         if isinstance(item, Mark):
             return True
-        certain = isinstance(item, StreamEnded) or item.certain or self.sequences
+        certain = self.stateless if isinstance(item, StreamEnded) else item.certain
+        certain = certain or self.sequences
         return self.spec.envelope is None or bool(self.spec.prefix) or (self.exact and certain)
 
     def _work(self) -> Effect:
@@ -505,8 +554,8 @@ class Stage:
             flow, item = self.inbox.items[0]
             if isinstance(item, Mark):
                 break
-            stream, _ = self._in_hand.get(supplier_of(item), item.upto)
-            if self._passes(item) or stream != item.upto[0]:
+            stream, count = self._in_hand.get(supplier_of(item), item.upto)
+            if self._passes(item) or stream != item.upto[0] or count < COUNTED <= item.upto[1]:
                 break
             self.inbox.items.popleft()
             if isinstance(item, Chunk):

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from msgspec.structs import replace
 
 from activebroker.core.errors import ProtocolError
-from activebroker.matching import Chunk
+from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane.appending import LogStage
 from activebroker.node.dataplane.inlet import Inlet
 from activebroker.node.dataplane.inlets import Inlets
@@ -28,7 +28,7 @@ from activebroker.protocol.flows import Acknowledged, FlowEnded, StreamEnded
 from activebroker.protocol.messages import CheckpointTaken, OutletDrained
 from activebroker.protocol.sharing import FromHome, JoinHome, ToHome
 from activebroker.protocol.specs import Offsets, StageSpec
-from derivation.protocol import Ties
+from derivation.protocol import State, Ties
 
 
 class Stages:
@@ -54,9 +54,10 @@ class Stages:
         if spec.checkpoint is None:
             inlet.came = dict(self.filtered.get(spec.channel, {}))
         outlet = self._outlets.open_for(spec)
-        if outlet.numbers and not spec.recovers and spec.checkpoint is None:
+        if not spec.recovers and spec.checkpoint is None:
             # Its subscribers may have stayed, and would take lower counts for repetitions.
-            outlet.offsets.update(self.made.get(spec.channel, {}))
+            made = self.made.get(spec.channel, {}).items()
+            outlet.offsets.update({n: at for n, at in made if outlet.numbers or at[1] >= COUNTED})
         self._plane.inlets[spec.id] = inlet
         stage = (
             LogStage(spec, inlet, outlet)
@@ -72,6 +73,17 @@ class Stages:
         stage.start()
         self._set_idle_timer(stage)
         self._plane.touch(stage.spec.id)
+
+    def changed(self, stage: Stage, state: dict[str, State], error: str | None) -> None:
+        """The driver has changed a stage's filter, or has prepared that."""
+        shared = stage.replica is not None
+        if not stage.changed(state, error):
+            return
+        self.keeping.taken(stage)
+        self._set_idle_timer(stage)
+        if stage.replica is not None and not shared:
+            self._tell_home(JoinHome(stage.spec.id, stage.spec.channel))
+            stage.replica.start()
 
     def discard(self, id: int) -> None:
         """Drop a stage with all that its outlet still has: another place makes that again."""

@@ -13,7 +13,9 @@ class StageState(Enum):
     INTERCEPTING = auto()  # its intercept hooks are run
     MERGING = auto()  # news of its shared objects are merged
     SNAPSHOTTING = auto()  # its state is taken, for a checkpoint
-    CHANGING = auto()  # it is given other parameters
+    PREPARING = auto()  # new code is loaded, and given a copy of its state
+    PREPARED = auto()  # it waits until the directory says which code goes on
+    CHANGING = auto()  # it is given other parameters, or the code that was prepared
     HOLDING = auto()  # it makes nothing before the directory has its state after a change
     CAPTURING = auto()  # its state is taken, for a move, and it runs no more
     ENDING = auto()  # it has seen all its events, and its end hook is run
@@ -31,6 +33,7 @@ NEXT: dict[StageState, tuple[StageState, ...]] = {
         StageState.INTERCEPTING,
         StageState.MERGING,
         StageState.SNAPSHOTTING,
+        StageState.PREPARING,
         StageState.CHANGING,
         StageState.CAPTURING,
         StageState.ENDING,
@@ -41,6 +44,8 @@ NEXT: dict[StageState, tuple[StageState, ...]] = {
     StageState.INTERCEPTING: (StageState.IDLE, StageState.ENDED),
     StageState.MERGING: (StageState.IDLE, StageState.ENDED),
     StageState.SNAPSHOTTING: (StageState.IDLE, StageState.ENDED),
+    StageState.PREPARING: (StageState.IDLE, StageState.PREPARED, StageState.ENDED),
+    StageState.PREPARED: (StageState.IDLE, StageState.CHANGING, StageState.ENDED),
     StageState.CHANGING: (StageState.IDLE, StageState.HOLDING, StageState.ENDED),
     StageState.HOLDING: (StageState.IDLE, StageState.CAPTURING, StageState.ENDED),
     StageState.CAPTURING: (StageState.ENDED,),
@@ -56,6 +61,7 @@ BUSY = frozenset(
         StageState.INTERCEPTING,
         StageState.MERGING,
         StageState.SNAPSHOTTING,
+        StageState.PREPARING,
         StageState.CHANGING,
         StageState.CAPTURING,
         StageState.ENDING,

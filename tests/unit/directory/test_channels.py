@@ -77,8 +77,9 @@ def derive(
     at: str = "b1",
     node: str = "c",
     shared: bool = False,
+    lease: float | None = None,
 ) -> Derive:
-    return Derive(channel, name, envelope(shared=shared), at, node)
+    return Derive(channel, name, envelope(shared=shared), at, node, lease)
 
 
 # --- refused ------------------------------------------------------------------------------------
@@ -99,8 +100,8 @@ def derive(
         (derive(at="a"), UnknownPlace, "no broker 'a'"),
         (derive(at=SUPPLIER, shared=True), InvalidFilter, "cannot run at 'supplier'"),
         (derive(name="x"), NameTaken, "choose another name"),
-        (derive(name="x.Late", node="a"), NameTaken, "choose another name"),
-        (derive(name="x.Late", node="c"), NameTaken, "choose another name"),
+        (derive(name="x.Late", node="a", lease=5), NameTaken, "choose another name"),
+        (derive(name="x.Late", node="c", shared=True), NameTaken, "another filter.*upgrade"),
     ],
 )
 def test_what_is_refused_asks_nothing_and_changes_nothing(

@@ -149,8 +149,8 @@ def test_what_has_an_owner_does_not_give_way(bench: Bench) -> None:
 
 def test_what_is_to_live_without_an_owner_does_not_give_way(bench: Bench) -> None:
     bench.orphan(lease=None)
-    with pytest.raises(NameTaken):
-        bench.derive("x.Late", at="b2", node="a")
+    assert bench.derive("x.Late", at="b2", node="a") is bench.late
+    assert not bench.late.closed and bench.late.owner != "a"
 
 
 def test_a_channel_whose_lease_has_run_out_ends(bench: Bench) -> None:

@@ -64,7 +64,7 @@ REFUSALS: list[tuple[Ask, type[ActiveBrokerError], str]] = [
         InvalidSubscription,
         "past a limit",
     ),
-    (lambda s: s.derive(Count, "atlanta"), NameTaken, "choose another name"),
+    (lambda s: s.derive(Count, "atlanta", lease=5), NameTaken, "choose another name"),
     (lambda s: s.derive(Few, "atlantis"), UnknownPlace, "Did you mean 'atlanta'"),
     (lambda s: s.derive(Few, "east"), UnknownPlace, "no broker 'east'"),
     (lambda s: s.derive(CountAll, "supplier"), InvalidFilter, "cannot run at 'supplier'"),

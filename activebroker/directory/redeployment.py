@@ -1,0 +1,84 @@
+"""What a request to derive gets whose channel is there already.
+
+A program may be run twice. So a request for a kept filter finds the channel that has this filter,
+or had it before an upgrade.
+"""
+
+from __future__ import annotations
+
+from msgspec import structs
+
+from activebroker.directory.graph import Graph
+from activebroker.directory.parts import Channel, Derived
+from activebroker.filters.lineage import Version
+from activebroker.filters.succession import version_of
+from activebroker.protocol.requests import Derive
+from activebroker.protocol.specs import ChannelInfo
+
+
+def name_of_twin(graph: Graph, body: Derive) -> str | None:
+    """The channel that an equal request has made, for a kept filter without a name."""
+    place = body.envelope.lineage.place
+    twins = (
+        each.name
+        for each in (graph.kept_as(version_of(body.envelope)) if place else ())
+        if not each.closed and each.envelope.lineage.place == place
+        if _later(each, body) is not None
+    )
+    return next(twins, None)
+
+
+def found_again(known: Channel, body: Derive) -> ChannelInfo | None:
+    """The answer, if the request is for this channel."""
+    if not isinstance(known, Derived):
+        return None
+    if body.log is not None or known.log is not None:
+        same = (known.info.parent, known.home, known.log) == (body.channel, body.at, body.log)
+        later: tuple[Version, ...] | None = () if same else None
+    else:
+        later = _later(known, body)
+    if later is None:
+        return None
+    if not known.owned and known.owner == body.node:  # an earlier process of its name derived it
+        known.owned, known.lease = True, body.lease
+    elif known.lease is not None or body.lease is not None:
+        return None
+    return structs.replace(known.info, later=later)
+
+
+def remedy(known: Channel, body: Derive) -> str:
+    """What to do about a name that a channel has."""
+    if not isinstance(known, Derived) or (known.log is None) != (body.log is None):
+        return "choose another name."
+    if known.log is not None:
+        return (
+            f"it is the log of {known.info.parent!r} in {known.log.path!r} at {known.home!r}. Give "
+            "the same arguments as then, or close it first, or choose another name."
+        )
+    if not _same_parents(known, body):
+        return "choose another name, or close that channel, which has another parent."
+    if _later(known, body) is None:
+        return (
+            "it has another filter. To give it this one and keep its state, use "
+            f"fabric.channel({known.name!r}).upgrade(...); otherwise choose another name."
+        )
+    if known.lease is None:
+        return "it is kept. Derive it with keep=True, or choose another name."
+    return "choose another name, or open it by its name. Only a kept channel is derived twice."
+
+
+def _later(known: Derived, body: Derive) -> tuple[Version, ...] | None:
+    """The versions that a channel has had after the requested one; None if it never had that."""
+    if not _same_parents(known, body):
+        return None
+    wanted, running = version_of(body.envelope), version_of(known.envelope)
+    if running.is_same(wanted) or known.envelope == body.envelope:
+        return ()
+    versions = (*known.envelope.lineage.earlier, running)
+    first = next((at for at, each in enumerate(versions) if each.is_same(wanted)), None)
+    return None if first is None else versions[first + 1 :]
+
+
+def _same_parents(known: Derived, body: Derive) -> bool:
+    parents = [each.parent.known_as for each in known.branches]
+    return known.info.parent == body.channel and parents == [name for name, _ in body.branches]

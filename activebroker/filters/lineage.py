@@ -1,0 +1,57 @@
+"""What an envelope says of the filters that its channel had before.
+
+It is signed and stored with the code, and so it always fits the state.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from predicate_extract import Extraction
+
+MOST_EARLIER = 256  # versions that are remembered: the first one, and the latest
+
+
+class Version(Struct, frozen=True):
+    """Tells a filter from others. `identity` holds for one Python; `text`, a digest of its name,
+    source and arguments, holds for all."""
+
+    identity: str
+    python: tuple[int, int]
+    text: str
+
+    def is_same(self, other: Version) -> bool:
+        if self.python == other.python:
+            return bool(self.identity) and self.identity == other.identity
+        return bool(self.text) and self.text == other.text
+
+
+class Attributes(Struct, frozen=True, omit_defaults=True):
+    """Names of a filter's attributes, by what its code and the code before it do with them."""
+
+    assigned: tuple[str, ...] = ()  # outside `__init__`: they are state
+    varying: tuple[str, ...] = ()  # these and all others that may differ from their initial values
+    assumed: tuple[str, ...] = ()  # the predicate counts on their initial values
+
+    def then(self, found: Extraction) -> Attributes:
+        """With what the analysis has found in the next code."""
+        assigned, varying = {*self.assigned, *found.assigned}, {*self.varying, *found.varying}
+        return Attributes(*(tuple(sorted(each)) for each in (assigned, varying, found.assumed)))
+
+
+class Lineage(Struct, frozen=True, omit_defaults=True):
+    number: int = 0  # of upgrades so far
+    earlier: tuple[Version, ...] = ()
+    text: str = ""  # of its own `Version`
+    place: str = ""  # that was asked for, if the channel is kept and was given no name
+    attributes: Attributes = Attributes()
+    members: tuple[tuple[str, Attributes], ...] = ()  # of `derive_each`, by name
+    migration: bytes = b""  # a pickle of the function for the state of the version before
+    began_in_step: bool = False  # the first version was
+    counts: bool = False  # an earlier version was not in step, and so no later one is
+    commits: bool = False  # an earlier version did, and so all later ones do
+
+    @property
+    def carries(self) -> bool:
+        """Whether instances may have state of earlier versions, whatever the code does now."""
+        return bool(self.number and self.attributes.varying)
