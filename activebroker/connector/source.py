@@ -21,7 +21,7 @@ from pyspark.sql.streaming.datasource import ReadLimit, ReadMaxRows, SupportsTri
 from pyspark.sql.types import StructType
 
 from activebroker.connector.options import Endpoint, ReadOptions
-from activebroker.core.errors import InvalidOption, NotInLog, UnknownField, suggestion
+from activebroker.core.errors import EventRefused, InvalidOption, NotInLog, UnknownField, suggestion
 from activebroker.events import Batch
 from activebroker.fabric import Channel
 from activebroker.fabric.since import condition
@@ -73,7 +73,10 @@ class _Reader:
         ):
             for batch in events.batches():
                 arrays = [reshape(_column(batch, each.name), each.type) for each in self._schema]
-                yield pa.RecordBatch.from_arrays(arrays, schema=self._schema)
+                made = pa.RecordBatch.from_arrays(arrays, schema=self._schema)
+                yield _checked(made, options.path)
+            for failure in events.errors:  # a query has no other way to report it
+                raise EventRefused(f"Channel {options.path!r}: {failure.error}")
 
     def _begin(self, logged: range) -> int:
         """The position where the query begins."""
@@ -183,6 +186,17 @@ def _position(offset: Offset) -> int:
             "checkpointLocation."
         )
     return offset["position"]
+
+
+def _checked(rows: pa.RecordBatch, channel: str) -> pa.RecordBatch:
+    """Raises EventRefused for a null where Spark was told of none: it would read a number."""
+    for field, column in zip(rows.schema, rows.columns, strict=True):
+        if column.null_count and not field.nullable:
+            raise EventRefused(
+                f"Channel {channel!r} has events of a later version, whose {field.name!r} is None. "
+                "Load the channel again: the schema of the query then allows that."
+            )
+    return rows
 
 
 def _column(batch: Batch, name: str) -> pa.Array:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import logging
 
+from msgspec import structs
+
 from activebroker.core.errors import (
     ActiveBrokerError,
     Cause,
@@ -54,7 +56,7 @@ from activebroker.directory.redeployment import found_again, name_of_twin, remed
 from activebroker.directory.requests import Change
 from activebroker.directory.routing import Routing
 from activebroker.directory.switching import admit
-from activebroker.directory.versions import add_version, share_versions
+from activebroker.directory.versions import add_version, share_versions, widest
 from activebroker.directory.wiring import Wiring
 from activebroker.protocol.orders import CloseOutlet, OpenOutlet, ReportLog
 from activebroker.protocol.requests import (
@@ -128,8 +130,9 @@ class Channels:
                     f"Channel {body.name!r} has the routing {has!r}, not {body.routing!r}: open it "
                     "without routing=, or close it first."
                 )
-        if body.type is not None:
-            add_version(channel, body.type)
+        if body.type is None:
+            return structs.replace(channel.info, type=widest(channel))
+        add_version(channel, body.type)
         return channel.info
 
     def _give_sequencer(self, channel: Root, body: OpenChannel) -> Change:

@@ -9,6 +9,8 @@ from activebroker.directory.parts import Derived
 from activebroker.events import ANY, TypeDescription, schema_of
 from activebroker.filters.outputs import PackedOutput
 from activebroker.matching import EVERYTHING, Interest, union
+from activebroker.matching.assumptions import contradicts
+from activebroker.matching.interest import interest_in
 from predicate_extract import TRUE, PredicateFormatError, intersection, precondition
 
 # Different predicates of a channel's subscribers. Their union is worked out at each change, and
@@ -25,7 +27,7 @@ def demand(channel: Derived) -> Interest:
     untyped = channel.type.fingerprint == ANY.fingerprint
     if wanted == EVERYTHING or envelope.exact or (untyped and envelope.only_looks):
         return wanted
-    return _rewritten(wanted, envelope.outputs, channel.type)
+    return _rewritten(wanted, envelope.outputs, envelope.output, envelope.input)
 
 
 def hindrance(channel: Derived) -> str:
@@ -93,10 +95,15 @@ def _shortened(interest: Interest, type: TypeDescription) -> str:
 
 @lru_cache(maxsize=256)
 def _rewritten(
-    wanted: Interest, outputs: tuple[PackedOutput, ...], type: TypeDescription
+    wanted: Interest,
+    outputs: tuple[PackedOutput, ...],
+    type: TypeDescription,
+    input: TypeDescription | None,
 ) -> Interest:
     try:
         unpacked = [each.unpack() for each in outputs]
-        return Interest(precondition(wanted.whole, unpacked, schema_of(type)).to_json())
+        if contradicts(schema := schema_of(type), wanted.assumes):
+            return EVERYTHING
+        return interest_in(precondition(wanted.whole, unpacked, schema).to_json(), input)
     except (PredicateFormatError, ProtocolError):  # of another release
         return EVERYTHING

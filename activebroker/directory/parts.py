@@ -16,6 +16,7 @@ from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
 from activebroker.filters.joins import branch_prefix
 from activebroker.matching import EVERYTHING, Interest
+from activebroker.matching.interest import interest_in
 from activebroker.protocol.requests import Distribute
 from activebroker.protocol.specs import (
     BY_SUPPLIER,
@@ -370,7 +371,7 @@ class Derived(_Channel):
 
     @property
     def interest(self) -> Interest:
-        return Interest(self.envelope.predicate, onward=self.onward.json)
+        return interest_in(self.envelope.predicate, self.envelope.input, self.onward)
 
     @property
     def sequenced(self) -> bool:

@@ -35,6 +35,7 @@ from activebroker.directory.wiring import Wiring
 from activebroker.filters import Envelope
 from activebroker.filters.succession import history
 from activebroker.matching import EVERYTHING, Interest, union
+from activebroker.matching.interest import interest_in
 from activebroker.protocol.orders import SOURCE_LOST, ChangeStage, KeepStage, ReportSent
 from activebroker.protocol.requests import Reconfigure
 from activebroker.protocol.specs import FilterInfo, Offsets, later
@@ -147,8 +148,8 @@ def _change(
             "Derive it anew",
         )
     wanted = [channel.interest, *(each.interest for each in graph.feeding_inlets(channel))]
-    predicates = [*(each.json for each in wanted), envelope.predicate]
-    wide = union(map(Interest, predicates), certain=False)
+    own = [Interest(each.json, assumes=each.assumes) for each in wanted]
+    wide = union([*own, interest_in(envelope.predicate, envelope.input)], certain=False)
     change = graph.begin_change(channel, envelope)
     if channel.onward != EVERYTHING:
         channel.onward, channel.whole_after = EVERYTHING, None

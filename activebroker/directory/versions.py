@@ -1,11 +1,12 @@
-"""Versions of an event class: processes may open a channel with classes that differ in fields with
-defaults."""
+"""Versions of an event class: processes may open a channel with classes that differ as
+`events/versions.py` allows."""
 
 from __future__ import annotations
 
 from activebroker.core.errors import ChannelTypeConflict
 from activebroker.directory.parts import Channel
-from activebroker.events import TypeDescription, differences
+from activebroker.events import TypeDescription, differences, schema_of
+from activebroker.events.versions import RULE, holds_all
 
 MOST_VERSIONS = 64  # of one channel; each new version is compared with all of them
 
@@ -27,9 +28,8 @@ def add_version(channel: Channel, type: TypeDescription) -> None:
     for each in known:
         if differing := differences(type, each):
             raise ChannelTypeConflict(
-                f"{text}, which {differing}. Versions of a class may differ in fields that have a "
-                "default: give them one, use the same class in all processes, or another channel "
-                "name."
+                f"{text}, which {differing}. {RULE}. Give the change such a form, use the same "
+                "class in all processes, or another channel name."
             )
     if len(known) >= MOST_VERSIONS:
         raise ChannelTypeConflict(
@@ -37,6 +37,18 @@ def add_version(channel: Channel, type: TypeDescription) -> None:
             "one of them, or another channel name."
         )
     known.append(type)
+
+
+def widest(channel: Channel) -> TypeDescription:
+    """The version for a process without a class: the channel's first one, unless a later one can
+    hold values that it cannot."""
+    found = channel.type
+    for each in channel.versions:
+        if each.fingerprint != found.fingerprint:
+            wide, narrow = schema_of(each), schema_of(found)
+            if holds_all(wide, narrow) and not holds_all(narrow, wide, values_only=True):
+                found = each
+    return found
 
 
 def share_versions(channel: Channel, parent: Channel) -> None:

@@ -16,6 +16,7 @@ from activebroker.core.errors import EventRefused, EventTypeError
 from activebroker.events.columns.annotations import record_of
 from activebroker.events.columns.checking import Layout
 from activebroker.events.columns.kinds import Misfit
+from activebroker.events.columns.nested import ListOf, Maybe, Struct
 from activebroker.events.columns.records import Record
 from activebroker.events.columns.scalars import Int
 from activebroker.events.columns.sizes import row_width
@@ -49,7 +50,7 @@ class EventType:
     tells that the class was made from a description, because this process lacks the real one. A
     row takes `fixed_width` bytes, and what it holds in the columns whose numbers are `varying`.
     Where a few events may be kept as lists (see `small_batch`), `listed` is the record, and `lists`
-    reads them. `defaults` are columns of one row, by the fields that have one.
+    reads them. `defaults` are columns of one row, by the paths of the fields that have one.
     """
 
     __slots__ = (
@@ -119,7 +120,7 @@ class EventType:
     @property
     def defaults(self) -> Mapping[str, pa.Array]:
         if self._defaults is None:
-            self._defaults = self.codec.defaults if isinstance(self.codec, Record) else {}
+            self._defaults = _defaults_of(self.codec) if isinstance(self.codec, Record) else {}
         return self._defaults
 
     @property
@@ -245,6 +246,17 @@ def _named_as(cls: type) -> Any:
     found: Any = sys.modules.get(cls.__module__)
     for name in cls.__qualname__.split("."):
         found = getattr(found, name, None)
+    return found
+
+
+def _defaults_of(record: Record) -> dict[str, pa.Array]:
+    """Of a dataclass, and of those inside it."""
+    found = dict(record.defaults)
+    for name, kind in record.fields.items():
+        while isinstance(kind, Maybe | ListOf):
+            kind = kind.item
+        if isinstance(kind, Struct):
+            found |= {f"{name}.{path}": each for path, each in _defaults_of(kind.record).items()}
     return found
 
 

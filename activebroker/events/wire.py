@@ -10,11 +10,12 @@ import msgspec
 import pyarrow as pa
 
 from activebroker.core.errors import EventTypeError, ProtocolError
-from activebroker.events.batch import Batch
+from activebroker.events.batch import Batch, Unreadable
 from activebroker.events.columns.checking import Layout
 from activebroker.events.columns.generic import make_class
 from activebroker.events.small_batch import SmallBatch, dump_lists, load_lists
 from activebroker.events.types import ANY, EventType, remember, typed
+from activebroker.events.versions import as_version, conflicts, only_adds_or_drops
 
 # What reading a schema and making classes from it raise when a peer sends nonsense.
 _MALFORMED = (
@@ -46,7 +47,8 @@ class TypeDescription(msgspec.Struct, frozen=True):
     fingerprint: str
     """SHA-256, in hex, over names and fields of the type and its parents."""
     defaults: tuple[tuple[str, bytes], ...] = ()
-    """Fields that have one, each with its default: a column of one row, as an IPC message."""
+    """The paths of the fields that have one, each with its default: a column of one row, as an IPC
+    message."""
 
     @property
     def defaulted(self) -> tuple[str, ...]:
@@ -60,7 +62,7 @@ def describe(type: EventType) -> TypeDescription:
     schema = type.schema.serialize().to_pybytes()
     defaults = []
     for name, value in type.defaults.items():
-        column = pa.record_batch([value], pa.schema([type.schema.field(name)]))
+        column = pa.record_batch([value], pa.schema([_field(type.schema, name)]))
         defaults.append((name, column.serialize().to_pybytes()))
     return TypeDescription(type.name, schema, parent, type.fingerprint, tuple(defaults))
 
@@ -76,29 +78,27 @@ def schema_of(type: TypeDescription) -> pa.Schema:
 
 
 def differences(one: TypeDescription, other: TypeDescription) -> str:
-    """Why these types of one name are not two versions of one type, whose events each can read as
-    its own; empty if they are. In versions, all fields are equal, or have a default where they are.
+    """Why these types of one name are not two versions of one type (`versions`), field by field;
+    empty if they are.
 
     Raises `ProtocolError` as `resolve` does.
     """
-    ours, theirs = ({field.name: field for field in schema_of(each)} for each in (one, other))
-    parts = []
-    if added := [name for name in ours if name not in theirs and name not in one.defaulted]:
-        parts.append(f"adds {', '.join(map(repr, added))} without a default of its type")
-    if lacking := [name for name in theirs if name not in ours and name not in other.defaulted]:
-        parts.append(f"lacks {', '.join(map(repr, lacking))}, which has no default there")
-    parts += [
-        f"has {name!r} as {_spelt(field)}, not {_spelt(theirs[name])}"
-        for name, field in ours.items()
-        if name in theirs and not field.equals(theirs[name], check_metadata=True)
-    ]
-    return ", ".join(parts)
+    ours, theirs = schema_of(one), schema_of(other)
+    try:
+        found = conflicts(ours, theirs, one.defaulted, other.defaulted)
+        return "; ".join(text for _, text in found)
+    except _MALFORMED as error:
+        raise ProtocolError(f"an event type's description is malformed: {error}") from error
 
 
-def _spelt(field: pa.Field) -> str:
-    metadata = field.metadata or {}
-    members = metadata.get(b"activebroker.members", b"").decode()
-    return f"{field.type}{members}{' or None' if field.nullable else ''}"
+def _field(schema: pa.Schema, path: str) -> pa.Field:
+    first, *deeper = path.split(".")
+    field = schema.field(first)
+    for name in deeper:
+        while pa.types.is_list(field.type):
+            field = field.type.value_field
+        field = field.type.field(name)
+    return field
 
 
 class TypeRegistry:
@@ -110,7 +110,7 @@ class TypeRegistry:
 
     def __init__(self) -> None:
         self._types = {ANY.fingerprint: ANY}
-        self._versions: dict[tuple[str, type], EventType | None] = {}
+        self._versions: dict[tuple[str, type], tuple[EventType | None, bool]] = {}
 
     def register(self, type: EventType) -> None:
         """Remember a type and its parents. A real class takes the place of a generic one."""
@@ -128,27 +128,40 @@ class TypeRegistry:
         known = self._types.get(batch.type.fingerprint, batch.type).latest()
         return batch if known is batch.type else batch.as_type(known)
 
-    def conform(self, batch: Batch, type: EventType) -> Batch:
+    def adapt(self, batch: Batch, type: EventType) -> tuple[Batch, list[Unreadable]]:
         """The batch for a reader of events of this type: as it is if they are that; if they are of
-        another version of it, or a subtype of one, with the reader's fields."""
+        another version of it, or a subtype of one, with the reader's fields. The events that these
+        cannot hold are left out, and returned beside it."""
         if type is ANY or batch.type.is_a(type):
-            return batch
-        own = self._version(batch.type, type)
-        return batch if own is None else batch.with_fields_of(own)
+            return batch, []
+        own, alike = self._version(batch.type, type)
+        if own is None:
+            return batch, []
+        return (batch.with_fields_of(own), []) if alike else as_version(batch, own)
 
-    def _version(self, type: EventType, reader: EventType) -> EventType | None:
-        """What events of a type are to a reader of one that it is not; None: something else."""
+    def conform(self, batch: Batch, type: EventType) -> Batch:
+        """As `adapt`, where no event may be left out. Raises `EventRefused` for the first."""
+        batch, misfits = self.adapt(batch, type)
+        if misfits:
+            raise misfits[0].error
+        return batch
+
+    def _version(self, type: EventType, reader: EventType) -> tuple[EventType | None, bool]:
+        """What events of a type are to a reader of one that it is not (None: something else), and
+        whether the fields of both are equal."""
         key = type.fingerprint, reader.cls
         if key not in self._versions:
             if len(self._versions) >= MOST_TYPES:
                 self._versions.clear()
-            self._versions[key] = self._find_version(type, reader)
+            own = self._find_version(type, reader)
+            alike = own is not None and only_adds_or_drops(own.schema, type.schema)
+            self._versions[key] = own, alike
         return self._versions[key]
 
     def _find_version(self, type: EventType, reader: EventType) -> EventType | None:
         if type.name == reader.name and not differences(describe(reader), describe(type)):
             return reader
-        if type.parent is None or (base := self._version(type.parent, reader)) is None:
+        if type.parent is None or (base := self._version(type.parent, reader)[0]) is None:
             return None
         own = [field for field in type.schema if field.name not in type.parent.schema.names]
         defaults = {**type.defaults, **base.defaults}
@@ -179,7 +192,7 @@ class TypeRegistry:
             base = parent.cls if parent and _begins_with(schema, parent.schema) else None
             cls = make_class(description.name, list(schema), base)
             defaults = {
-                name: _default(schema.field(name), message)
+                name: _default(_field(schema, name), message)
                 for name, message in description.defaults
             }
             made = typed(cls, parent, generic=True, defaults=defaults)

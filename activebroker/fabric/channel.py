@@ -26,7 +26,7 @@ from activebroker.fabric.bound import Bound
 from activebroker.fabric.callbacks import check_callback
 from activebroker.fabric.failures import FailureLog
 from activebroker.fabric.membership import PATIENCE, PUBLISHING, Described, Membership
-from activebroker.fabric.since import Since, condition, place
+from activebroker.fabric.since import Since, place, wanted
 from activebroker.fabric.subscription import NamedSubscription, Subscription
 from activebroker.fabric.supplier import Supplier
 from activebroker.fabric.upgrading import Upgrades
@@ -36,7 +36,7 @@ from activebroker.filters.each import Each, pack_each
 from activebroker.filters.filter import Everything
 from activebroker.filters.shared import News, Replicas, shared_objects
 from activebroker.filters.succession import Migrate
-from activebroker.matching import EVERYTHING, Interest
+from activebroker.matching import EVERYTHING
 from activebroker.node.member import EVERY, Options
 from activebroker.protocol.requests import (
     CloseChannel,
@@ -223,7 +223,7 @@ class Channel(Bound):
         if until is None and not follow:
             until = self.positions().stop
         start = None if since is None else place(since, until)
-        interest = EVERYTHING if where is None else Interest(condition(where, self.type).to_json())
+        interest = EVERYTHING if where is None else wanted(where, self.type)
         policy = SlowPolicy(when_slow, keep, patience, on_gap)
         if callback is not None:
             check_callback(callback)

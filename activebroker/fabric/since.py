@@ -7,6 +7,8 @@ from datetime import UTC, datetime, timedelta
 
 from activebroker.core.errors import InvalidSubscription, UnknownField, shortened, suggestion
 from activebroker.events import ANY, EventType
+from activebroker.matching import Interest
+from activebroker.matching.assumptions import assumed
 from activebroker.protocol.specs import Since as Place
 from predicate_extract import Predicate, PredicateFormatError, PredicateTooLarge
 from predicate_extract.algebra.wire import to_limited_json
@@ -56,6 +58,12 @@ def condition(where: Predicate | str, type: EventType) -> Predicate:
                 f"which events of type {type.name} lack.{suggestion(name, names)}"
             )
     return predicate
+
+
+def wanted(where: Predicate | str, type: EventType) -> Interest:
+    """The `condition` of a consumer that has this version of the type."""
+    predicate = condition(where, type)
+    return Interest(predicate.to_json(), assumes=assumed(predicate, type.schema, members=False))
 
 
 def _nanoseconds(time: datetime) -> int:

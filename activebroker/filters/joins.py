@@ -48,9 +48,15 @@ class JoinRunner(FilterRunner):
             name: replace(payload, input=type_) for name, type_ in payload.parents.items()
         }
 
+    def _parent_of(self, stream: str) -> str:
+        return next(each for each in self._by_parent if stream.startswith(branch_prefix(each)))
+
+    def _payload_for(self, batch: Batch) -> Payload:
+        return self._by_parent[self._parent_of(batch.supplier)]
+
     def _read(self, batch: Batch, result: RunResult) -> tuple[Batch, list[Event]]:
         stream = batch.supplier
-        parent = next(each for each in self._by_parent if stream.startswith(branch_prefix(each)))
+        parent = self._parent_of(stream)
         batch, events = super()._read(self._by_parent[parent].own(batch), result)
         supplier = stream.removeprefix(branch_prefix(parent))
         return batch, [ParentsEvent(each, parent, supplier, each.content) for each in events]

@@ -34,6 +34,7 @@ from activebroker.events import (
     EventType,
     TypeDescription,
     TypeRegistry,
+    Unreadable,
     describe,
 )
 from activebroker.filters.declarations import intercepts, is_deterministic, parameters
@@ -85,6 +86,7 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
     several: bool = False  # it is the filters of `derive_each`
     identity: str = ""  # of a named filter: equal in each run of its program, unlike `body`
     lineage: Lineage = Lineage()
+    input: TypeDescription | None = None  # the version that it reads, if events have a type
     output: TypeDescription
     body: bytes
     signature: bytes = b""
@@ -111,8 +113,13 @@ class Payload:
     namespace: Namespace = field(default_factory=Namespace)
     spec: FilterSpec | None = None  # as it was packed
 
+    def held(self, batch: Batch) -> tuple[Batch, list[Unreadable]]:
+        """The events that the filter's version of their type can hold, as that; and the others."""
+        return self.types.adapt(batch, self.input)
+
     def own(self, batch: Batch) -> Batch:
-        """A batch as events of the filter's own classes, whichever this process knows besides."""
+        """A batch as events of the filter's own classes, whichever this process knows besides.
+        Raises EventRefused unless all are `held`."""
         batch = self.types.conform(batch, self.input)
         known = self.types.get(batch.type.fingerprint)
         if known is None and not issubclass(batch.type.cls, self.input.cls):
@@ -335,6 +342,7 @@ def pack(
         lineage=msgspec.structs.replace(
             spec.lineage, text=text, attributes=spec.lineage.attributes.then(extraction)
         ),
+        input=None if input_type is ANY else describe(input_type),
         output=describe(output),
         body=body,
     )

@@ -106,6 +106,8 @@ class ByKeys(KeyedRunner):
     def divide(self, batches: Sequence[Batch], count: int) -> Division | None:
         """Up to `count` portions, as equal as the keys allow. None if an event would be lost before
         it reaches an instance. Raises whatever pickling a state raises."""
+        if any(self._payload.held(batch)[1] for batch in batches):
+            return None
         readings = [self._payload.own(batch).read() for batch in batches]
         events, keys, _, lost = self._keys.read([e for _, read, _ in readings for e in read])
         if lost or any(unreadable for _, _, unreadable in readings):

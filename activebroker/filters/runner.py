@@ -155,8 +155,22 @@ class FilterRunner:
             if isinstance(item, str):
                 self._end(item, result)
             else:
-                self._run(item, result)
+                self._run_held(item, result)
         return result
+
+    def _run_held(self, batch: Batch, result: RunResult) -> None:
+        """Run the events that the filter's version of their type can hold; the others are lost."""
+        held, misfits = self._payload_for(batch).held(batch)
+        if misfits and self._stop_on_error:
+            held = held.slice(0, misfits[0].row)
+        if len(held) or not misfits:
+            self._run(held, result)
+        for each in misfits:
+            if not result.stopped:
+                self._fail(result, each.error, batch.supplier, each.seq, each.content)
+
+    def _payload_for(self, batch: Batch) -> Payload:
+        return self._payload
 
     def _run(self, batch: Batch, result: RunResult) -> None:
         try:

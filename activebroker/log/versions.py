@@ -7,6 +7,7 @@ from pathlib import Path
 
 from activebroker.core.errors import ChannelTypeConflict
 from activebroker.events import EventType, TypeDescription, describe, differences
+from activebroker.events.versions import RULE
 
 
 def check_version(directory: Path, versions: Iterable[TypeDescription], type: EventType) -> None:
@@ -17,7 +18,5 @@ def check_version(directory: Path, versions: Iterable[TypeDescription], type: Ev
             continue
         text = f"The log in {directory} has events of type {each.name}, not of {own.name}"
         if own.name == each.name:
-            text += (
-                f", which {differing}. Versions of a class may differ in fields that have a default"
-            )
+            text += f", which {differing}. {RULE}"
         raise ChannelTypeConflict(f"{text}. Use that type, or another directory.")

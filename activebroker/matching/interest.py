@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import cached_property, lru_cache
 
 import msgspec
 
+from activebroker.core.errors import ProtocolError
+from activebroker.events import TypeDescription, schema_of
+from activebroker.matching.assumptions import Assumptions, assumed, together
 from predicate_extract import TRUE, Predicate, PredicateFormatError, PredicateTooLarge
 from predicate_extract.algebra import sets
 from predicate_extract.algebra.wire import to_limited_json
@@ -25,6 +29,7 @@ class Interest(msgspec.Struct, frozen=True, cache_hash=True, omit_defaults=True,
     certain: bool = True  # False: it is wider than the filter's, which has to see all that it gets
     # What the filter's own subscribers want: where the predicate is true, this has to match, too.
     onward: str = TRUE.to_json()
+    assumes: Assumptions = ()  # of both: for events that contradict it they are undecided
 
     @cached_property
     def predicate(self) -> Predicate | None:
@@ -47,6 +52,17 @@ class Interest(msgspec.Struct, frozen=True, cache_hash=True, omit_defaults=True,
 EVERYTHING = Interest()
 
 
+@lru_cache(maxsize=4096)
+def interest_in(json: str, type: TypeDescription | None, onward: Interest = EVERYTHING) -> Interest:
+    """The interest of a filter with this predicate, which reads events as this version of their
+    type."""
+    own: Assumptions = ()
+    if type is not None and (predicate := _parse(json)) is not None:
+        with suppress(ProtocolError):  # then no filter can read them
+            own = assumed(predicate, schema_of(type))
+    return Interest(json, onward=onward.json, assumes=together([own, onward.assumes]))
+
+
 def sufficient(predicate: Predicate) -> str:
     """The wire form of a predicate that only spares traffic: TRUE if it is past a limit."""
     try:
@@ -57,7 +73,10 @@ def sufficient(predicate: Predicate) -> str:
 
 def union(interests: Iterable[Interest], certain: bool = True) -> Interest:
     """What any of these wants."""
-    return Interest(_union(tuple(dict.fromkeys(interests))), certain)
+    distinct = tuple(dict.fromkeys(interests))
+    if (json := _union(distinct)) == EVERYTHING.json:
+        return Interest(json, certain)
+    return Interest(json, certain, assumes=together(each.assumes for each in distinct))
 
 
 @lru_cache(maxsize=64)  # each relay of a channel asks at each change, mostly for the same

@@ -6,6 +6,7 @@ import numpy as np
 
 from activebroker.events import ANY, Batch
 from activebroker.events.taking import take_each
+from activebroker.matching.assumptions import Assumptions, undecided
 from activebroker.matching.chunk import Chunk, taken
 from activebroker.matching.index import Index, Selected
 from activebroker.matching.interest import EVERYTHING, Interest
@@ -27,7 +28,7 @@ class Selection:
 
         Rows on which the predicate raises are selected, since the filter raises on them, too. So
         are untyped contents that this process cannot read, and all rows if it cannot read the
-        predicate.
+        predicate, or they are of a version for which it does not hold.
         """
         if interest not in self._found:
             chunk, selected = self._chunk, self._select(interest)
@@ -41,7 +42,7 @@ class Selection:
     def _select(self, interest: Interest) -> Selected:
         batch, predicate, further = self._chunk.batch, interest.predicate, interest.further
         onward = interest.onward != EVERYTHING.onward
-        if predicate is None:
+        if predicate is None or undecided(batch.type, interest.assumes):
             return Selected(range(len(batch)), False)
         if has_objects(batch, lambda: needs_content(predicate) or needs_content(further)):
             answers = self._answers(predicate)
@@ -76,6 +77,7 @@ class Audience:
         self._interests: dict[str, Interest] = {}
         self._names: dict[Interest, dict[str, None]] = {}
         self._index: Index[Interest] = Index()
+        self._assuming: dict[Assumptions, dict[Interest, None]] = {}
 
     def add(self, name: str, interest: Interest) -> None:
         """Note what a subscriber wants from now on."""
@@ -85,6 +87,8 @@ class Audience:
         self._interests[name] = interest
         if interest not in self._names:
             self._index.add(interest, _sufficient(interest))
+            if interest.assumes:
+                self._assuming.setdefault(interest.assumes, {})[interest] = None
         self._names.setdefault(interest, {})[name] = None
 
     def remove(self, name: str) -> None:
@@ -93,12 +97,19 @@ class Audience:
             if not self._names[interest]:
                 del self._names[interest]
                 self._index.remove(interest)
+                if interest.assumes:
+                    del self._assuming[interest.assumes][interest]
+                    if not self._assuming[interest.assumes]:
+                        del self._assuming[interest.assumes]
 
     def select(self, chunk: Chunk, shared: bool = False) -> dict[str, Chunk]:
         """What each subscriber wants of a chunk, if anything; see `Selection.of`. `shared`: filters
         in this process look at the same objects."""
         parts: dict[str, Chunk] = {}
         found = self._index.select(chunk.batch, shared)
+        for assumptions, interests in self._assuming.items():
+            if undecided(chunk.batch.type, assumptions):
+                found |= dict.fromkeys(interests, Selected(range(len(chunk.batch)), False))
         batches = take_each(chunk.batch, [selected.rows for selected in found.values()])
         for (interest, selected), batch in zip(found.items(), batches, strict=True):
             part: Chunk | None

@@ -23,6 +23,7 @@ from activebroker.runtime.backlog import SlowPolicy, Waiting, backlog_of
 from activebroker.runtime.waiting import Condition
 
 REPORT_BYTES = 512 << 10  # consumption is reported in steps of this many bytes
+Report = Callable[[Batch, list[Unreadable]], None]
 
 
 class Reader(Protocol):
@@ -55,8 +56,8 @@ class EventQueue:
         # The events of the piece in hand that nobody has taken yet. An iterator over a list: its
         # `next` is atomic.
         self.rows: Iterator[Event] = iter(())
-        # Called with the rows that cannot be decoded in this process.
-        self.unreadable: Callable[[Batch, list[Unreadable]], None] = lambda batch, rows: None
+        self._unreadable: Report | None = None
+        self._early: list[tuple[Batch, list[Unreadable]]] = []  # lost before there was that
         self.attend: Callable[[], None] = lambda: None  # called when there is something new
         self.called = False  # a callback gets its events
         self.unbounded = False  # credit is given back as events come
@@ -81,16 +82,36 @@ class EventQueue:
         """How many events were dropped."""
         return self._backlog.dropped
 
+    @property
+    def unreadable(self) -> Report:
+        """Called with the rows that cannot be decoded in this process. Some may come before it is
+        set."""
+        return self._lose
+
+    @unreadable.setter
+    def unreadable(self, unreadable: Report) -> None:
+        with self._lock:
+            self._unreadable, early, self._early = unreadable, self._early, []
+        for each in early:
+            unreadable(*each)
+
+    def _lose(self, batch: Batch, rows: list[Unreadable]) -> None:
+        with self._lock:
+            if (unreadable := self._unreadable) is None:
+                self._early.append((batch, rows))
+                return
+        unreadable(batch, rows)
+
     # --- for the node's thread ----------------------------------------------------------------
 
     def put(self, flow: int, batch: Batch, nbytes: int, certain: bool = True) -> None:
         """Unless the batch is `certain`, its sender could not tell by columns whether all rows are
         wanted: they are asked as objects here."""
         if not certain and self.interest != EVERYTHING:
-            if not (rows := sorted(Objects(batch, real=True).answers(self.interest.whole))):
-                self._consumed(flow, nbytes)
-                return
-            batch = batch.take(rows)
+            batch = batch.take(sorted(Objects(batch, real=True).answers(self.interest.whole)))
+        if not batch.num_rows:
+            self._consumed(flow, nbytes)
+            return
         with self._lock:
             self._backlog.put(Waiting(flow, batch, nbytes, time.monotonic()))
             self._changed.notify_all()

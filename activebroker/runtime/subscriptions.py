@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import time
 
+import numpy as np
+
 from activebroker.core.errors import ActiveBrokerError, SlowConsumer
 from activebroker.events import TypeRegistry
 from activebroker.events.positioned import PositionedBatch
@@ -24,9 +26,13 @@ class Subscriptions:
     def deliver(self, effect: Deliver) -> None:
         if (queue := self.queues.get(effect.inlet)) is None:
             return
-        batch = self._registry.conform(effect.batch, queue.type)
-        if effect.positions is not None:
-            batch = PositionedBatch(batch, effect.positions)
+        batch, misfits = self._registry.adapt(effect.batch, queue.type)
+        if misfits:
+            queue.unreadable(effect.batch, misfits)
+        if (positions := effect.positions) is not None:
+            if misfits:
+                positions = np.delete(positions, [each.row for each in misfits])
+            batch = PositionedBatch(batch, positions)
         queue.put(effect.flow, batch, effect.nbytes, effect.certain)
         if queue.policy.disconnects and effect.inlet not in self._timers:
             self._timers.set(effect.inlet, queue.policy.patience)

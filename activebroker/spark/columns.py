@@ -84,7 +84,9 @@ def reshape(array: pa.Array, target: pa.DataType) -> pa.Array:
     ):
         return _as_list(array, target)
     if pa.types.is_struct(target) and target.num_fields:
-        children = [reshape(array.field(i), field.type) for i, field in enumerate(target)]
+        named = set(target.names) <= set(source.names)  # a later version may have more, anywhere
+        own = map(array.field, target.names if named else range(target.num_fields))
+        children = [reshape(each, field.type) for each, field in zip(own, target, strict=True)]
         return pa.StructArray.from_arrays(children, fields=list(target), mask=_nulls(array))
     return array.cast(target)
 

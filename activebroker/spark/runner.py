@@ -93,10 +93,23 @@ class SparkRunner:
         """Take items in order: a batch, or the name of a supplier whose stream has ended."""
         result = RunResult()
         batches: list[Batch] = []
+        stops = self._envelope.on_error == "stop"
         for item in items:
             if isinstance(item, Batch):
-                if item.num_rows:
-                    batches.append(self._payload.own(item))
+                held, misfits = self._payload.held(item)
+                if misfits and stops:
+                    held, misfits = held.slice(0, misfits[0].row), misfits[:1]
+                if held.num_rows:
+                    batches.append(self._payload.own(held))
+                if misfits and stops:  # after the events before it
+                    self._run(batches, result)
+                    batches = []
+                if misfits and not result.stopped:
+                    about = self._channel, self._envelope.name, item.supplier
+                    result.failures += [
+                        Failure.of(e.error, *about, e.seq, e.content) for e in misfits
+                    ]
+                    result.stopped = stops
             elif self._keyed and not self._envelope.shared:
                 self._run(batches, result)
                 batches = []

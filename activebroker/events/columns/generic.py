@@ -99,6 +99,29 @@ def annotation_of(field: pa.Field) -> Any:
     return Optional[annotation] if field.nullable else annotation  # noqa: UP045
 
 
+def members_of(field: pa.Field) -> list[str] | None:
+    """The members of the enum that a field holds; None if it holds something else."""
+    members = (field.metadata or {}).get(b"activebroker.members")
+    return None if members is None else list(json.loads(members))
+
+
+def annotation_name(field: pa.Field) -> str:
+    """A field's type, about as its class spells it."""
+    arrow, metadata = field.type, field.metadata or {}
+    if pa.types.is_list(arrow):
+        name = f"list[{annotation_name(arrow.value_field)}]"
+    elif shape := metadata.get(b"activebroker.shape"):
+        name = f"ndarray {arrow.value_type}{shape.decode()}"
+    elif pa.types.is_timestamp(arrow):
+        name = f"datetime[{arrow.tz}]" if arrow.tz else "datetime"
+    elif pa.types.is_decimal(arrow):
+        name = f"Decimal[{arrow.precision},{arrow.scale}]"
+    else:
+        simple = _SIMPLE[arrow].__name__ if arrow in _SIMPLE else str(arrow)
+        name = metadata.get(b"activebroker.name", b"").decode() or simple
+    return f"{name} | None" if field.nullable else name
+
+
 def _of_type(arrow: pa.DataType) -> Any:
     if arrow in _SIMPLE:
         return _SIMPLE[arrow]

@@ -317,10 +317,10 @@ def _other(**fields: Any) -> Callable[[], type]:
             "adds 'lot' without a default of its type",
         ),
         (_other(name=[str]), "lacks 'price', which has no default there"),
-        (_other(name=[str], price=[int, 1]), "has 'price' as int64, not double"),
+        (_other(name=[str], price=[str, ""]), "has 'price' as str, not float"),
         (
             _other(name=[str], price=[float], volume=[str, ""]),
-            "has 'volume' as string, not int64",  # of the version that came second
+            "has 'volume' as str, not int",  # of the version that came second
         ),
     ],
 )
@@ -331,7 +331,7 @@ def test_what_is_no_version_is_refused(
     channel = fabric.channel("quotes", V.first)
     name = channel.derive(lambda q: q.price > 1).name if at_a_derived_channel else "quotes"
     fabric.channel("quotes", V.second)
-    with pytest.raises(ChannelTypeConflict, match=f"which {why}.*give them one"):
+    with pytest.raises(ChannelTypeConflict, match=f"which {why}.*Give the change such a form"):
         fabric.channel(name, cls())
     fabric.channel(name, V.fourth)  # what was refused left nothing behind
 

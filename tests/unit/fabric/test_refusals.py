@@ -85,13 +85,14 @@ def test_a_channel_s_second_type(fabric: ab.Fabric, channel: ab.Channel) -> None
 
 
 def test_a_type_of_the_same_name_with_other_fields(fabric: ab.Fabric, channel: ab.Channel) -> None:
-    other = make_dataclass("Trade", [("price", int), ("venue", str, "X")])
+    other = make_dataclass("Trade", [("price", str), ("venue", str, "X")])
     with pytest.raises(ChannelTypeConflict) as refused:
         fabric.channel("trades", other)
     assert str(refused.value) == (
         "Channel 'trades' exists with events of type Trade; it cannot be opened with Trade, which "
-        "lacks 'name', which has no default there, has 'price' as int64, not double. Versions of a "
-        "class may differ in fields that have a default: give them one, use the same class in all "
+        "has 'price' as str, not float; lacks 'name', which has no default there. Versions of a "
+        "class may differ in fields that have a default, in further members of an enum, in X and "
+        "X | None, and in int and float. Give the change such a form, use the same class in all "
         "processes, or another channel name."
     )
 

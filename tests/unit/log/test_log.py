@@ -188,9 +188,9 @@ def test_a_version_of_the_type_goes_on_with_a_log(tmp_path):
     write_log(tmp_path, [[old]])
     with Log.open(tmp_path, more) as log:
         log.append([new])
-        with pytest.raises(ChannelTypeConflict, match="has 'limit' as string, not int64"):
+        with pytest.raises(ChannelTypeConflict, match="has 'limit' as str, not int"):
             log.append([ticks("B", 0, 1, type=version(limit="x"))])
-    with pytest.raises(ChannelTypeConflict, match="has 'limit' as string, not int64"):
+    with pytest.raises(ChannelTypeConflict, match="has 'limit' as str, not int"):
         Log.open(tmp_path, version(limit="x"))
     types = TypeRegistry()
     with Reader(tmp_path, more, types=types) as reader:

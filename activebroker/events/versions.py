@@ -1,0 +1,204 @@
+"""Versions of an event type: in what they may differ, and the events of one as those of another.
+
+Versions may differ, at any depth, in fields that have a default, in whether a field may be None,
+in `int` against `float`, and in further members of an enum. A field is known by its *path*, as
+`legs.price`; the items of a list have the path of the list.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from typing import TypeAlias
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from activebroker.core.errors import EventRefused
+from activebroker.events.batch import Batch, Unreadable
+from activebroker.events.columns.generic import annotation_name, members_of
+from activebroker.events.columns.kinds import sketch
+from activebroker.events.types import EventType
+
+RULE = (
+    "Versions of a class may differ in fields that have a default, in further members of an enum, "
+    "in X and X | None, and in int and float"
+)
+_NUMBERS = {pa.int64(), pa.float64()}
+Fields: TypeAlias = pa.Schema | pa.StructType
+Misfits = dict[int, tuple[str, object, pa.Field]]  # by row: a path, its value, the reader's field
+
+
+def conflicts(
+    ours: Fields,
+    theirs: Fields,
+    our_defaults: Collection[str],
+    their_defaults: Collection[str],
+    under: str = "",
+) -> Iterator[tuple[str, str]]:
+    """The paths at which two types are not versions of one type, each with what ours does there."""
+    for field in ours:
+        path = under + field.name
+        if field.name not in theirs.names:
+            if path not in our_defaults:
+                yield path, f"adds {path!r} without a default of its type"
+            continue
+        whole = field, theirs.field(field.name)
+        one, other = _items(*whole)
+        if pa.types.is_struct(one.type) and _same_class(one, other):
+            yield from conflicts(one.type, other.type, our_defaults, their_defaults, f"{path}.")
+        elif (members := members_of(one)) is not None and _same_class(one, other):
+            added, lacking = _only(members, members_of(other)), _only(members_of(other), members)
+            if added and lacking:
+                yield path, f"has {path!r} with the members {added} in place of {lacking}"
+        elif not (_alike(one, other) or {one.type, other.type} == _NUMBERS):
+            yield path, "has {!r} as {}, not {}".format(path, *map(annotation_name, whole))
+    for name in theirs.names:
+        if name not in ours.names and (path := under + name) not in their_defaults:
+            yield path, f"lacks {path!r}, which has no default there"
+
+
+def holds_all(wide: Fields, narrow: Fields, values_only: bool = False) -> bool:
+    """Whether a version has all fields of another, and room for all their values; or only the
+    latter, in the fields that it has."""
+    return all(
+        _holds(wide.field(each.name), each, values_only) if each.name in wide.names else values_only
+        for each in narrow
+    )
+
+
+def only_adds_or_drops(one: pa.Schema, other: pa.Schema) -> bool:
+    """Whether the fields that two versions share are equal."""
+    shared = (each for each in one if each.name in other.names)
+    return all(each.equals(other.field(each.name), check_metadata=True) for each in shared)
+
+
+def as_version(batch: Batch, type: EventType) -> tuple[Batch, list[Unreadable]]:
+    """The events that another version of their type can hold, as that version; and the others."""
+    have, misfits = batch.type.schema, Misfits()
+    seqs, times, *own = batch.columns.columns
+    content = _record(own, have, type.schema, len(batch), type.defaults, "", misfits)
+    columns = pa.RecordBatch.from_arrays([seqs, times, *content], schema=type.batch_schema)
+    converted = Batch(batch.supplier, type, columns)
+    if not misfits:
+        return converted, []
+    numbers, unreadable = batch.seqs, []
+    for row, (path, value, field) in sorted(misfits.items()):
+        error = EventRefused(
+            f"The event is of another version of {type.name}, and its {path!r} is {sketch(value)}, "
+            f"which {annotation_name(field)} cannot hold here. Read it with the publisher's "
+            "version of the class.",
+            cause="other-version",
+            field=path,
+        )
+        shown = batch.type.codec.sketch([each.slice(row, 1) for each in own])
+        unreadable.append(Unreadable(row, int(numbers[row]), shown, error))
+    return converted.take(np.delete(np.arange(len(batch)), list(misfits))), unreadable
+
+
+def _record(
+    arrays: list[pa.Array],
+    have: Fields,
+    want: Fields,
+    rows: int,
+    defaults: Mapping[str, pa.Array],
+    under: str,
+    misfits: Misfits,
+) -> list[pa.Array]:
+    given = dict(zip(have.names, arrays, strict=True))
+    return [
+        _column(given[each.name], have.field(each.name), each, defaults, under + each.name, misfits)
+        if each.name in given
+        else defaults[under + each.name].take(np.zeros(rows, np.int64))
+        for each in want
+    ]
+
+
+def _column(
+    array: pa.Array,
+    have: pa.Field,
+    want: pa.Field,
+    defaults: Mapping[str, pa.Array],
+    path: str,
+    misfits: Misfits,
+) -> pa.Array:
+    """A column in the reader's type. Rows that are noted in `misfits` have any value."""
+
+    def note(wrong: npt.NDArray[np.bool_]) -> None:
+        for row in np.flatnonzero(wrong).tolist():
+            misfits.setdefault(row, (path, array[row].as_py(), want))
+
+    inner: Misfits = {}
+    if array.null_count and not want.nullable:
+        note(_flags(array.is_null()))
+    if _alike(have, want):
+        return array
+    if array.null_count:
+        present = _flags(array.is_valid())
+        dense = _column(array.drop_null(), have, want, defaults, path, inner)
+        rows = np.flatnonzero(present)
+        misfits.update({int(rows[row]): each for row, each in inner.items()})
+        return dense.take(pa.array(np.cumsum(present) - 1, mask=~present))
+    if pa.types.is_list(want.type):
+        offsets = array.offsets.to_numpy() - array.offsets[0].as_py()
+        fields = have.type.value_field, want.type.value_field
+        items = _column(array.flatten(), *fields, defaults, path, inner)
+        for item, each in inner.items():
+            misfits.setdefault(int(np.searchsorted(offsets, item, "right")) - 1, each)
+        return pa.ListArray.from_arrays(pa.array(offsets, pa.int32()), items, type=want.type)
+    if pa.types.is_struct(want.type):
+        own = array.flatten()
+        children = _record(own, have.type, want.type, len(array), defaults, f"{path}.", misfits)
+        if not children:
+            return pa.array([{}] * len(array), want.type)
+        return pa.StructArray.from_arrays(children, fields=list(want.type))
+    if (members := members_of(want)) is not None:
+        note(~_flags(pc.is_in(array, pa.array(members, pa.string()))))
+        return array
+    numbers = array.to_numpy()
+    floats = numbers.astype(np.float64)
+    within = (floats >= -(2.0**63)) & (floats < 2.0**63)  # and no NaN
+    ints = np.where(within, floats, 0).astype(np.int64)
+    note(~within | (ints != numbers))  # either way, it has to come back the same
+    return pa.array(ints if want.type == pa.int64() else floats)
+
+
+def _holds(wide: pa.Field, narrow: pa.Field, values_only: bool) -> bool:
+    if narrow.nullable and not wide.nullable:
+        return False
+    if pa.types.is_list(wide.type):
+        return _holds(wide.type.value_field, narrow.type.value_field, values_only)
+    if pa.types.is_struct(wide.type):
+        return holds_all(wide.type, narrow.type, values_only)
+    if (members := members_of(narrow)) is not None:
+        return not _only(members, members_of(wide))
+    return bool(wide.type in (narrow.type, pa.float64()))
+
+
+def _items(one: pa.Field, other: pa.Field) -> tuple[pa.Field, pa.Field]:
+    """Two fields, or their items as long as both are lists."""
+    while pa.types.is_list(one.type) and pa.types.is_list(other.type):
+        one, other = one.type.value_field, other.type.value_field
+    return one, other
+
+
+def _alike(one: pa.Field, other: pa.Field) -> bool:
+    """Whether two fields of one name are equal, apart from whether they may be None."""
+    return bool(one.with_nullable(other.nullable).equals(other, check_metadata=True))
+
+
+def _same_class(one: pa.Field, other: pa.Field) -> bool:
+    ours, theirs = one.metadata or {}, other.metadata or {}
+    keys = b"activebroker.kind", b"activebroker.name"
+    return one.type.id == other.type.id and all(ours.get(key) == theirs.get(key) for key in keys)
+
+
+def _only(members: list[str] | None, others: list[str] | None) -> str:
+    known = set(others or ())
+    return ", ".join(each for each in members or () if each not in known)
+
+
+def _flags(array: pa.Array) -> npt.NDArray[np.bool_]:
+    flags: npt.NDArray[np.bool_] = array.to_numpy(zero_copy_only=False)
+    return flags
