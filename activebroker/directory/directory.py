@@ -54,6 +54,7 @@ from activebroker.protocol.messages import (
     FlowRefused,
     OutletDrained,
     PeerSuspected,
+    StateRefused,
     ToDirectory,
 )
 from activebroker.protocol.requests import (
@@ -435,6 +436,8 @@ class Directory:
             case FlowRefused(node, flow, outlet):
                 if node in self.members:
                     self.context.tell(node, FlowDropped(flow, outlet))
+            case StateRefused():
+                self._queue.submit(self._endings.refused(body), lambda result, error: None)
             case JoinHome() | ToHome():
                 self._sharing.told(source, body)
             case PeerSuspected():

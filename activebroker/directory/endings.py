@@ -15,7 +15,7 @@ from activebroker.directory.recoveries import Recoveries
 from activebroker.directory.recovery import Stages
 from activebroker.directory.requests import Attempt, Calls, Change, RequestQueue
 from activebroker.directory.wiring import Wiring
-from activebroker.protocol.messages import CallBody
+from activebroker.protocol.messages import CallBody, StateRefused
 from activebroker.protocol.orders import (
     AbandonInlet,
     CloseInlet,
@@ -329,6 +329,15 @@ class Endings:
                 return
             remedy = "Repair its filter, if it is the cause, and derive the channel again."
             yield from self.abandon(channel, f"{lost}, and {why}. {remedy}", why.cause)
+
+    def refused(self, body: StateRefused) -> Change:
+        """A recovered filter cannot read its checkpoint: try another place, as if it could not be
+        loaded at this one."""
+        channel = self._graph.channels.get(body.channel)
+        if isinstance(channel, Derived) and (stage := channel.stages.get(body.stage)) is not None:
+            self._recoveries.refused(channel, stage.node, body.error)
+            lost = f"The filter of channel {channel.name!r} cannot read its state at {stage.node!r}"
+            yield from self.recover(channel, lost)
 
     def _shelve(self, channel: Derived, reason: str, cause: str) -> Change:
         """A stored filter cannot go on: it gets no more events, and keeps its records."""

@@ -13,7 +13,7 @@ import logging
 from dataclasses import dataclass, field
 from functools import reduce
 
-from activebroker.core.errors import Cause, Unreachable
+from activebroker.core.errors import Cause, PayloadRefused, Unreachable
 from activebroker.directory.checkpoints import Checkpoints
 from activebroker.directory.context import Context
 from activebroker.directory.deaths import MINUTE, Budget, Record, acquit
@@ -73,6 +73,7 @@ class Recoveries:
         self._cut_off: list[tuple[float, str, str]] = []  # when a supplier died, of which filter
         self._waiting: dict[str, Search] = {}
         self.parked: dict[str, str] = {}  # those that wait without a timer, each with the reason
+        self._unreadable: dict[str, Refusals] = {}  # of filters whose state a place has refused
         # Of filters whose channel was closed: they still run on what was published before.
         self._closed: list[Trial] = []
 
@@ -89,9 +90,19 @@ class Recoveries:
         self._waiting.setdefault(made.name, Search(self._context.now))
         self.parked[made.name] = why
 
+    def refused(self, made: Made, node: str, error: str) -> None:
+        """A node has taken a filter, and then could not read its state: it is not asked again."""
+        refusals = self._unreadable.setdefault(made.name, Refusals())
+        if (member := self._members.get(node)) is not None:
+            refusals.errors[member] = PayloadRefused(
+                f"{node!r} cannot run it: {error}", cause=Cause.CANNOT_LOAD, node=node, error=error
+            )
+        self._waiting.setdefault(made.name, Search(self._context.now)).refusals = refusals
+
     def ask_again(self, name: str) -> None:
         """A filter that waits has other code: all places are asked once more."""
         self._records.pop(name, None)
+        self._unreadable.pop(name, None)
         if (search := self._waiting.get(name)) is not None:
             search.refusals, search.tried = Refusals(), None
 
@@ -104,6 +115,7 @@ class Recoveries:
         recent = (each for each in self._closed if self._context.now - each.since < MINUTE)
         self._closed = [*recent, *self._trials(made)]
         self._records.pop(made.name, None)
+        self._unreadable.pop(made.name, None)
         self.parked.pop(made.name, None)
         if self._waiting.pop(made.name, None) is not None:
             self._context.set_timer("recover", made.name, None)

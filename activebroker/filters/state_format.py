@@ -21,7 +21,7 @@ from functools import cached_property
 from types import FunctionType
 from typing import Any
 
-from activebroker.core.errors import PayloadRefused
+from activebroker.core.errors import PayloadRefused, error_line
 from activebroker.events.columns.generic import described_class, description_of
 from activebroker.filters import shipping
 from activebroker.filters.namespace import Namespace, current, named
@@ -44,7 +44,7 @@ def loads(state: bytes) -> Any:
     """What `dumps` was given, in the classes of the namespace in use. This runs code.
 
     Raises PayloadRefused for a newer format, for bytecode of another Python, and for a name that
-    the code lacks; otherwise whatever unpickling raises.
+    is not here; otherwise whatever unpickling raises.
     """
     if state[:1] == pickle.PROTO:
         return shipping.loads(state)
@@ -55,7 +55,14 @@ def loads(state: bytes) -> Any:
             cause="damaged",
         )
     _check(state)
-    return shipping.loads(state, start=_HEAD)
+    try:
+        return shipping.loads(state, start=_HEAD)
+    except (ImportError, AttributeError) as error:  # a package is missing, or a member of an enum
+        raise PayloadRefused(
+            f"The filter's state refers to what is not here: {error_line(error)}. Install it, or "
+            "deploy code that has it.",
+            cause="unknown-name",
+        ) from error
 
 
 def tagged(snapshot: bytes) -> bytes:

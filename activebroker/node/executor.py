@@ -18,6 +18,7 @@ from activebroker.core.errors import (
     ActiveBrokerError,
     InvalidFilter,
     LogUnavailable,
+    PayloadRefused,
     error_line,
     flatten,
 )
@@ -273,10 +274,22 @@ class Executor:
     def _restore(self, runner: Runner, state: dict[str, State]) -> list[Answer]:
         store = self._store
         ahead = store.ahead.pop(self.spec.channel, Ahead())
-        _, failed = self._attempt(
-            lambda: self._states.give(runner.restore, state, store.get, ahead)
-        )
         read = [StateRestored(self.spec.id)] if blocks_of(state) else []
+
+        def give() -> Failure | None:
+            try:
+                self._states.give(runner.restore, state, store.get, ahead)
+            except PayloadRefused as error:
+                if self.spec.checkpoint is None:  # a move: there is no other copy to keep
+                    raise
+                return self._failure(error)
+            return None
+
+        refusal, failed = self._attempt(give)
+        if refusal is not None:  # to begin afresh would overwrite the checkpoint
+            self.close()
+            self._runner = None
+            return [StateFailed(self.spec.id, (refusal,), refused=True), *read]
         return [*self._state_failed(failed), *read]
 
     def _log(self, log: LogWriter, work: Work) -> list[Answer]:

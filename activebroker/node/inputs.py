@@ -204,10 +204,11 @@ class BlockRead(Struct, frozen=True):
 
 class StateFailed(Struct, frozen=True):
     """A filter's `snapshot` or `restore` raised: the filter goes on without the state of its old
-    place."""
+    place. Unless its checkpoint is `refused`: then it does no more work here."""
 
     stage: int
     failures: tuple[Failure, ...]
+    refused: bool = False
 
 
 class StageChanged(Struct, frozen=True):

@@ -34,7 +34,7 @@ from activebroker.node.inputs import (
 from activebroker.node.links.peers import Peers
 from activebroker.node.moves import Moves
 from activebroker.node.switches import Switches
-from activebroker.protocol.messages import FailuresReported
+from activebroker.protocol.messages import FailuresReported, StateRefused
 from activebroker.protocol.orders import (
     AbandonInlet,
     AwaitBacklog,
@@ -149,6 +149,9 @@ class Orders:
                     self._stages.keeping.taken(stage)
                 else:
                     self._moves.captured(stage_id, state)
+            case StateFailed(stage_id, failures, refused=True) if stage is not None:
+                refusal = StateRefused(stage.spec.channel, stage_id, failures[0].error)
+                self._context.send(self._context.directory, refusal, ())
             case StateFailed(_, failures) if stage is not None:
                 if not stage.saving.fails:  # else it was reported, and a move has asked once more
                     self._report(stage, failures, len(failures))

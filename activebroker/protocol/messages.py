@@ -158,6 +158,14 @@ class FlowRefused(Message, frozen=True):
     outlet: int
 
 
+class StateRefused(Message, frozen=True):
+    """A node to the directory: a recovered filter cannot read its checkpoint, and does nothing."""
+
+    channel: str
+    stage: int
+    error: str
+
+
 class PrepareMove(Message, frozen=True):
     """`Prepare`, and what the node needs for it."""
 
@@ -198,6 +206,7 @@ ToDirectory = (
     CheckpointTaken
     | OutletDrained
     | FlowRefused
+    | StateRefused
     | PeerSuspected
     | CopyDiffered
     | JoinHome
@@ -243,6 +252,7 @@ Body = (
     | Block
     | OutletDrained
     | FlowRefused
+    | StateRefused
     | PeerSuspected
     | CopyDiffered
     | ToCopy
