@@ -2,7 +2,7 @@
 
 from activebroker.log.backup import copy_log
 from activebroker.log.reader import Entry, Reader
-from activebroker.log.records import NOWHERE, Offset, Offsets, Record
+from activebroker.log.records import NOWHERE, Offset, Offsets, Record, Skip
 from activebroker.log.writer import SEGMENT_BYTES, Log
 
 __all__ = [
@@ -14,5 +14,6 @@ __all__ = [
     "Offsets",
     "Reader",
     "Record",
+    "Skip",
     "copy_log",
 ]

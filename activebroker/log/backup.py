@@ -5,10 +5,11 @@ from __future__ import annotations
 import os
 import shutil
 import tempfile
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 from activebroker.core.errors import LogUnavailable
+from activebroker.log.blocks import statistics_path
 from activebroker.log.committed import Committed, CommittedFile
 from activebroker.log.disk import make_directory, sync_directory, sync_file, write
 from activebroker.log.searching import Span, searched
@@ -82,3 +83,6 @@ def _copy(segment: Segment, size: int, target: Path) -> None:
         for at in range(0, size, _PIECE):
             write(file.fileno(), [segment.read(at, min(_PIECE, size - at))])
         sync_file(file.fileno())
+    statistics = statistics_path(segment.path.parent, segment.header.number)
+    with suppress(OSError):  # a log is complete without them
+        shutil.copyfile(statistics, target / statistics.name)

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Mapping
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
-from typing import NamedTuple, Self
+from typing import NamedTuple, Self, TypeVar
 
 from activebroker.core.errors import LogDamaged, NotInLog, ProtocolError
 from activebroker.events import EventType, TypeRegistry
+from activebroker.log.blocks import Block, BlockFile
 from activebroker.log.committed import Committed
 from activebroker.log.frames import ENDED, EVENTS, TYPE, Frame
-from activebroker.log.records import Offset, Offsets, Record, Streams
+from activebroker.log.pruning import may_match
+from activebroker.log.records import Offset, Offsets, Record, Skip, Streams
 from activebroker.log.searching import (
     committed_of,
     offsets_at,
@@ -24,8 +27,11 @@ from activebroker.log.searching import (
 )
 from activebroker.log.segments import Gone, Segment, damage, path_of
 from activebroker.log.versions import check_version
+from predicate_extract import Predicate
 
 MOST_BYTES = 1 << 20
+MOST_SKIPPED = 256  # blocks at a time: appends wait while a broker reads
+T = TypeVar("T")
 
 
 class Entry(NamedTuple):
@@ -65,6 +71,7 @@ class Reader:
         place = searched(self.path, lambda span: place_of(span, position))
         self._segment, self._at, self._position = place
         self._sealed: int | None = None  # the size of the segment, once a later one has begun
+        self._blocks: BlockFile | None = None  # of the segment, once `select` has needed them
 
     @property
     def position(self) -> int:
@@ -129,24 +136,89 @@ class Reader:
         Raises LogDamaged where a file is not as it was written, after all before that was returned;
         NotInLog where the next record was dropped.
         """
+        return self._next(upto, lambda end, last, limit: self._read(end, last, limit, most_bytes))
+
+    def select(
+        self, where: Predicate, upto: int | None = None, most_bytes: int = MOST_BYTES
+    ) -> list[Record | Skip]:
+        """Like `read`, with a `Skip` in place of blocks whose statistics show that a predicate is
+        false for all their events. Records that are read are whole, and ends of streams all come.
+
+        No skip goes beyond the position `upto`, but records may.
+        """
+
+        def select(end: int, last: int, _: int) -> list[Record | Skip]:
+            found = self._skip(where, end, last if upto is None else upto)
+            if not found:
+                following = self._block_from(self._at + 1, end)
+                size = min(most_bytes, (following.at if following else end) - self._at)
+                found += (each.record for each in self._read(end, last, last, size))
+            return found
+
+        return self._next(None, select)
+
+    def _next(self, upto: int | None, read: Callable[[int, int, int], list[T]]) -> list[T]:
+        """What `read` returns in this segment, or else in a later one. It is given the byte where
+        the segment ends, the position where the log does, and that where to stop."""
         committed = committed_of(self.path)
         limit = committed.position if upto is None else min(upto, committed.position)
         try:
             while True:
-                entries = self._read(committed, limit, most_bytes)
-                if entries or not self._go_on(committed):
-                    return entries
+                found = read(self._end(committed), committed.position, limit)
+                if found or not self._go_on(committed):
+                    return found
         except Gone as gone:
             raise self._lost(gone.number) from None
 
-    def _read(self, committed: Committed, limit: int, most_bytes: int) -> list[Entry]:
-        """The next records of the segment."""
+    def _skip(self, where: Predicate, end: int, upto: int) -> list[Record | Skip]:
+        """Go past the blocks that begin here and have no event that may match."""
+        found: list[Record | Skip] = []
+        offsets: Offsets = {}
+        told = self._position  # how far `found` has come
+        for _ in range(MOST_SKIPPED):
+            block = self._block_from(self._at, end)
+            if block is None or (block.at, block.position) != (self._at, self._position):
+                break
+            last = self._segment.frame_at(block.last)
+            if last is None or last.check != block.check or last.end > end:
+                break
+            if last.position + last.events > upto or self._may_match(where, block):
+                break
+            for position, supplier, offset in block.ends:
+                if position > told:
+                    found.append(Skip(position - told, {}))
+                found.append(Record(supplier, offset, ended=True))
+                told = position
+            offsets |= block.offsets
+            self._at, self._position = last.end, last.position + last.events
+        return [*found, Skip(self._position - told, offsets)] if offsets else []
+
+    def _may_match(self, where: Predicate, block: Block) -> bool:
+        try:
+            types = [self._segment.type(p.type_at, block.last, self._types) for p in block.parts]
+        except (LogDamaged, ProtocolError):
+            return True  # reading reports it, after all that comes before
+        return any(
+            may_match(where, type, part.suppliers, part.columns)
+            for type, part in zip(types, block.parts, strict=True)
+        )
+
+    def _block_from(self, at: int, end: int) -> Block | None:
+        """The first block that begins at a byte of the segment or later."""
+        file = self._blocks = self._blocks or BlockFile(self.path, self._segment.header)
+        if not file.blocks or file.blocks[-1].at < at:
+            file.refresh(end)
+        index = bisect_left(file.blocks, at, key=lambda block: block.at)
+        return file.blocks[index] if index < len(file.blocks) else None
+
+    def _read(self, stop: int, committed: int, limit: int, most_bytes: int) -> list[Entry]:
+        """The next records of the segment, up to its byte `stop` and the position `limit`."""
         entries: list[Entry] = []
         size = 0
         try:
-            for frame, payload in self._segment.walk(self._at, self._end(committed), most_bytes):
+            for frame, payload in self._segment.walk(self._at, stop, most_bytes):
                 begin, end = frame.position, frame.position + frame.events
-                if not begin <= self._position <= end <= committed.position:
+                if not begin <= self._position <= end <= committed:
                     raise self._segment.damage(
                         frame.at, f"the record there is from position {begin} to {end}"
                     )
@@ -211,6 +283,7 @@ class Reader:
 
     def close(self) -> None:
         self._segment.close()
+        self._blocks = None
 
     def __enter__(self) -> Self:
         return self

@@ -30,3 +30,12 @@ class Record:
     @property
     def events(self) -> int:
         return 0 if self.batch is None else len(self.batch)
+
+
+@dataclass(frozen=True, slots=True)
+class Skip:
+    """Stands for records that were not read, since none of their `events` is wanted. It is the
+    place of no end of a stream. `offsets`: how far it takes suppliers, or the skips before it."""
+
+    events: int
+    offsets: Offsets

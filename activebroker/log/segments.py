@@ -25,6 +25,7 @@ _PREFIX = struct.Struct("<8sQQ")  # magic, size of the header, its checksum
 _MAGIC = b"ABLOG\x00\x00\x01"  # the last byte is the version of the format
 _PIECE = 1 << 20  # bytes that are read at once
 _NEAR = 1 << 18  # bytes that are read through rather than searched by halves
+_HEADER_BYTES = 512  # enough for a frame's header, unless its supplier has a very long name
 _NAME = "{:012}.log"
 UNFINISHED = ".new"  # the suffix of one that is being made
 
@@ -148,21 +149,29 @@ class Segment:
     def batch(self, frame: Frame, payload: memoryview, types: TypeRegistry) -> Batch:
         """The events of a frame, checked like a batch from another process."""
         try:
-            batch = load(self._type(frame, types), frame.supplier, [payload])
+            batch = load(self.type(frame.type_at, frame.at, types), frame.supplier, [payload])
         except ProtocolError as error:
             raise self.damage(frame.at, str(error)) from error
         if len(batch) != frame.events:
             raise self.damage(frame.at, f"{frame.events} events are {len(batch)}")
         return batch
 
-    def _type(self, frame: Frame, types: TypeRegistry) -> EventType:
-        if (known := self._types.get(frame.type_at)) is not None:
+    def type(self, at: int, record: int, types: TypeRegistry) -> EventType:
+        """The type that is described at a byte, for the record at a later one."""
+        if (known := self._types.get(at)) is not None:
             return known
-        described = next(self.walk(frame.type_at, frame.at), None)
+        described = next(self.walk(at, record, 0), None)
         if described is None or described[0].kind != TYPE:
-            raise self.damage(frame.at, f"the type of the record there is not at {frame.type_at:,}")
-        type = self._types[frame.type_at] = types.resolve(self.description(*described))
+            raise self.damage(record, f"the type of the record there is not at {at:,}")
+        type = self._types[at] = types.resolve(self.description(*described))
         return type
+
+    def frame_at(self, at: int) -> Frame | None:
+        """The header of the frame that begins at a byte, if one does."""
+        for size in (_HEADER_BYTES, MOST_HEADER):
+            if frame := parse(memoryview(self.read(at, size)), 0, at, self.header.salt):
+                return frame
+        return None
 
     def find(self, at: int, end: int) -> Frame | None:
         """The first frame that begins at byte `at` or later, and before byte `end`."""

@@ -9,6 +9,7 @@ from xxhash import xxh3_64_intdigest as checksum
 
 from activebroker.events import describe, dump
 from activebroker.log import frames
+from activebroker.log.blocks import BlockWriter
 from activebroker.log.disk import start_writeback, sync_file, write
 from activebroker.log.records import Offset, Record
 from activebroker.log.recovery import End
@@ -31,6 +32,7 @@ class Tail:
         self._types = end.types
         self._pending: list[bytes | memoryview] = []  # to be written
         self._pending_bytes = 0
+        self._blocks = BlockWriter(directory, end.header, end.size, end.position)
         self._file = path_of(directory, end.header.number).open("ab", buffering=0)
 
     def append(self, record: Record) -> None:
@@ -47,7 +49,8 @@ class Tail:
             (buffer,) = record.buffers or dump(batch)
             payload = memoryview(buffer).cast("B")
             self.latest = max(self.latest, int(batch.times.max()))
-        self._put(kind, payload, record.supplier, record.upto, record.events, type_at)
+        frame = self._put(kind, payload, record.supplier, record.upto, record.events, type_at)
+        self._blocks.add(record, frame)
         self.position += record.events
         if self._pending_bytes >= _WRITE_BYTES:
             size = self._pending_bytes
@@ -59,6 +62,12 @@ class Tail:
         self._write()
         sync_file(self._file.fileno())
         self.committed = self.size
+        self._blocks.write()
+
+    def finish(self) -> None:
+        """All is committed, and nothing more is appended: write the statistics of the rest."""
+        self._blocks.finish()
+        self._blocks.write()
 
     def close(self) -> None:
         self._file.close()
@@ -71,7 +80,7 @@ class Tail:
         upto: Offset = (0, 0),
         events: int = 0,
         type_at: int = 0,
-    ) -> None:
+    ) -> frames.Frame:
         frame = frames.Frame(
             self.size,
             len(payload),
@@ -90,6 +99,7 @@ class Tail:
         length = frame.length
         self._pending_bytes += length
         self.size += length
+        return frame
 
     def _write(self) -> None:
         write(self._file.fileno(), self._pending)

@@ -7,12 +7,13 @@ import secrets
 import time
 import weakref
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Self
 
 from activebroker.core.errors import Closed, LogUnavailable, ProtocolError
 from activebroker.events import Batch, EventType, TypeRegistry, describe
+from activebroker.log.blocks import statistics_path
 from activebroker.log.committed import Committed, CommittedFile
 from activebroker.log.disk import make_directory, sync_directory
 from activebroker.log.frames import EARLIEST, MOST_NAME
@@ -183,6 +184,7 @@ class Log:
             if self._failure is None:
                 self.commit()
                 with self._or_broken("closed"):
+                    self._tail.finish()
                     self._tell_committed(sync=True)
         finally:
             self._release()
@@ -270,6 +272,7 @@ class Log:
         """Go on in a new segment, and drop what need not be kept."""
         self._commit()
         old = self._tail
+        old.finish()
         end = self._create(
             old.header.number + 1, old.position, old.header.bytes_before + old.size, old.latest
         )
@@ -306,6 +309,8 @@ class Log:
                 self._keep_bytes is None or kept < self._keep_bytes
             ):
                 return
+            with suppress(OSError):  # first: after a crash nothing would delete it
+                statistics_path(self.path, self._first.number).unlink()
             path_of(self.path, self._first.number).unlink()
             sync_directory(self.path)
             self._first = following

@@ -17,7 +17,7 @@ from activebroker.events.positioned import Positions
 from activebroker.filters import Envelope
 from activebroker.filters.intercepts import Interception
 from activebroker.filters.shared import News
-from activebroker.matching import Chunk
+from activebroker.matching import EVERYTHING, Chunk, Interest
 from activebroker.protocol.copies import ToCopy
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.frame import Buffers
@@ -224,6 +224,7 @@ class ReadLog(Struct, frozen=True):
     nbytes: int  # to read, about
     start: Since | None = None
     since: Offsets = field(default_factory=dict)
+    interest: Interest = EVERYTHING  # other events need not be read
 
 
 class SnapshotStage(Struct, frozen=True):

@@ -159,13 +159,20 @@ class LogAppended(Struct, frozen=True):
     error: Error | None = None
 
 
+class Unread(Struct, frozen=True):
+    """Stands for events of a log of which, by its statistics, the subscriber wants none."""
+
+    events: int
+    offsets: Offsets  # how far it takes suppliers, together with the `Unread` before it
+
+
 class LogRead(Struct, frozen=True):
     """What was read for a flow."""
 
     stage: int
     flow: int
     position: int  # of the first item
-    items: tuple[Chunk | StreamEnded, ...] = ()
+    items: tuple[Chunk | StreamEnded | Unread, ...] = ()
     since: Offsets = field(default_factory=dict)  # what `start` leaves out, if it was looked up
     error: Error | None = None
     before: Offsets | None = None  # all that lies before the place where a new subscriber begins

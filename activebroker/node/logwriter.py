@@ -14,10 +14,11 @@ from activebroker.core.errors import (
 from activebroker.events import Batch
 from activebroker.matching import Chunk
 from activebroker.node.effects import ReadLog
-from activebroker.node.inputs import LogRead, LogState
+from activebroker.node.inputs import LogRead, LogState, Unread
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets, Since, later
 from derivation.protocol import Error
+from predicate_extract import TRUE, Predicate
 
 
 class Record(Protocol):
@@ -68,9 +69,12 @@ class Store(Protocol):
         """Drop what need not be kept."""
         ...
 
-    def read(self, position: int, upto: int, nbytes: int) -> Sequence[Record]:
+    def read(
+        self, position: int, upto: int, nbytes: int, where: Predicate = TRUE
+    ) -> Sequence[Record | Unread]:
         """The committed records from a position to another one, about so many bytes of them.
-        The end of a stream has the position of the next event; all ends at `position` come."""
+        The end of a stream has the position of the next event; all ends at `position` come.
+        Events for which `where` is false may be left unread."""
         ...
 
     def position_of(self, time: int) -> int:
@@ -105,7 +109,7 @@ class LogWriter:
         offsets = store.open()
         store.retain()
         last = store.read(store.next, store.next, 1)
-        ends = tuple(StreamEnded(0, 0, each.supplier, each.upto) for each in last)
+        ends = tuple(each for each in map(_item, last) if isinstance(each, StreamEnded))
         self._is_open = True
         return LogState(store.first, store.next, dict(offsets), ends)
 
@@ -144,9 +148,10 @@ class LogWriter:
             position = self._begin(start, since)
             if not had:
                 before = later(self._store.offsets_at(position), since)
-        items: tuple[Chunk | StreamEnded, ...] = ()
+        items: tuple[Chunk | StreamEnded | Unread, ...] = ()
         if position < asked.upto:
-            records = self._store.read(position, asked.upto, asked.nbytes)
+            where = asked.interest.predicate or TRUE
+            records = self._store.read(position, asked.upto, asked.nbytes, where)
             items = tuple(map(_item, records))
             if not items:
                 raise LogUnavailable(
@@ -213,7 +218,9 @@ def _stream_with(seq: int, supplier: str, streams: Mapping[int, tuple[int, int]]
     return next(iter(fitting or reaching), max(streams))
 
 
-def _item(record: Record) -> Chunk | StreamEnded:
+def _item(record: Record | Unread) -> Chunk | StreamEnded | Unread:
+    if isinstance(record, Unread):
+        return record
     if record.batch is None:
         return StreamEnded(0, 0, record.supplier, record.upto)
     return Chunk(record.batch, upto=record.upto)

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from activebroker.core.errors import LogInUse, LogUnavailable
 from activebroker.events import EventType
-from activebroker.log import Entry, Log, Reader, Record
+from activebroker.log import Log, Reader, Record, Skip
 from activebroker.log.records import Streams
 from activebroker.matching import Chunk
+from activebroker.node.inputs import Unread
 from activebroker.node.logwriter import LogWriter
 from activebroker.protocol.specs import LogSpec, Offset, Offsets
+from predicate_extract import TRUE, Predicate
 
 IN_USE = 3.0  # seconds to wait for another writer, which may be about to end
 LOOK_UP = 0.02  # seconds between attempts
@@ -84,13 +86,15 @@ class _Disk:
             if self._log.first != first:
                 self._close_readers()  # a deleted file keeps its space while it is open
 
-    def read(self, position: int, upto: int, nbytes: int) -> Sequence[Record]:
+    def read(
+        self, position: int, upto: int, nbytes: int, where: Predicate = TRUE
+    ) -> Sequence[Record | Unread]:
         reader = self._readers.pop(position, None) or self._reader(position)
         try:
-            entries: list[Entry] = []
-            while more := reader.read(most_bytes=nbytes):
-                entries += more
-                if more[-1].record.events:
+            found: list[Record | Skip] = []
+            while more := _next(reader, upto, nbytes, where):
+                found += more
+                if more[-1].events:
                     break
         except BaseException:
             reader.close()
@@ -99,7 +103,7 @@ class _Disk:
             self._keep(reader)
         else:  # it may be past ends of streams that the next read at its position needs
             reader.close()
-        return [_before(upto, entry) for entry in entries if _is_before(upto, entry)]
+        return list(_before(found, upto - position))
 
     def position_of(self, time: int) -> int:
         return self._search.position_of(time)
@@ -153,16 +157,22 @@ def _opened(open: Callable[[], Log]) -> Log:
         time.sleep(LOOK_UP)
 
 
-def _is_before(upto: int, entry: Entry) -> bool:
-    return entry.position < upto or (entry.position == upto and not entry.record.events)
+def _next(reader: Reader, upto: int, nbytes: int, where: Predicate) -> Sequence[Record | Skip]:
+    if where == TRUE:
+        return [each.record for each in reader.read(most_bytes=nbytes)]
+    return reader.select(where, upto, nbytes)
 
 
-def _before(upto: int, entry: Entry) -> Record:
-    """The record without its events from a position on."""
-    record, rows = entry.record, upto - entry.position
-    if record.batch is None or record.events <= rows:
-        return record
-    stream, count = record.upto
-    return Record(
-        record.supplier, (stream, count - record.events + rows), record.batch.slice(0, rows)
-    )
+def _before(found: Sequence[Record | Skip], events: int) -> Iterator[Record | Unread]:
+    """The first so many events, with the ends of streams up to the next one."""
+    for each in found:
+        if isinstance(each, Skip):
+            yield Unread(each.events, each.offsets)
+        elif each.batch is None or each.events <= events:
+            yield each
+        else:
+            if events:
+                upto = each.upto[0], each.upto[1] - each.events + events
+                yield Record(each.supplier, upto, each.batch.slice(0, events))
+            return
+        events -= each.events

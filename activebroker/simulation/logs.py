@@ -7,8 +7,12 @@ from dataclasses import dataclass
 
 from activebroker.core.errors import LogDamaged, LogUnavailable, NotInLog, ProtocolError
 from activebroker.events import Batch
+from activebroker.log.pruning import may_match
+from activebroker.log.statistics import statistics_of
 from activebroker.matching import Chunk, split
+from activebroker.node.inputs import Unread
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets
+from predicate_extract import TRUE, Predicate
 
 # A full disk takes a part of a write. A failing one takes all of it, says that it has not, and
 # lets no log be opened. A damaged log cannot be opened, nor its last record read.
@@ -45,6 +49,8 @@ class MemoryLog:
         self.fault = ""  # one of `DISK_FAULTS`
         self.failures = 0  # of writes, reads and attempts to open it
         self.unread = False  # a reader has met damage
+        self.skips = False  # records by their statistics
+        self.skipped = 0  # events
         self._left: list[Record] = []  # by a write that has failed: the log has them once opened
         self._broken = False
 
@@ -97,7 +103,9 @@ class MemoryLog:
         self.records = [each for each in self.records if each.position >= position]
         self.first = position
 
-    def read(self, position: int, upto: int, nbytes: int) -> Sequence[Record]:
+    def read(
+        self, position: int, upto: int, nbytes: int, where: Predicate = TRUE
+    ) -> Sequence[Record | Unread]:
         if position < self.first:
             raise NotInLog(f"position {position} is gone, {self.first} is the first", self.first)
         found: list[Record] = []
@@ -117,7 +125,16 @@ class MemoryLog:
                 part = _between(record, position, upto)
                 found.append(part)
                 nbytes -= 0 if part.batch is None else part.batch.nbytes
-        return found
+        return [self._selected(each, where) for each in found]
+
+    def _selected(self, record: Record, where: Predicate) -> Record | Unread:
+        """Each record is a block of its own."""
+        if (batch := record.batch) is None or not self.skips or where == TRUE:
+            return record
+        if may_match(where, batch.type, [batch.supplier], statistics_of([batch])):
+            return record
+        self.skipped += record.events
+        return Unread(record.events, {record.supplier: record.upto})
 
     def position_of(self, time: int) -> int:
         for record in self.records:

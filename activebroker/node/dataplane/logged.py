@@ -14,13 +14,13 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from activebroker.core.errors import NotInLog, flatten
-from activebroker.matching import Chunk, Interest, Selection, renumbered
+from activebroker.matching import EVERYTHING, Chunk, Interest, Selection, renumbered
 from activebroker.node.dataplane.inlet import supplier_of
 from activebroker.node.dataplane.outlet import Carry, Outlet
 from activebroker.node.dataplane.partitions import Share
 from activebroker.node.dataplane.subscribers import OutFlow, Subscriber, Tally
 from activebroker.node.effects import ReadLog
-from activebroker.node.inputs import LogRead, LogState
+from activebroker.node.inputs import LogRead, LogState, Unread
 from activebroker.protocol.flows import BEGUN, Skipped, StreamEnded
 from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets, Since, later
 from derivation.protocol import Error
@@ -169,6 +169,7 @@ class LogOutlet(Outlet):
                     READ,
                     cursor.start,
                     dict(subscriber.since) if cursor.position is None else {},
+                    EVERYTHING if cursor.wanted else subscriber.interest,
                 )
 
     @property
@@ -195,7 +196,10 @@ class LogOutlet(Outlet):
             cursor.skipped.update(answer.before or BEGUN)
             self._tell_skipped(subscriber, cursor)
         for item in answer.items:
-            self._offer(subscriber, cursor, item, _selection(item))
+            if isinstance(item, Unread):
+                _pass_over(subscriber, cursor, item)
+            else:
+                self._offer(subscriber, cursor, item, _selection(item))
         if cursor.position == self.position:
             for ended in self._ends:  # they may have come to the log after it was read
                 self._offer(subscriber, cursor, ended, None)
@@ -321,6 +325,18 @@ class LogOutlet(Outlet):
             if subscriber is not None and cursor.untold:
                 self._tell_skipped(subscriber, cursor)
             super().end_flow(flow.spec.id, True, *(cursor.end or (None, False)))
+
+
+def _pass_over(subscriber: Subscriber, cursor: Cursor, item: Unread) -> None:
+    """Advance as if the events had been read, and the subscriber wanted none."""
+    assert cursor.position is not None
+    cursor.position += item.events
+    if subscriber.flow is not None:
+        subscriber.flow.tally.events += item.events
+    for name, upto in item.offsets.items():
+        if upto > max(subscriber.since.get(name, NOWHERE), subscriber.sent.get(name, NOWHERE)):
+            cursor.skipped[name] = upto
+            subscriber.since.pop(name, None)
 
 
 def _selection(item: Chunk | StreamEnded) -> Selection | None:

@@ -1,0 +1,152 @@
+"""Blocks: runs of a segment's records, whose statistics are in a file beside the segment.
+
+That file only saves reading. It is never synced, no failure to write it is an error, and records
+for which it has no intact entry are read.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import struct
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+from xxhash import xxh3_64_intdigest as checksum
+
+from activebroker.core.decoding import UNDECODABLE
+from activebroker.events import Batch
+from activebroker.log.frames import Frame
+from activebroker.log.records import Offset, Offsets, Record
+from activebroker.log.segments import Header, path_of
+from activebroker.log.statistics import ColumnStatistics, statistics_of
+
+log = logging.getLogger(__name__)
+BLOCK_BYTES = 256 << 10
+BLOCK_RECORDS = 256  # small records cost by their number
+_MAGIC = b"ABLOG\x00S\x01"  # the last byte is the version of the format
+_PREFIX = struct.Struct("<IQ")  # size of an entry, its checksum
+
+
+class Part(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The events of one type in a block."""
+
+    type_at: int  # the byte of the segment where the type is described
+    suppliers: tuple[str, ...]
+    columns: tuple[ColumnStatistics, ...]
+
+
+class Block(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Its last record has events."""
+
+    at: int  # the byte of the segment where it begins
+    position: int
+    last: int  # the byte where its last record begins
+    check: int  # of that record's payload: with it an entry fits no other history of the segment
+    offsets: Offsets  # after it, of the suppliers with records in it
+    ends: tuple[tuple[int, str, Offset], ...]  # of streams: position, supplier, offset
+    parts: tuple[Part, ...]
+
+
+_block = msgspec.msgpack.Decoder(Block)
+
+
+def statistics_path(directory: Path, number: int) -> Path:
+    return path_of(directory, number).with_suffix(".stats")
+
+
+class BlockFile:
+    """The blocks of a segment, as far as its file is intact. Call `refresh` as it grows."""
+
+    def __init__(self, directory: Path, header: Header) -> None:
+        self.path = statistics_path(directory, header.number)
+        self.blocks: list[Block] = []
+        self.size = 0  # of the file, up to the end of those
+        self._salt = header.salt
+
+    def refresh(self, end: int) -> None:
+        """Read the further entries of blocks that lie before a byte of the segment."""
+        with suppress(OSError, *UNDECODABLE), self.path.open("rb") as file:
+            if file.read(len(_MAGIC)) != _MAGIC:
+                return
+            self.size = file.seek(max(self.size, len(_MAGIC)))
+            left = os.fstat(file.fileno()).st_size
+            while len(prefix := file.read(_PREFIX.size)) == _PREFIX.size:
+                size, check = _PREFIX.unpack(prefix)
+                data = file.read(min(size, left))
+                if (
+                    checksum(data, self._salt) != check
+                    or (block := _block.decode(data)).last >= end
+                ):
+                    return
+                self.blocks.append(block)
+                self.size = file.tell()
+
+
+class BlockWriter:
+    """Divides what is appended to a segment into blocks, from byte `at` and a position on."""
+
+    def __init__(self, directory: Path, header: Header, at: int, position: int) -> None:
+        file = BlockFile(directory, header)
+        file.refresh(at)
+        self._path, self._size, self._salt = file.path, file.size, header.salt
+        with suppress(OSError):  # entries of records that recovery has cut off
+            os.truncate(self._path, self._size)
+        self._entries: list[bytes] = []  # that wait until their records are committed
+        self._warned = False
+        self._begin(at, position)
+
+    def add(self, record: Record, frame: Frame) -> None:
+        """A record was appended, as this frame."""
+        self._records += 1
+        self._moved[record.supplier] = record.upto
+        if record.batch is None or not frame.events:
+            if record.ended:
+                self._ends.append((frame.position, record.supplier, record.upto))
+            return
+        self._offsets |= self._moved
+        self._moved.clear()
+        self._batches.setdefault(frame.type_at, []).append(record.batch)
+        self._last = frame
+        if frame.at + frame.size - self._at >= BLOCK_BYTES or self._records >= BLOCK_RECORDS:
+            self.finish()
+
+    def finish(self) -> None:
+        """End the block with the last events. Nothing may be added if other records follow them."""
+        if (last := self._last) is None:
+            return
+        parts = tuple(
+            Part(at, tuple(dict.fromkeys(each.supplier for each in some)), statistics_of(some))
+            for at, some in self._batches.items()
+        )
+        ends = tuple(each for each in self._ends if each[0] <= last.position)
+        block = Block(self._at, self._position, last.at, last.check, self._offsets, ends, parts)
+        data = msgspec.msgpack.encode(block)
+        self._entries.append(_PREFIX.pack(len(data), checksum(data, self._salt)) + data)
+        self._begin(last.end, last.position + last.events)
+
+    def write(self) -> None:
+        """Write the entries of the finished blocks, whose records are committed by now."""
+        if not self._entries:
+            return
+        data = b"".join(self._entries if self._size else [_MAGIC, *self._entries])
+        self._entries.clear()
+        try:
+            with self._path.open("ab") as file:
+                file.truncate(self._size)  # what a full disk has left
+                file.write(data)
+            self._size += len(data)
+        except OSError as error:
+            if not self._warned:
+                log.warning("%s cannot be written, so replays skip less: %s", self._path, error)
+            self._warned = True
+
+    def _begin(self, at: int, position: int) -> None:
+        self._at, self._position = at, position
+        self._records = 0
+        self._last: Frame | None = None  # with events
+        self._offsets: Offsets = {}  # up to that one
+        self._moved: Offsets = {}  # after it
+        self._ends: list[tuple[int, str, Offset]] = []
+        self._batches: dict[int, list[Batch]] = {}

@@ -1,0 +1,127 @@
+"""Statistics of some events of one type: each column's minimum, maximum and small value set."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from itertools import chain, islice
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from activebroker.events import ANY, Batch
+from activebroker.events.small_batch import SmallBatch
+from predicate_extract import Field
+from predicate_extract.algebra.constants import Member
+from predicate_extract.algebra.schema import Slot
+from predicate_extract.backends.objects import Column, column_of
+from predicate_extract.backends.truth import Unfaithful
+
+MOST_COLUMNS = 64
+MOST_VALUES = 64  # in a value set
+LONGEST = 128  # characters or bytes of a value that is stored
+_SET_BYTES = 1024
+_SAMPLE = 4 * MOST_VALUES  # rows that show cheaply that most columns have no small set
+_WITH_SETS = "integer", "str", "bytes", "member", "date"
+_UNFIT = Unfaithful, ValueError, pa.ArrowException  # a string is not UTF-8, say
+_EPOCH = datetime(1970, 1, 1)
+
+Stored = bool | int | float | str | bytes
+
+
+class ColumnStatistics(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Of one column. None and NaN are not among the `values`."""
+
+    path: tuple[str, ...]
+    complete: bool  # `values` are all that occur; otherwise they are the minimum and the maximum
+    values: tuple[Any, ...]  # each is `Stored`; see `value_of`
+    has_none: bool
+    has_nan: bool
+
+
+def statistics_of(batches: Sequence[Batch]) -> tuple[ColumnStatistics, ...]:
+    """Of batches of one type. Any value may occur in a column that is left out."""
+    if batches[0].type is ANY:  # a content that cannot be unpickled has to reach its reader
+        return ()
+    found = []
+    with suppress(*_UNFIT):
+        table = _joined(batches)
+        for path in islice(_paths(table.schema), MOST_COLUMNS):
+            with suppress(*_UNFIT):
+                if (column := _of_column(path, column_of(table, Field(path)))) is not None:
+                    found.append(column)
+    return tuple(found)
+
+
+def value_of(stored: Any, slot: Slot) -> object:
+    """The Python value for a stored one; that of a timestamp with a time zone is in UTC. Raises
+    OverflowError beyond the calendar."""
+    match slot.family:
+        case "member":
+            return Member(slot.member_of or "", stored)
+        case "decimal":
+            return Decimal(stored)
+        case "date":
+            return date(1970, 1, 1) + timedelta(stored)
+        case "naive":
+            return _EPOCH + timedelta(microseconds=stored)
+        case "aware":
+            return _EPOCH.replace(tzinfo=UTC) + timedelta(microseconds=stored)
+    return stored
+
+
+def _joined(batches: Sequence[Batch]) -> pa.RecordBatch:
+    """All rows, in any order. Small batches are joined as lists: Arrow is slow for each of them."""
+    tables = [each.columns for each in batches if not isinstance(each, SmallBatch)]
+    if small := [each.lists for each in batches if isinstance(each, SmallBatch)]:
+        lists = [list(chain.from_iterable(parts)) for parts in zip(*small, strict=True)]
+        tables.append(SmallBatch("", batches[0].type, lists).columns)
+    return tables[0] if len(tables) == 1 else pa.concat_batches(tables)
+
+
+def _paths(fields: Iterable[pa.Field]) -> Iterator[tuple[str, ...]]:
+    for field in fields:
+        if pa.types.is_struct(field.type):
+            yield from ((field.name, *path) for path in _paths(field.type))
+        else:
+            yield (field.name,)
+
+
+def _of_column(path: tuple[str, ...], column: Column) -> ColumnStatistics | None:
+    array, family = column.array, column.family
+    if family is None or column.reached is not None:  # reading it raises for some events
+        return None
+    if has_none := array.null_count > 0:
+        array = array.drop_null()
+    has_nan = family == "float" and bool(pc.any(nans := pc.is_nan(array)).as_py())
+    if has_nan:
+        array = array.filter(pc.invert(nans))
+    if family in ("date", "naive", "aware"):
+        array = array.view(pa.int32() if family == "date" else pa.int64())
+    with_set = family in _WITH_SETS and not path[0].startswith("$")
+    values = _value_set(array) if with_set or not len(array) else None
+    if values is not None:
+        return ColumnStatistics(path, True, values, has_none, has_nan)
+    bounds = tuple(pc.min_max(array).as_py().values())
+    if family == "member" or max(map(_size, bounds)) > LONGEST:
+        return None
+    bounds = tuple(map(str, bounds)) if family == "decimal" else bounds
+    return ColumnStatistics(path, False, bounds, has_none, has_nan)
+
+
+def _value_set(array: pa.Array) -> tuple[Stored, ...] | None:
+    distinct = array.slice(0, _SAMPLE).unique()
+    if len(distinct) <= MOST_VALUES and len(array) > _SAMPLE:
+        distinct = array.unique()
+    if len(distinct) > MOST_VALUES:
+        return None
+    values = tuple(distinct.to_pylist())
+    return values if sum(map(_size, values)) <= _SET_BYTES else None
+
+
+def _size(value: object) -> int:
+    return len(value) if isinstance(value, str | bytes) else 8
