@@ -6,7 +6,7 @@ import asyncio
 import functools
 import inspect
 import logging
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import Any, ParamSpec, TypeVar
 
 import activebroker.fabric as blocking
@@ -197,6 +197,7 @@ class Channel(Wrapper[blocking.Channel]):
     """Suppliers put events in, consumers subscribe, filters derive new channels."""
 
     move = awaited(blocking.Channel.move)
+    start_replay = awaited(blocking.Channel.start_replay)
     publish_once = awaited(blocking.Channel.publish_once)
     positions = awaited(blocking.Channel.positions)
     reset_group = awaited(blocking.Channel.reset_group)
@@ -337,17 +338,20 @@ class Fabric(ClosingWrapper[blocking.Fabric]):
         parents: Sequence[Channel],
         filter: object,
         *,
-        at: str | SparkPlace = "consumer",
+        at: str | SparkPlace | None = None,
         name: str | None = None,
         keep: bool = False,
         lease: float | None = None,
+        since: Since | Mapping[str, Since | None] | None = None,
     ) -> Channel:
         """Derive a channel from several parents, as `activebroker.Fabric.derive` does."""
         given: Any = parents
         if isinstance(parents, list | tuple):
             given = [each.sync if isinstance(each, Channel) else each for each in parents]
         made = await self._calls.run(
-            lambda: self.sync.derive(given, filter, at=at, name=name, keep=keep, lease=lease),
+            lambda: self.sync.derive(
+                given, filter, at=at, name=name, keep=keep, lease=lease, since=since
+            ),
             blocking.Channel._take_back,
         )
         return Channel(made, self._calls)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from msgspec import structs
+from msgspec.structs import replace
 
 from activebroker.core.errors import (
     ActiveBrokerError,
@@ -53,6 +53,7 @@ from activebroker.directory.parts import (
 )
 from activebroker.directory.placing import Placing
 from activebroker.directory.redeployment import found_again, name_of_twin, remedy
+from activebroker.directory.replays import plan_replays, remind_later, start_replays
 from activebroker.directory.requests import Change
 from activebroker.directory.routing import Routing
 from activebroker.directory.switching import admit
@@ -131,7 +132,7 @@ class Channels:
                     "without routing=, or close it first."
                 )
         if body.type is None:
-            return structs.replace(channel.info, type=widest(channel))
+            return replace(channel.info, type=widest(channel))
         add_version(channel, body.type)
         return channel.info
 
@@ -231,6 +232,7 @@ class Channels:
         channel.inlets[inlet.id] = inlet
         try:
             yield from self._wiring.connect(channel, [inlet])
+            yield from start_replays(self._context, self._wiring, channel)
         except ActiveBrokerError:
             yield from self._wiring.remove_inlet(channel, body.inlet)
             raise
@@ -276,10 +278,13 @@ class Channels:
     # --- derived channels ---------------------------------------------------------------------
 
     def derive(self, body: Derive) -> Change:
+        logs = self._logs_for(body)
+        if logs and body.at == SUPPLIER:
+            body = replace(body, at=next(iter(logs.values())).home)
         parent = (
             junction_for(self._context, body)
             if body.branches
-            else source_named(self._graph, body.channel)
+            else logs.get(body.channel) or source_named(self._graph, body.channel)
         )
         # A log that is restored waits for its broker, as one that was lost does.
         waits = body.again and body.log is not None and body.at not in self._members
@@ -294,8 +299,9 @@ class Channels:
                 )
             engine = LOG
         check_place(body.envelope, parent, body.at)
+        above = body.channel if logs and not body.branches else parent.known_as
         name = body.name or name_of_twin(self._graph, body)
-        name = name or free_name(self._graph, f"{parent.known_as}.{body.envelope.name}")
+        name = name or free_name(self._graph, f"{above}.{body.envelope.name}")
         known = self._graph.channels.get(name)
         if known is not None and not known.closed:
             if (info := found_again(known, body)) is not None:
@@ -309,6 +315,7 @@ class Channels:
                     "another name."
                 )
             yield from self._endings.close(known)  # an orphan
+        replays = yield from plan_replays(logs, body.since, not body.started)
         child = Derived(
             name,
             body.envelope.output,
@@ -322,6 +329,7 @@ class Channels:
             log=body.log,
             gated=body.gated,
             again=body.again,
+            replay=None if body.branches else replays.get(body.channel),
         )
         if body.log is not None:
             child.number = self._graph.stream(self._graph.new_id())
@@ -337,9 +345,13 @@ class Channels:
             elif body.at != SUPPLIER:
                 yield from self._wiring.deploy(child, nodes, engine)
             if isinstance(parent, Junction):
-                yield from connect_branches(self._context, self._wiring, parent, body, child)
+                yield from connect_branches(
+                    self._context, self._wiring, parent, body, child, logs, replays
+                )
             yield from self._placing.place(child)
             yield from self._wiring.connect(parent, self._graph.feeding_inlets(child))
+            if body.log is not None:
+                yield from start_replays(self._context, self._wiring, parent)
             if child.closed and child.instead:
                 raise PayloadRefused(child.instead, cause=Cause.NO_PLACE, channel=name)
             if child.closed:  # together with its parent
@@ -354,7 +366,18 @@ class Channels:
             yield from self._wiring.tidy(log_notices([child]))
         if waits:
             yield from self._endings.recover(child, f"{body.at!r} is away")
+        remind_later(self._context, child)
         return child.info
+
+    def _logs_for(self, body: Derive) -> dict[str, Derived]:
+        """By parent, the logs from which a new filter is fed."""
+        sources = {name: source_named(self._graph, name) for name in body.since}
+        try:
+            return {name: self._log_of(each, body.since[name]) for name, each in sources.items()}
+        except InvalidSubscription as error:
+            if body.again:  # the program that restores the log may be later: this is asked again
+                raise UnknownChannel(str(error)) from error
+            raise
 
     def end_unheld(self, name: str) -> Change:
         """End a channel whose lease has run out, unless somebody holds it again by now."""

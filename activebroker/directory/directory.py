@@ -30,6 +30,7 @@ from activebroker.directory.parts import SUPPLIER, Channel, Derived, Root
 from activebroker.directory.placing import Placing
 from activebroker.directory.reconfiguration import describe_filter, reconfigure
 from activebroker.directory.recoveries import Recoveries
+from activebroker.directory.replays import remind, start_replay
 from activebroker.directory.report import report
 from activebroker.directory.requests import (
     Change,
@@ -79,6 +80,7 @@ from activebroker.protocol.requests import (
     ReadShared,
     Reconfigure,
     ReportStatus,
+    StartReplay,
     Subscribe,
     SwitchChannel,
     TellStory,
@@ -256,6 +258,8 @@ class Directory:
                 return switch(self.context, self._wiring, body)
             case Derive():
                 return self._channels.derive(body)
+            case StartReplay():
+                return start_replay(self.context, self._wiring, body)
             case Move():
                 return self._moves.move(body)
             case Offload():
@@ -288,6 +292,8 @@ class Directory:
                 self.copies.review()
             case "resume":
                 self._resumption.review(name)
+            case "replay":
+                remind(self.context, name)
             case "paths":
                 self._attaching.wait_no_more(int(name))
             case "recover":

@@ -300,6 +300,8 @@ class Graph:
         for inlet in channel.inlets.values() if inlets is None else inlets:
             if inlet.relays:
                 continue  # a relay is connected where it is placed
+            if inlet.unfed:
+                continue
             linked = self._linked(inlet.subscribers)
             for own in channel.outlets.values():
                 here = own.node == inlet.node
@@ -333,7 +335,7 @@ class Graph:
         """
         into = [flow for stage_id in child.stages for flow in self.into(stage_id)]
         feeds: list[tuple[Outlet, list[Flow]]] = []
-        for outlet in (branch or child.parent).outlets.values():
+        for outlet in () if child.unfed else (branch or child.parent).outlets.values():
             flows = [flow for flow in into if _stream(flow.outlet) == _stream(outlet)]
             feeds.append((flows[0].outlet if flows else outlet, flows))
         return feeds

@@ -7,6 +7,8 @@ of their own, since two parents may have the same suppliers.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from activebroker.core.errors import ActiveBrokerError, InvalidFilter, Unreachable
 from activebroker.directory.context import Context
 from activebroker.directory.names import channel_named, free_name, source_named
@@ -16,6 +18,7 @@ from activebroker.directory.wiring import Wiring
 from activebroker.events import ANY, describe
 from activebroker.filters.joins import branch_prefix
 from activebroker.protocol.requests import Derive
+from activebroker.protocol.specs import Replay
 
 
 def junction_for(context: Context, body: Derive) -> Junction:
@@ -34,16 +37,23 @@ def junction_for(context: Context, body: Derive) -> Junction:
 
 
 def connect_branches(
-    context: Context, wiring: Wiring, junction: Junction, body: Derive, join: Derived
+    context: Context,
+    wiring: Wiring,
+    junction: Junction,
+    body: Derive,
+    join: Derived,
+    logs: Mapping[str, Derived],
+    replays: Mapping[str, Replay],
 ) -> Change:
     """Start the branches beside a filter that has been deployed, and connect them: to the filter
-    first, so that it misses nothing. If that fails, they are taken down again."""
+    first, so that it misses nothing. If that fails, they are taken down again. The branches of
+    parents with `replays` are fed by their `logs`."""
     graph = context.graph
     nodes = [stage.node for stage in join.stages.values()]
     join.branches = junction.branches
     try:
         for name, envelope in body.branches:
-            parent = source_named(graph, name)
+            parent = logs.get(name) or source_named(graph, name)
             branch = Derived(
                 free_name(graph, f"{join.name}/{name}"),
                 parent.type,
@@ -52,6 +62,7 @@ def connect_branches(
                 at=body.at,
                 asked=body.at,
                 owner=body.node,
+                replay=replays.get(name),
             )
             junction.add(branch)
             parent.forget_filter(branch.name)

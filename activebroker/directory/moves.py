@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from activebroker.core.errors import Cause, InvalidFilter, MoveFailed, UnknownPlace
 from activebroker.directory.ahead import copy_ahead
 from activebroker.directory.checkpoints import Checkpoints
@@ -29,6 +31,7 @@ from activebroker.directory.parts import (
     Root,
 )
 from activebroker.directory.planning import PlannedMove, plan_move, plan_offload
+from activebroker.directory.replays import place_of
 from activebroker.directory.requests import Attempt, Change, RequestQueue
 from activebroker.directory.wiring import Wiring
 from activebroker.protocol.orders import ReportNode
@@ -117,6 +120,7 @@ class Moves:
         """Move a derived channel's filter, and then its branches, if it has several parents; or the
         sequencer of a channel. Raises MoveFailed, or an error about the request."""
         channel = source_named(self._graph, body.channel)
+        body = replace(body, to=place_of(channel, body.to))
         yield from self._move(channel, body)
         for branch in channel.branches if isinstance(channel, Derived) else ():
             if (yield from self._queue.catch_up()):

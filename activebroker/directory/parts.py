@@ -31,6 +31,7 @@ from activebroker.protocol.specs import (
     Offset,
     Offsets,
     Ordering,
+    Replay,
     Since,
     StageSpec,
     later,
@@ -85,6 +86,16 @@ class Inlet:
         return f"inlet {self.id}" if self.makes is None else self.makes.name
 
     @property
+    def start(self) -> Since | None:
+        """Where in the channel's log its subscription, or its filter, begins."""
+        replay = self.makes.replay if isinstance(self.makes, Derived) else None
+        return self.log if replay is None else replay.start
+
+    @property
+    def unfed(self) -> bool:
+        return isinstance(self.makes, Derived) and self.makes.unfed
+
+    @property
     def relays(self) -> bool:
         """Whether this is the inlet of a relay."""
         return isinstance(self.makes, Relay)
@@ -137,7 +148,7 @@ class Flow:
             resumes,
             follows,
             began or {},
-            self.inlet.log or log,
+            self.inlet.start or log,
             self.inlet.subscriber in before,
             self.inlet.makes is not None and bool(self.inlet.makes.home),
         )
@@ -283,6 +294,7 @@ class Derived(_Channel):
     stopped: bool = False  # by an error, so that it does not go on anywhere
     log: LogSpec | None = None  # it is the log of its parent's events
     home: str = ""  # then: the broker on whose disk it is
+    replay: Replay | None = None  # it starts in the past: its parent is a log
     number: int = 0  # of a log: see `LogNotice`
     again: bool = False  # its program has restored it; or it is a log, and has been opened
     onward: Interest = EVERYTHING  # what its subscribers want, of the filter's input
@@ -330,9 +342,19 @@ class Derived(_Channel):
         return self.branches if isinstance(self.parent, Junction) else (self.parent,)
 
     @property
+    def parent_name(self) -> str:
+        """The channel from which it was asked to be derived."""
+        return self.parent.known_as if self.replay is None else self.replay.parent
+
+    @property
+    def unfed(self) -> bool:
+        """Whether it gets no flow yet; see `replays.py`."""
+        return self.replay is not None and self.replay.waits
+
+    @property
     def prefix(self) -> str:
         """What a branch puts before the names of its streams."""
-        return branch_prefix(self.parent.known_as) if self.junction else ""
+        return branch_prefix(self.parent_name) if self.junction else ""
 
     @property
     def is_sequencer(self) -> bool:
@@ -354,8 +376,8 @@ class Derived(_Channel):
 
     @property
     def info(self) -> ChannelInfo:
-        parent = self.branches[0].parent if self.branches else self.parent
-        return ChannelInfo(self.name, self.type, parent.known_as, order=self.root.order)
+        first = self.branches[0] if self.branches else self
+        return ChannelInfo(self.name, self.type, first.parent_name, order=self.root.order)
 
     @property
     def recovers(self) -> bool:
@@ -402,7 +424,7 @@ class Derived(_Channel):
     @property
     def wanting(self) -> list[Inlet]:
         """The inlets that want the channel's events."""
-        return list(self.inlets.values())
+        return [each for each in self.inlets.values() if not each.unfed]
 
     @property
     def places(self) -> list[tuple[str, int]]:

@@ -11,6 +11,7 @@ from activebroker.directory.context import Context, Done
 from activebroker.directory.demand import wants, why_no_less
 from activebroker.directory.graph import Graph
 from activebroker.directory.parts import Channel, Relay, Root
+from activebroker.directory.replays import WAITS, waits_for_consumer
 from activebroker.directory.shapes import Branch
 from activebroker.directory.stories import Stories
 from activebroker.protocol.orders import ReportNode
@@ -96,6 +97,7 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
         at=channel.at,
         asked=channel.asked,
         instead=channel.instead,
+        unstarted=WAITS if waits_for_consumer(channel) else "",
         filter=channel.envelope.name,
         predicate=channel.envelope.predicate,
         exact=channel.envelope.exact,

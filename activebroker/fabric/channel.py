@@ -26,7 +26,7 @@ from activebroker.fabric.bound import Bound
 from activebroker.fabric.callbacks import check_callback
 from activebroker.fabric.failures import FailureLog
 from activebroker.fabric.membership import PATIENCE, PUBLISHING, Described, Membership
-from activebroker.fabric.since import Since, place, wanted
+from activebroker.fabric.since import Since, place, starts, wanted
 from activebroker.fabric.subscription import NamedSubscription, Subscription
 from activebroker.fabric.supplier import Supplier
 from activebroker.fabric.upgrading import Upgrades
@@ -43,6 +43,7 @@ from activebroker.protocol.requests import (
     Derive,
     OpenSupplier,
     ReadShared,
+    StartReplay,
     Subscribe,
     Unsubscribe,
 )
@@ -260,6 +261,7 @@ class Channel(Bound):
         name: str | None = None,
         keep: bool = False,
         lease: float | None = None,
+        since: Since | None = None,
     ) -> Channel:
         """Make a channel of the events that a filter forwards.
 
@@ -272,16 +274,27 @@ class Channel(Bound):
         runs in this process, or at the next place that can. On a channel with causal order,
         "supplier" is the place of its sequencer.
 
+        With `since`, as for `subscribe`, the filter is fed from this channel's log, and then what
+        is published, without a gap or a repetition; "supplier" is then the log's broker. The replay
+        begins when the new channel, or one derived from it, gets its first subscription or log,
+        which so has all of the output. Without a consumer, call `start_replay`.
+
         The channel lives as long as this process is in the fabric or the channel has consumers
         (subscriptions or derived channels), and `lease` seconds more, by default those of the
         fabric. With `keep` it lives until it is closed, and the same call, from any process,
         returns that channel as it is: also after it was upgraded.
 
         Raises InvalidFilter, FilterNotPicklable, UnknownField, EventTypeError, UnknownPlace,
-        NameTaken, Closed, and PayloadRefused if the place cannot run the filter.
+        NameTaken, Closed, and PayloadRefused if the place cannot run the filter. With `since`:
+        InvalidSubscription, NotInLog, LogUnavailable.
         """
         seconds = None if keep else self._membership.lease if lease is None else lease
-        return self._derive(filter, at, name, seconds)
+        return self._derive(filter, at, name, seconds, since=since)
+
+    def start_replay(self) -> None:
+        """Start the replay of this channel's filter, and of those above it, although they have no
+        consumer: see `derive`. It does nothing where no replay waits. Raises Closed."""
+        self._membership.request(StartReplay(self.name))
 
     def derive_each(
         self,
@@ -291,6 +304,7 @@ class Channel(Bound):
         name: str | None = None,
         keep: bool = False,
         lease: float | None = None,
+        since: Since | None = None,
     ) -> Channel:
         """Make one channel of the events that any of many filters forwards.
 
@@ -310,11 +324,12 @@ class Channel(Bound):
             filters, self.type, key=membership.signing_key, named=bool(name) or keep
         )
         membership.register(match_type(input_type))
+        start = starts({self.name: since})
         seconds = None if keep else membership.lease if lease is None else lease
         known = membership.at_place(
             at,
             lambda place: membership.derive_channel(
-                Derive(self.name, name, envelope, place, membership.node, seconds)
+                Derive(self.name, name, envelope, place, membership.node, seconds, since=start)
             ),
         )
         channel = Channel._of(membership, known, together)
@@ -328,8 +343,9 @@ class Channel(Bound):
         name: str | None,
         lease: float | None,
         gated: bool = False,
+        since: Since | None = None,
     ) -> Channel:
-        membership = self._membership
+        membership, start = self._membership, starts({self.name: since})
         spec = FilterSpec.of(filter)
         input_type = spec.input_type(self.type)
         extraction = analyse_next(spec, input_type)
@@ -340,7 +356,16 @@ class Channel(Bound):
         known = membership.at_place(
             at,
             lambda place: membership.derive_channel(
-                Derive(self.name, name, envelope, place, membership.node, lease, gated=gated)
+                Derive(
+                    self.name,
+                    name,
+                    envelope,
+                    place,
+                    membership.node,
+                    lease,
+                    gated=gated,
+                    since=start,
+                )
             ),
         )
         channel = Channel._of(membership, known, extraction)

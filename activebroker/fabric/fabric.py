@@ -6,7 +6,7 @@ import atexit
 import logging
 import math
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from os import PathLike
 from typing import TYPE_CHECKING, Any, get_args
 
@@ -30,6 +30,7 @@ from activebroker.fabric.closing import Closing
 from activebroker.fabric.hosting import EmbeddedHost, Host, JoinedHost
 from activebroker.fabric.joining import derive_from
 from activebroker.fabric.membership import PATIENCE, Membership
+from activebroker.fabric.since import Since
 from activebroker.filters.sequencer import pack_sequencer
 from activebroker.protocol.requests import OpenChannel, TellStory
 from activebroker.protocol.specs import CAUSAL, DIRECT, Ordering
@@ -145,10 +146,11 @@ class Fabric(Closing, Bound):
         parents: Sequence[Channel],
         filter: object,
         *,
-        at: str | SparkPlace = "consumer",
+        at: str | SparkPlace | None = None,
         name: str | None = None,
         keep: bool = False,
         lease: float | None = None,
+        since: Since | Mapping[str, Since | None] | None = None,
     ) -> Channel:
         """Make a channel of what one filter forwards of the events of several channels.
 
@@ -158,10 +160,15 @@ class Fabric(Closing, Bound):
         are of the filter's `output`, or else of the parents' type if they have the same one. It
         ends when any parent does.
 
-        The other arguments, and the errors, are those of `Channel.derive`; `at` is not "supplier".
+        `since` is one place for the logs of all parents, or one for each by its name, as in
+        `{"limits": 0}`; parents that are not named begin now. By default the filter runs at
+        "consumer", and with `since` at the broker of the first of those logs.
+
+        The other arguments, and the errors, are those of `Channel.derive`; without `since`, `at` is
+        not "supplier".
         """
         seconds = None if keep else self._membership.lease if lease is None else lease
-        return derive_from(self._membership, parents, filter, at, name, seconds)
+        return derive_from(self._membership, parents, filter, at, name, seconds, since)
 
     def status(self, *, timeout: float = PATIENCE) -> dict[str, Any]:
         """Members, channels, and every node's counters, as plain data."""

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
-from activebroker.core.errors import InvalidFilter
+from activebroker.core.errors import InvalidFilter, InvalidSubscription, suggestion
 from activebroker.fabric.channel import Channel
 from activebroker.fabric.membership import Membership
+from activebroker.fabric.since import Since, starts
 from activebroker.filters import FilterSpec
 from activebroker.filters.branches import pack_join
 from activebroker.protocol.requests import Derive
@@ -17,9 +18,10 @@ def derive_from(
     membership: Membership,
     parents: Sequence[Channel],
     filter: object,
-    at: str | SparkPlace,
+    at: str | SparkPlace | None,
     name: str | None,
     lease: float | None,
+    since: Since | Mapping[str, Since | None] | None = None,
 ) -> Channel:
     """See `Fabric.derive`."""
     listed = isinstance(parents, list | tuple) and all(isinstance(p, Channel) for p in parents)
@@ -32,6 +34,9 @@ def derive_from(
         raise InvalidFilter(
             f"Channel {strange[0].name!r} was opened with another fabric: open it with this one."
         )
+    start = starts(_by_parent([each.name for each in parents], since))
+    if at is None:
+        at = "supplier" if start else "consumer"  # the first: the broker of the first log
     spec = FilterSpec.of(filter)
     types = [(each.name, spec.input_type(each.type)) for each in parents]
     envelope, output, branches = pack_join(
@@ -42,9 +47,25 @@ def derive_from(
     known = membership.at_place(
         at,
         lambda place: membership.derive_channel(
-            Derive(first, name, envelope, place, membership.node, lease, branches=branches)
+            Derive(
+                first, name, envelope, place, membership.node, lease, branches=branches, since=start
+            )
         ),
     )
     channel = Channel._of(membership, known)
     channel._derived = spec.continuing(envelope), types[0][1]
     return channel
+
+
+def _by_parent(
+    names: list[str], since: Since | Mapping[str, Since | None] | None
+) -> dict[str, Since | None]:
+    if not isinstance(since, Mapping):
+        return dict.fromkeys(names, since)
+    for key in since:
+        if key not in names:
+            raise InvalidSubscription(
+                f"With several parents, the keys of since are their names, as in "
+                f"{{{names[0]!r}: 0}}; got {key!r}.{suggestion(str(key), names)}"
+            )
+    return {name: since.get(name) for name in names}

@@ -1,4 +1,4 @@
-"""Which part of a log a consumer wants, as users say it."""
+"""Which part of a log a consumer or a filter wants, as users say it."""
 
 from __future__ import annotations
 
@@ -35,6 +35,11 @@ def place(since: Since, until: int | None) -> Place:
         "since is a position in the log (0: all that is left), a datetime, or the first sequence "
         f"number that is wanted of each supplier, as in {{'NYSE': 41}}; got {since!r}."
     )
+
+
+def starts(by_parent: Mapping[str, Since | None]) -> dict[str, Place]:
+    """Where a filter begins in the logs of its parents. Raises InvalidSubscription."""
+    return {name: place(since, None) for name, since in by_parent.items() if since is not None}
 
 
 def condition(where: Predicate | str, type: EventType) -> Predicate:

@@ -32,6 +32,7 @@ from activebroker.node.inputs import (
     WorkDone,
 )
 from activebroker.node.links.peers import Peers
+from activebroker.node.lookups import Lookups
 from activebroker.node.moves import Moves
 from activebroker.node.switches import Switches
 from activebroker.protocol.messages import FailuresReported, StateRefused
@@ -48,6 +49,7 @@ from activebroker.protocol.orders import (
     ForgetSaved,
     ForgetSubscriber,
     KeepStage,
+    LocateInLog,
     LogNotice,
     OpenFlow,
     OpenOutlet,
@@ -92,6 +94,7 @@ class Orders:
         self._peers = peers
         self.switches = Switches(plane, inlets)
         self.backlogs = Backlogs(plane)
+        self._lookups = Lookups(plane)
         self.deploying: dict[int, Done] = {}
         self._unconnected: dict[int, None] = {}  # stages that wait for `StartStage`
         self._changing: dict[int, Done] = {}
@@ -108,6 +111,8 @@ class Orders:
                 self._change(order, done)
             case AwaitBacklog():
                 self.backlogs.wait(order, done)
+            case LocateInLog():
+                self._lookups.locate(order, done)
             case _:
                 done(self._answer(order), None)
 
@@ -130,6 +135,8 @@ class Orders:
                 stage.begin_log(log)
             case LogAppended(_, first, failure) if isinstance(stage, LogStage):
                 stage.appended(first, failure)
+            case LogRead() if answer.flow in self._lookups.waiting:
+                self._lookups.answered(answer)
             case LogRead() if isinstance(stage, LogStage):
                 stage.outlet.read(answer)
                 self.backlogs.review()
@@ -167,6 +174,7 @@ class Orders:
     def _answer(self, order: Order) -> Any:
         """Carry out an order at once; return the answer."""
         assert not isinstance(order, Deploy | CopyAhead | ChangeStage | AwaitBacklog | SwitchOrder)
+        assert not isinstance(order, LocateInLog)
         match order:
             case OpenOutlet(outlet, channel, supplier, stream, again):
                 self._outlets.open(outlet, channel, supplier, stream, again)

@@ -35,6 +35,7 @@ from activebroker.protocol.requests import (
     OpenChannel,
     OpenSupplier,
     Reconfigure,
+    StartReplay,
     Subscribe,
 )
 from activebroker.protocol.specs import ChannelInfo, Since
@@ -135,6 +136,9 @@ class Program(Generic[S, P]):
                 self._derived[result.name] = replace(
                     body, name=result.name, gated=False, again=True
                 )
+            case StartReplay(channel):
+                for name in self._derived.keys() & self.above(channel):
+                    self._derived[name] = replace(self._derived[name], started=True)
             case Move(channel, to) if channel in self._derived:
                 self._derived[channel] = replace(self._derived[channel], at=to)
             case Reconfigure(channel, envelope) if channel in self._derived:
@@ -168,7 +172,7 @@ class Program(Generic[S, P]):
         """Whether a channel that is not read is known to stop the suppliers of `source`. A log
         between the two would not, and only the filters of this process are known here."""
         between = (self._derived.get(each) for each in self.above(channel))
-        unlogged = takewhile(lambda each: each is not None and each.log is None, between)
+        unlogged = takewhile(lambda each: each and each.log is None and not each.since, between)
         return channel == source or any(each and each.channel == source for each in unlogged)
 
     def restore(

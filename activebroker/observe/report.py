@@ -68,6 +68,7 @@ class Channel(msgspec.Struct, frozen=True):
     ended: str = ""
     wants: str | None = None
     why: str = ""
+    unstarted: str = ""  # why its replay has not begun
     branches: list[str] = []  # of a filter with several parents; `parent` is the first
     routing: str = "direct"
     chosen: str = ""  # why, if the fabric has chosen that policy

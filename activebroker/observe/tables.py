@@ -31,6 +31,8 @@ def tables(report: Report) -> RenderableType:
     parts = [_nodes(report.nodes, report.registrars), _channels(report.channels)]
     if instead := [channel for channel in report.channels if channel.instead]:
         parts.append(_instead(instead))
+    if unstarted := [(each.name, each.unstarted) for each in report.channels if each.unstarted]:
+        parts.append(_table("Filters that wait for a consumer", ("channel", "why"), unstarted))
     if failed := [each for each in report.derivations if each.failure]:
         rows = ((each.channel, each.node, each.failure) for each in failed)
         parts.append(_table("Logs that take no events", ("log", "broker", "why"), rows))

@@ -13,6 +13,7 @@ from activebroker.protocol.specs import (
     Offset,
     Offsets,
     Request,
+    Since,
     StageSpec,
 )
 from activebroker.protocol.status import NodeStatus
@@ -83,6 +84,16 @@ class ReportLog(Request, frozen=True):
     supplier: str
 
     answer = LogInfo | None
+
+
+class LocateInLog(Request, frozen=True):
+    """Answer with a place in a log as a position, and the offsets that a subscriber `had` there;
+    None if the log is not here."""
+
+    stage: int
+    since: Since
+
+    answer = Since | None
 
 
 class AwaitBacklog(Request, frozen=True):
@@ -318,6 +329,7 @@ Order = (
     SwitchOrder
     | ReportNode
     | ReportLog
+    | LocateInLog
     | LogNotice
     | ReportStory
     | StepDown

@@ -131,8 +131,16 @@ class Derive(Request, frozen=True):
     # Of a filter with several parents, of which `channel` is the first: each with its branch.
     branches: tuple[tuple[str, Envelope], ...] = ()
     again: bool = False  # its process has joined again, and restores what it had
+    since: dict[str, Since] = {}  # by parent: feed the filter from its log, from there on
+    started: bool = False  # those replays do not wait for a consumer
 
     answer = ChannelInfo
+
+
+class StartReplay(Request, frozen=True):
+    """Start the replays of a channel's filter, and of those above it, without a consumer."""
+
+    channel: str
 
 
 class Move(Request, frozen=True):
@@ -243,6 +251,7 @@ ChangeRequest = (
     | Unsubscribe
     | SwitchChannel
     | Derive
+    | StartReplay
     | Move
     | Offload
     | Distribute

@@ -117,6 +117,14 @@ class Since(msgspec.Struct, frozen=True):
     partitions: Partitions | None = None  # None: all events
 
 
+class Replay(msgspec.Struct, frozen=True):
+    """How a filter is fed from the log of its parent."""
+
+    parent: str  # the name by which it was asked for
+    start: Since
+    waits: bool  # for the first consumer of its output
+
+
 class Had(msgspec.Struct, frozen=True):
     """How far a subscription to a derived channel had come when its process lost the fabric."""
 

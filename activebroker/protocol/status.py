@@ -119,6 +119,7 @@ class ChannelStatus(msgspec.Struct, frozen=True):
     at: str = ""
     asked: str = ""
     instead: str = ""
+    unstarted: str = ""  # why its replay has not begun
     filter: str | None = None
     predicate: str | None = None
     exact: bool | None = None

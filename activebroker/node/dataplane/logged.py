@@ -115,6 +115,8 @@ class LogOutlet(Outlet):
     def open(self, spec: FlowSpec, retains: bool = False, beside: bool = False) -> None:
         """Serve a subscriber by this flow from now on. One that is known goes on where it is, but
         if it resumes from `since`."""
+        if not (spec.resumes or spec.after):
+            self._set_aside(spec.subscriber)
         cursor = self.cursors.get(spec.subscriber)
         if cursor is None or spec.resumes:
             late = spec.log is not None or spec.resumes or bool(spec.since)
@@ -128,6 +130,8 @@ class LogOutlet(Outlet):
         super().open(spec, False, beside)
         subscriber = self.subscribers[spec.subscriber]
         subscriber.since = {**cursor.since, **subscriber.since}
+        if spec.resumes:  # the cursor before may have had changes that were still to come
+            subscriber.interest = spec.interest
         self._tell_skipped(subscriber, cursor)
         self._end_if_due(spec.subscriber)
 
@@ -234,6 +238,18 @@ class LogOutlet(Outlet):
             super().end_flow(flow_id, finished, error, retains)
 
     # --- inside -------------------------------------------------------------------------------
+
+    def _set_aside(self, name: str) -> None:
+        """A new filter takes the name of one that was closed, which may still be reading."""
+        cursor, known = self.cursors.get(name), self.subscribers.get(name)
+        if cursor is None or cursor.end is None:
+            return
+        del self.cursors[name]
+        if known is not None and (flow := known.flow) is not None:
+            del self.subscribers[name]
+            known.name, known.tracks = f"{name} {flow.spec.id}", False
+            flow.spec = replace(flow.spec, subscriber=known.name)
+            self.subscribers[known.name], self.cursors[known.name] = known, cursor
 
     def _tally(self) -> Tally:
         return Tally()  # each flow is at another place in the log
