@@ -95,6 +95,7 @@ class BlockWriter:
             os.truncate(self._path, self._size)
         self._entries: list[bytes] = []  # that wait until their records are committed
         self._warned = False
+        self._last: Frame | None = None  # the block's last record with events
         self._begin(at, position)
 
     def add(self, record: Record, frame: Frame) -> None:
@@ -145,7 +146,7 @@ class BlockWriter:
     def _begin(self, at: int, position: int) -> None:
         self._at, self._position = at, position
         self._records = 0
-        self._last: Frame | None = None  # with events
+        self._last = None
         self._offsets: Offsets = {}  # up to that one
         self._moved: Offsets = {}  # after it
         self._ends: list[tuple[int, str, Offset]] = []
