@@ -12,6 +12,7 @@ from activebroker.simulation.chains import chained
 from activebroker.simulation.group_scenarios import GROUPS, with_groups
 from activebroker.simulation.logs import DAMAGED, DISK_FAULTS
 from activebroker.simulation.outages import restarting
+from activebroker.simulation.pasts import REPLAYING, replaying
 from activebroker.simulation.registrars import replicated
 from activebroker.simulation.scenario import (
     ADAPTING,
@@ -51,6 +52,8 @@ def vary(scenario: Scenario) -> Scenario:
     """The scenario, or one of a rare kind that is made of it."""
     if scenario.seed // AIMED == GROUPS:
         return with_groups(random.Random(f"groups {scenario.seed}"), scenario)
+    if scenario.seed // AIMED == REPLAYING:
+        return replaying(scenario)
     if 0 <= (kind := scenario.seed // AIMED) - SWITCHING <= 4:
         rng = random.Random(f"all switching {scenario.seed}")
         return switching(rng, _of_kind(kind - SWITCHING, scenario))

@@ -17,6 +17,7 @@ from activebroker.filters.joins import branch_prefix
 from activebroker.filters.shared import News, Replicas
 from activebroker.node.inputs import InletClosed
 from activebroker.protocol.requests import CloseChannel, Derive, Move, Subscribe, Unsubscribe
+from activebroker.protocol.specs import Since
 from activebroker.simulation import histories
 from activebroker.simulation.allowance import Allowance
 from activebroker.simulation.contents import Content
@@ -25,7 +26,7 @@ from activebroker.simulation.histories import Eventual, Join, Leased, Read, Sequ
 from activebroker.simulation.host import Host
 from activebroker.simulation.machines import holds_back, home_of, replicas_at
 from activebroker.simulation.records import Channel, Consumer
-from activebroker.simulation.reference import ITEM, KEY, Grouped, Twice, envelope_of
+from activebroker.simulation.reference import ITEM, KEY, All, Grouped, Twice, envelope_of
 from activebroker.simulation.scenario import Step
 from activebroker.simulation.users import Users, pick
 
@@ -43,6 +44,7 @@ class Committing:
     consumers: list[Consumer] = field(default_factory=list)  # of these
     names: list[str] = field(default_factory=list)  # of its channel and the one below, once made
     intake: Intake | None = None
+    past: list[Channel] = field(default_factory=list)  # the channels that replay a whole log
 
 
 class Committed:
@@ -88,13 +90,18 @@ class Committed:
         ]
         one = Committing(name, filter, channels)
         self._all.append(one)
+        logs = [each for each in parents if users.options.replays and each.content.filter is All]
+        since = {each.name: Since() for each in logs}
+        one.past = [each for each in channels if each.parent in logs]
+        for channel in one.past:
+            channel.content.since = {}
         names = tuple(each.name for each in parents)
         envelope, branches = _joined(names) if filter is Join else (envelope_of(filter), ())
         at = self._place(one, step.place)
 
         def derived(_: object) -> None:
             one.names.append(name)
-            for channel in channels:
+            for channel in (each for each in channels if each not in one.past):
                 channel.content.until = channel.content.lengths()
                 channel.absent = users.absent(channel.root)
             if step.times > 1:  # a filter that acknowledges late
@@ -108,7 +115,7 @@ class Committed:
             one.names.append(f"{name}.below")
             self._subscribe(host, one)
 
-        request = Derive(names[0], name, envelope, at, host.name, branches=branches)
+        request = Derive(names[0], name, envelope, at, host.name, branches=branches, since=since)
         users.ask(f"derives {name} of {' and '.join(names)} at {at}", host, request, derived)
 
     def _subscribe(self, owner: Host, one: Committing) -> None:
@@ -122,8 +129,9 @@ class Committed:
         def subscribed(_: object) -> None:
             for channel in one.channels:
                 consumer = Consumer(channel, host, inlet, Intake(None), subscribed=True)
-                consumer.latest_start = channel.content.lengths()
-                consumer.absent = users.absent(channel.root)
+                if channel not in one.past:
+                    consumer.latest_start = channel.content.lengths()
+                    consumer.absent = users.absent(channel.root)
                 one.consumers.append(consumer)
 
         request = Subscribe(one.names[-1], host.name, inlet)

@@ -41,7 +41,7 @@ class MemoryLog:
     """What a disk has of one log; see `activebroker.node.logwriter.Store`. What a process has not
     committed is lost with it: see `crash`."""
 
-    def __init__(self) -> None:
+    def __init__(self, skips: bool = False) -> None:
         self.records: list[Record] = []
         self._pending: list[Record] = []
         self.first = 0
@@ -49,8 +49,7 @@ class MemoryLog:
         self.fault = ""  # one of `DISK_FAULTS`
         self.failures = 0  # of writes, reads and attempts to open it
         self.unread = False  # a reader has met damage
-        self.skips = False  # records by their statistics
-        self.skipped = 0  # events
+        self.skips = skips  # records by their statistics
         self._left: list[Record] = []  # by a write that has failed: the log has them once opened
         self._broken = False
 
@@ -133,7 +132,6 @@ class MemoryLog:
             return record
         if may_match(where, batch.type, [batch.supplier], statistics_of([batch])):
             return record
-        self.skipped += record.events
         return Unread(record.events, {record.supplier: record.upto})
 
     def position_of(self, time: int) -> int:

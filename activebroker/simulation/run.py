@@ -19,6 +19,7 @@ from activebroker.simulation.groups import Groups
 from activebroker.simulation.losses import losses
 from activebroker.simulation.outcome import Outcome
 from activebroker.simulation.rejoining import Rejoining
+from activebroker.simulation.replays import Replaying
 from activebroker.simulation.scenario import (
     BROKER_NAMES,
     HEAVY,
@@ -100,7 +101,8 @@ def _play(world: World, scenario: Scenario) -> None:
         world.refusing.add(BROKER_NAMES[options.brokers - 1])
     for step in scenario.steps:
         who = Switches(users) if step.do == "switch" else committed if step.do in STEPS else users
-        world.soon(step.at, partial(groups.do if step.do in groups.STEPS else who.do, step))
+        do = Replaying(users).do if step.do == "derive past" else who.do
+        world.soon(step.at, partial(groups.do if step.do in groups.STEPS else do, step))
     faults.plan(scenario.faults)
     world.run_for(scenario.length)
     faults.heal()

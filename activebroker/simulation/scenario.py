@@ -50,6 +50,7 @@ Do = Literal[
     "leave group",
     "commit",
     "reset group",
+    "derive past",
 ]
 
 FaultKind = Literal[
@@ -89,6 +90,7 @@ class Options:
     block: int = 0  # bytes of the blocks of states, so that small ones count as large; 0: as usual
     routing: str = "direct"  # the policy of all channels
     causal: bool = False  # their order: events pass a sequencer
+    replays: bool = False  # logs skip records, and filters that commit replay the logs they read
     zones: int = 1  # over which the hosts are spread, in turn
     replicated: bool = False  # brokers replicate the directory, and the hub is one like the others
 
@@ -113,7 +115,8 @@ class Step:
     that ended before, to open again; how many processes an offload is for, 0 for all; the fan-out
     of a tree; the filter that a consumer switches to, 0 for a channel that is there; 1 for the
     least loaded router. `place`: of a derivation, or a router. `times`: batches published, in
-    `over` seconds. For the steps of filters that commit their output, see `committed.py`.
+    `over` seconds. For the steps of filters that commit their output, see `committed.py`;
+    for those that start in the past, `replays.py`.
     """
 
     at: float

@@ -343,7 +343,7 @@ class World(Surroundings):
         self.soon(self.options.slowest, ask)
 
     def log(self, host: str, path: str) -> MemoryLog:
-        return self._logs.setdefault((host, path), MemoryLog())
+        return self._logs.setdefault((host, path), MemoryLog(self.options.replays))
 
     def disks_at(self, host: str) -> list[MemoryLog]:
         return [log for (name, _), log in self._logs.items() if name == host]

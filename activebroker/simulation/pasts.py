@@ -1,0 +1,83 @@
+"""Scenarios with filters that start in the past: a log fills, and is replayed while events come,
+filters move, and brokers and disks fail."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+
+from activebroker.simulation.logs import DISK_FAULTS
+from activebroker.simulation.registrars import replicated
+from activebroker.simulation.scenario import HEAVY, LOGGED, Do, Fault, Scenario, Step
+
+REPLAYING = 17  # the seeds from so many times `AIMED` on
+LAST = -1  # as an object: the channel that was derived last
+CHANGES: dict[Do, int] = {  # how often in relation
+    "move": 6,
+    "subscribe": 2,
+    "derive": 2,
+    "reconfigure": 2,
+    "close supplier": 2,
+    "open supplier": 2,
+    "close derived": 1,
+    "unsubscribe": 1,
+}
+
+
+def replaying(scenario: Scenario) -> Scenario:
+    """A scenario of this kind, with the setting and the faults of another one."""
+    rng = random.Random(f"replaying {scenario.seed}")
+    pick, joins = rng.choice, rng.random() < 0.25
+    options = replace(scenario.options, roots=1 + joins, refusing=False, replays=True)
+    options = replace(options, causal=not joins and rng.random() < 0.1)
+    turn = 12 * options.slowest + options.work + 0.02  # about as long as a request takes
+    homes = [rng.randrange(options.brokers) for _ in range(options.roots)]
+
+    def number() -> int:
+        return rng.randrange(64)
+
+    def publish(at: float) -> Step:
+        times = pick((2, 4) if options.blob >= HEAVY else (2, 4, 8))
+        return Step(at, "publish", 0, number(), pick((1, 1, 2, 4)), 0, times, turn)
+
+    source = 1 + options.brokers
+    steps = [Step(0.0, "open supplier", source + n, n) for n in range(pick((1, 2, 3)) + joins)]
+    steps += [Step(0.0, "derive", number(), n, LOGGED, home) for n, home in enumerate(homes)]
+    steps += [publish(rng.uniform(2, 3) * turn) for _ in range(pick((1, 2, 3)))]
+    if rng.random() < 0.4:  # the log has the end of a stream, and the next one
+        steps += [Step(4 * turn, "close supplier"), Step(5 * turn, "open supplier", source, 0, 1)]
+    at = begin = 6 * turn
+    if joins:
+        filter, below = pick((0, 0, 0, 1, 2, 3)), pick((1, 1, 2, 3))
+        steps.append(
+            Step(at, "derive committing", number(), pick((1, 2, 2, 3)), filter, number(), below)
+        )
+        steps.append(
+            Step(at + rng.uniform(1, 4) * turn, "move committing", number(), 0, 0, number())
+        )
+    for _ in range(pick((1, 1, 2)) - joins):
+        how = sum(
+            2**bit for bit, often in enumerate((0.4, 0.2, 0.2, 0.1, 0.3)) if rng.random() < often
+        )
+        wait = pick((0.0, 0.0, turn))
+        steps.append(Step(at, "derive past", number(), number(), number(), number(), how, wait))
+    steps.append(publish(at))
+    for do in rng.choices(list(CHANGES), list(CHANGES.values()), k=pick((1, 2, 3, 4))):
+        at += rng.uniform(0.3, 2.0) * turn
+        choice = pick((0, 1, 2, LOGGED)) if do == "derive" else number() % 2
+        place = homes[0] if choice == LOGGED else number()
+        steps += [Step(at, do, number(), pick((LAST, LAST, number())), choice, place), publish(at)]
+    faults = [replace(each, at=each.at + begin) for each in scenario.faults]
+    for _ in range(pick((0, 1, 1, 2))):
+        due, broker = (
+            rng.uniform(begin, at + 2 * turn),
+            1 + pick((*homes, rng.randrange(options.brokers))),
+        )
+        faults.append(Fault(due, "crash", broker, seconds=pick((0.002, 0.05, 0.5, 12.0))))
+        steps.append(publish(due + pick((0.1, 1.0, 11.0))))
+    if rng.random() < 0.15:
+        kind, seconds = rng.randrange(len(DISK_FAULTS)), pick((0.3, 2.0))
+        faults.append(Fault(rng.uniform(begin, at), "disk", 1 + homes[0], kind, seconds))
+    steps.sort(key=lambda step: step.at)
+    scenario = Scenario(scenario.seed, options, tuple(steps), tuple(faults))
+    return replicated(rng, scenario) if rng.random() < 0.15 else scenario
