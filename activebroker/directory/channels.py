@@ -305,6 +305,8 @@ class Channels:
         known = self._graph.channels.get(name)
         if known is not None and not known.closed:
             if (info := found_again(known, body)) is not None:
+                if body.log is not None:
+                    yield from start_replays(self._context, self._wiring, parent)
                 return info
             if isinstance(known, Root) or known.owned or known.lease is None:
                 raise NameTaken(f"A channel {name!r} exists already: {remedy(known, body)}")
@@ -350,8 +352,6 @@ class Channels:
                 )
             yield from self._placing.place(child)
             yield from self._wiring.connect(parent, self._graph.feeding_inlets(child))
-            if body.log is not None:
-                yield from start_replays(self._context, self._wiring, parent)
             if child.closed and child.instead:
                 raise PayloadRefused(child.instead, cause=Cause.NO_PLACE, channel=name)
             if child.closed:  # together with its parent
@@ -366,6 +366,9 @@ class Channels:
             yield from self._wiring.tidy(log_notices([child]))
         if waits:
             yield from self._endings.recover(child, f"{body.at!r} is away")
+        if body.log is not None:
+            self._context.recorder.declare(name)  # first: no restart may find a replay without it
+            yield from start_replays(self._context, self._wiring, parent)
         remind_later(self._context, child)
         return child.info
 

@@ -13,6 +13,7 @@ from activebroker.directory.parts import SUPPLIER, Channel, Derived, Inlet, Rela
 from activebroker.directory.reached import bequeath, unrepeated
 from activebroker.directory.recoveries import Recoveries
 from activebroker.directory.recovery import Stages
+from activebroker.directory.replays import remind_no_more
 from activebroker.directory.requests import Attempt, Calls, Change, RequestQueue
 from activebroker.directory.wiring import Wiring
 from activebroker.protocol.messages import CallBody, StateRefused
@@ -160,6 +161,7 @@ class Endings:
                 self._graph.remove_outlet(channel, outlet.id)
             if isinstance(channel, Derived):
                 self._recoveries.forget(channel)
+                remind_no_more(self._context, channel)
                 for stage_id in list(channel.stages):
                     self._graph.displace(channel, stage_id)
                 channel.checkpoint, channel.returning, channel.next = None, False, None

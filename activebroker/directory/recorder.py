@@ -212,6 +212,7 @@ def _declaration(channel: Channel) -> Declaration:
         channel.gated,
         channel.returning,
         channel.stopped,
+        replay=channel.replay,
     )
     versions = None if channel.versions is channel.parent.versions else tuple(channel.versions)
     return Declaration(channel.type, versions, derivation=derivation)

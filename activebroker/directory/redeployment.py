@@ -56,7 +56,10 @@ def remedy(known: Channel, body: Derive) -> str:
             "the same arguments as then, or close it first, or choose another name."
         )
     if not _same_parents(known, body):
-        return "choose another name, or close that channel, which has another parent."
+        return (
+            "choose another name, or close that channel, which has another parent or differs in "
+            "whether it was derived with since."
+        )
     if _later(known, body) is None:
         return (
             "it has another filter. To give it this one and keep its state, use "
@@ -80,5 +83,8 @@ def _later(known: Derived, body: Derive) -> tuple[Version, ...] | None:
 
 
 def _same_parents(known: Derived, body: Derive) -> bool:
-    parents = [each.parent.known_as for each in known.branches]
+    parents = [each.parent_name for each in known.branches]
+    # Where a replay begins counts only the first time.
+    if {each.parent_name for each in (known, *known.branches) if each.replay} != body.since.keys():
+        return False
     return known.info.parent == body.channel and parents == [name for name, _ in body.branches]

@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from activebroker.core.errors import ActiveBrokerError, LogUnavailable, Unreachable
+from activebroker.core.errors import ActiveBrokerError, Cause, LogUnavailable, Unreachable
 from activebroker.directory.context import PATIENCE, Context
 from activebroker.directory.names import source_named
 from activebroker.directory.parts import SUPPLIER, Channel, Derived
@@ -57,6 +57,7 @@ def start_replay(context: Context, wiring: Wiring, body: StartReplay) -> Change:
 def start_replays(context: Context, wiring: Wiring, channel: Channel) -> Change:
     """A channel has a consumer: start the replays that wait for one, here and above."""
     for each in list(_lineage(channel)):
+        remind_no_more(context, each)
         if (replay := each.replay) is None or not replay.waits or each.closed:
             continue
         assert isinstance(each.parent, Derived)
@@ -65,10 +66,12 @@ def start_replays(context: Context, wiring: Wiring, channel: Channel) -> Change:
             with suppress(ActiveBrokerError):  # then the log looks it up when it is back
                 start = yield from _find(each.parent, start)
         each.replay = replace(replay, start=start, waits=False)
+        context.recorder.update(each)
         try:
             yield from wiring.connect(each.parent, context.graph.feeding_inlets(each))
         except ActiveBrokerError:
             each.replay = replay
+            context.recorder.update(each)
             raise
 
 
@@ -80,6 +83,11 @@ def waits_for_consumer(channel: Derived) -> bool:
 def remind_later(context: Context, channel: Derived) -> None:
     if waits_for_consumer(channel):
         context.set_timer("replay", channel.name, PATIENCE)
+
+
+def remind_no_more(context: Context, channel: Derived) -> None:
+    if any(each.replay for each in (channel, *channel.branches)):
+        context.set_timer("replay", channel.name, None)
 
 
 def remind(context: Context, name: str) -> None:
@@ -105,6 +113,8 @@ def _find(source: Derived, since: Since) -> Change:
     if found is None:
         raise LogUnavailable(
             f"The log {source.name!r} is at broker {source.home!r}, which is away. Derive again "
-            "when that broker is back under its name."
+            "when that broker is back under its name.",
+            cause=Cause.NO_BROKER,
+            node=source.home,
         )
     return found

@@ -81,7 +81,7 @@ def _derived(context: Context, name: str, declared: Declaration, stored: Derivat
     branches = [each for each in sources if stored.joins and isinstance(each, Derived)]
     parent = sources[0]
     if branches:
-        parent = Junction("+".join(each.parent.known_as for each in branches), describe(ANY))
+        parent = Junction("+".join(each.parent_name for each in branches), describe(ANY))
         for branch in branches:
             parent.add(branch)
             context.graph.channels[branch.name] = branch  # again: it is filed as a branch now
@@ -100,6 +100,7 @@ def _derived(context: Context, name: str, declared: Declaration, stored: Derivat
         home=stored.asked if stored.log is not None else "",
         number=stored.number,
         gated=stored.gated,
+        replay=stored.replay,
         returning=stored.returning,
         stopped=stored.stopped,
         again=stored.log is not None,
@@ -158,5 +159,5 @@ def _give_stage(context: Context, channel: Derived, stored: Derivation) -> None:
         stage = graph.place(channel, UNPLACED, stored.engine)
         inlet = channel.parent.inlets[stage.id]
         inlet.beside = channel.at == SUPPLIER and channel.beside
-        for outlet in channel.parent.outlets.values():
+        for outlet in () if channel.unfed else channel.parent.outlets.values():
             graph.connect(channel.parent, outlet, inlet)

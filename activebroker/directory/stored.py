@@ -8,7 +8,15 @@ from __future__ import annotations
 import msgspec
 
 from activebroker.events import TypeDescription
-from activebroker.protocol.specs import BY_SUPPLIER, DIRECT, LogSpec, Offset, Offsets, Ordering
+from activebroker.protocol.specs import (
+    BY_SUPPLIER,
+    DIRECT,
+    LogSpec,
+    Offset,
+    Offsets,
+    Ordering,
+    Replay,
+)
 
 CHANNEL = "channel"
 CHECKPOINT, OFFSETS, STATE, LARGE_STATE = "checkpoint", "offsets", "state", "large state"
@@ -31,6 +39,7 @@ class Derivation(msgspec.Struct, frozen=True, omit_defaults=True):
     gated: bool = False
     returning: bool = False
     stopped: bool = False
+    replay: Replay | None = None
 
 
 class Declaration(msgspec.Struct, frozen=True, omit_defaults=True):

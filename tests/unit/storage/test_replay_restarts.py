@@ -1,0 +1,81 @@
+"""A filter that starts in the past continues after any restart, also during its replay."""
+
+import time
+from itertools import accumulate
+
+import pytest
+from durable_for_tests import Brokers, Order, Sum, cents, channel_status, until
+
+import activebroker as ab
+
+
+class Slow(Sum):
+    def enqueue(self, event):
+        time.sleep(0.002)
+        if event.content.cents >= 0:
+            super().enqueue(event.replace(Order("", event.content.cents)))
+
+
+class Every(ab.FIFOFilter):
+    def enqueue(self, event):
+        super().enqueue(event)
+
+
+def fill(orders, numbers, card=""):
+    with orders.supplier("desk") as desk:
+        for first in range(0, len(numbers), 10):
+            desk.publish_batch([Order(card, each) for each in numbers[first : first + 10]])
+            desk.flush(30, acknowledged=True)
+
+
+def test_it_keeps_waiting_for_a_consumer_and_then_replays_only_once(tmp_path):
+    def fabric():
+        return ab.Fabric(["disk"], data=tmp_path / "data")
+
+    def declare(fabric):
+        orders, other = fabric.channel("orders", Order), fabric.channel("other", Order)
+        orders.log(tmp_path / "orders", at="disk")
+        sums = orders.derive(Sum, since=1, name="sums", keep=True)
+        return sums, fabric.derive(
+            [orders, other], Every, since={"orders": 2}, name="all", keep=True
+        )
+
+    with fabric() as first:
+        orders = first.channel("orders", Order)
+        orders.log(tmp_path / "orders", at="disk")
+        fill(orders, [1, 2, 4])
+        declare(first)
+    with fabric() as second:
+        fill(second.channel("orders", Order), [8])
+        assert channel_status(second, "sums")["unstarted"]
+        for each in declare(second):
+            each.log(tmp_path / each.name, at="disk")
+            until(lambda each=each: len(each.positions()) >= 2)
+    with fabric() as third:
+        sums, both = declare(third)
+        fill(third.channel("orders", Order), [16])
+        assert cents(sums.subscribe(since=0, timeout=30), 4) == [2, 6, 14, 30]
+        assert cents(both.subscribe(since=0, timeout=30), 3) == [4, 8, 16]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("killed", [("b",), ("a", "b", "c")])
+def test_brokers_are_killed_in_the_middle_of_a_replay(tmp_path, killed):
+    numbers = list(range(2000))
+    with Brokers(tmp_path, "a", "b", "c") as brokers:
+        brokers.start()
+        with brokers.connect() as fabric:
+            orders = fabric.channel("orders", Order)
+            orders.log(tmp_path / "orders", at="b")
+            fill(orders, numbers, "x" * 10_000)
+            sums = orders.derive(Slow, since=0, name="sums", keep=True)
+            sums.log(tmp_path / "sums", at="c")
+            until(lambda: len(sums.positions()) > 400)
+            reached = len(sums.positions())
+            brokers.kill(*killed)
+        assert reached < 1500
+        brokers.start(*killed)
+        with brokers.connect() as fabric:
+            fill(fabric.channel("orders", Order), [-1, 7])
+            events = fabric.channel("sums").subscribe(since=0, timeout=60)
+            assert cents(events, 2001) == list(accumulate([*numbers, 7]))
