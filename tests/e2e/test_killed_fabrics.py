@@ -1,5 +1,5 @@
-"""All brokers get SIGKILL at random moments, and nothing is lost: a supplier, a kept keyed filter, a
-log of its output, and a consumer group of two. A table has 30 kills in each of its rounds:
+"""All brokers get SIGKILL at random moments, and nothing is lost: a supplier, a kept keyed filter,
+a log of its output, and a consumer group of two. A table has 30 kills in each of its rounds:
 
     uv run pytest tests/e2e/test_killed_fabrics.py -n 0 -s --rounds 1 --timeout 1800
 """
