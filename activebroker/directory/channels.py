@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 from msgspec.structs import replace
 
@@ -277,7 +278,9 @@ class Channels:
 
     # --- derived channels ---------------------------------------------------------------------
 
-    def derive(self, body: Derive) -> Change:
+    def derive(
+        self, body: Derive, is_parked: Callable[[Derived], bool] = lambda _: False
+    ) -> Change:
         logs = self._logs_for(body)
         if logs and body.at == SUPPLIER:
             body = replace(body, at=next(iter(logs.values())).home)
@@ -304,7 +307,7 @@ class Channels:
         name = name or free_name(self._graph, f"{above}.{body.envelope.name}")
         known = self._graph.channels.get(name)
         if known is not None and not known.closed:
-            if (info := found_again(known, body)) is not None:
+            if (info := found_again(known, body, is_parked)) is not None:
                 if body.log is not None:
                     yield from start_replays(self._context, self._wiring, parent)
                 return info

@@ -5,14 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
+from msgspec.structs import replace
+
 from activebroker.directory.context import Context
-from activebroker.directory.parts import SUPPLIER, Derived
+from activebroker.directory.parts import SUPPLIER, Derived, Next
 from activebroker.directory.requests import Change, RequestQueue
 from activebroker.directory.wiring import Wiring
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.messages import CheckpointStored, CheckpointTaken
 from activebroker.protocol.orders import ForgetSaved, ForgetSubscriber
-from activebroker.protocol.specs import Member, merged
+from activebroker.protocol.specs import Checkpoint, Member, merged
 
 
 class Checkpoints:
@@ -31,10 +33,22 @@ class Checkpoints:
         """A node has sent a checkpoint."""
         makes = body.makes
         known = self._graph.made(makes)
+        if isinstance(known, Derived) and known.next and known.next.apart == body.stage:
+            self._migrated(known, known.next, body)
+            return
         ended = known is None or (isinstance(known, Derived) and known.closed)
         if not ended or self._queue.move_of(makes):
             self.waiting.setdefault(makes, {})[body.stage] = body
             self.accept(makes)
+
+    def _migrated(self, channel: Derived, change: Next, body: CheckpointTaken) -> None:
+        """The state of a filter that runs nowhere has been made for its new code."""
+        if body.change == change.id and (member := self._context.members.get(change.node)):
+            before = channel.checkpoint or Checkpoint({}, {}, {})
+            channel.checkpoint = replace(before, state=body.checkpoint.state, incremental=False)
+            channel.take(change.envelope)
+            self._context.recorder.checkpoint(channel)
+            self._context.records.after_storing(partial(self._tell, member, body.stage))
 
     def forget(self, name: str) -> None:
         """Drop the checkpoints that wait: the filter or the relay has ended, or begins anew."""

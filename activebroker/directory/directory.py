@@ -30,6 +30,7 @@ from activebroker.directory.parts import SUPPLIER, Channel, Derived, Root
 from activebroker.directory.placing import Placing
 from activebroker.directory.reconfiguration import describe_filter, reconfigure
 from activebroker.directory.recoveries import Recoveries
+from activebroker.directory.redeployment import replaced_by
 from activebroker.directory.replays import remind, start_replay
 from activebroker.directory.report import report
 from activebroker.directory.requests import (
@@ -40,6 +41,7 @@ from activebroker.directory.requests import (
     RequestQueue,
 )
 from activebroker.directory.resumption import Resumption
+from activebroker.directory.revival import Revival
 from activebroker.directory.routing import Routing
 from activebroker.directory.sharing import Sharing
 from activebroker.directory.stories import Stories
@@ -138,6 +140,7 @@ class Directory:
         self._resumption = Resumption(
             context, wiring, queue, endings, self._recoveries, self._leases, routing
         )
+        self._revival = Revival(context, wiring, endings, self._recoveries, self._resumption.holds)
 
     def _tell_members(self) -> None:
         self._membership.tell_members()
@@ -164,7 +167,7 @@ class Directory:
             case OpenGroup() | ResetGroup() | SyncGroup() | AwaitGroup():
                 self._groups.request(body, done)
             case DescribeFilter(channel):
-                describe_filter(self.context, channel, done)
+                describe_filter(self.context, self._revival, channel, done)
             case ClaimName():
                 self._membership.claim(body, done)
             case Dismiss(name):
@@ -257,7 +260,7 @@ class Directory:
             case SwitchChannel():
                 return switch(self.context, self._wiring, body)
             case Derive():
-                return self._channels.derive(body)
+                return self._channels.derive(body, self._revival.is_parked)
             case StartReplay():
                 return start_replay(self.context, self._wiring, body)
             case Move():
@@ -267,7 +270,7 @@ class Directory:
             case Distribute():
                 return self._trees.distribute(body)
             case Reconfigure():
-                return reconfigure(self.context, self._wiring, body)
+                return reconfigure(self.context, self._wiring, body, self._revival)
 
     def tick(self) -> None:
         """Called several times a second."""
@@ -353,6 +356,9 @@ class Directory:
                 return None
             if isinstance(body, Subscribe | Unsubscribe) and self.routing.holds_up(body.inlet):
                 return f"The brokers look for routes of channel {name!r}"
+            other = replaced_by(self.graph, body) if isinstance(body, Derive) else None
+            if other is not None and self._resumption.holds(other):  # its code may not load
+                return f"The filter of channel {other.name!r} has not resumed yet"
             root, family = channel.root, self.graph.family(channel)
             if isinstance(body, Derive):  # with several parents
                 others = (self.graph.channels.get(each) for each, _ in body.branches)
@@ -408,6 +414,13 @@ class Directory:
             return False
         if isinstance(body, Offload | Distribute | OpenSupplier):
             return False
+        if (
+            isinstance(body, Reconfigure)
+            and body.upgrades
+            and isinstance(channel, Derived)
+            and self._revival.is_dormant(channel)
+        ):
+            return True
         subtree = self.graph.subtree
         is_related = waiting in subtree(channel) or channel in subtree(waiting)
         return isinstance(body, CloseChannel) or not is_related

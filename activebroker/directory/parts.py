@@ -161,6 +161,8 @@ class Next:
     id: int  # tells this change from others
     envelope: Envelope
     late: bool = False  # it is still under way after its request was answered
+    apart: int = 0  # the stage that makes the new state of a filter that runs nowhere
+    node: str = ""  # of that stage
 
 
 @dataclass(slots=True, eq=False)

@@ -11,8 +11,7 @@ any of them takes it.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
-from typing import Any, NamedTuple
+from typing import Any
 
 from msgspec import structs
 
@@ -25,37 +24,27 @@ from activebroker.core.errors import (
 )
 from activebroker.directory.context import Context, Done
 from activebroker.directory.graph import Graph
-from activebroker.directory.homes import Home
-from activebroker.directory.names import channel_named, check_place
-from activebroker.directory.parts import SPARK, Derived, Flow, Next, Outlet
+from activebroker.directory.names import channel_named
+from activebroker.directory.parts import Derived, Flow, Next, Outlet
 from activebroker.directory.pushdown import Pushdown
 from activebroker.directory.requests import Attempt, Change
-from activebroker.directory.versions import add_version
+from activebroker.directory.revival import Revival
+from activebroker.directory.upgrades import LATE, STAYS, Failure, accept, check, refusal, will_count
 from activebroker.directory.wiring import Wiring
 from activebroker.filters import Envelope
 from activebroker.filters.succession import history
 from activebroker.matching import EVERYTHING, Interest, union
 from activebroker.matching.interest import interest_in
-from activebroker.protocol.orders import SOURCE_LOST, ChangeStage, KeepStage, ReportSent
+from activebroker.protocol.orders import ChangeStage, KeepStage, ReportSent
 from activebroker.protocol.requests import Reconfigure
 from activebroker.protocol.specs import FilterInfo, Offsets, later
 
-STAYS = "stays as it was"
-LATE = "did not get so far in time"
 CHANGING = "is still changing: what it has made before is not acknowledged"
 
 Orders = list[tuple[str, ChangeStage]]  # each for its node
 
 
-class Failure(NamedTuple):
-    """Why a filter has not changed; `text` is what to say of it."""
-
-    cause: Cause
-    text: str
-    details: tuple[tuple[str, str], ...] = ()
-
-
-def describe_filter(context: Context, name: str, done: Done) -> None:
+def describe_filter(context: Context, revival: Revival, name: str, done: Done) -> None:
     """Answer with the filter of a derived channel, once no restart can undo that."""
     try:
         channel = _with_filter(context.graph, name)
@@ -64,10 +53,13 @@ def describe_filter(context: Context, name: str, done: Done) -> None:
         return
     parents = tuple(each.parent.info for each in channel.branches or [channel])
     branches = tuple(each.envelope for each in channel.branches)
-    context.records.when_stored(done, FilterInfo(channel.envelope, parents, branches))
+    info = FilterInfo(channel.envelope, parents, branches, revival.is_dormant(channel))
+    context.records.when_stored(done, info)
 
 
-def reconfigure(context: Context, wiring: Wiring, body: Reconfigure) -> Change:
+def reconfigure(
+    context: Context, wiring: Wiring, body: Reconfigure, revival: Revival | None = None
+) -> Change:
     """Give the filter of a derived channel the parameters, or the code, of another envelope.
 
     Raises ReconfigurationFailed, UpgradeFailed, or an error about the request.
@@ -81,10 +73,12 @@ def reconfigure(context: Context, wiring: Wiring, body: Reconfigure) -> Change:
     if len(body.branches) != len(channel.branches) or len(body.between) != len(body.branches):
         raise InvalidFilter(f"The filter of channel {channel.name!r} has several parents.")
     if body.upgrades:
-        _check_upgrade(channel, body.envelope)
+        check(channel, body.envelope)
     before = [each.envelope for each in channel.branches]
     failure = yield from _change_branches(context, wiring, channel, body.between, body)
-    if failure is None:
+    if failure is None and body.upgrades and revival and revival.is_dormant(channel):
+        failure = yield from revival.revive(channel, body.envelope, body.patience)
+    elif failure is None:
         failure = yield from _change(context, wiring, channel, body.envelope, body)
     if channel.next is None:  # a branch that stays wide only passes on more than it has to
         after = [each for _, each in body.branches] if failure is None else before
@@ -104,13 +98,6 @@ def _with_filter(graph: Graph, name: str) -> Derived:
             cause=Cause.IS_LOG if channel.home else "",
         )
     return channel
-
-
-def _check_upgrade(channel: Derived, envelope: Envelope) -> None:
-    """Raise unless the new filter can run where the old one does, and its events fit."""
-    on_spark = any(stage.engine == SPARK for stage in channel.stages.values())
-    check_place(envelope, channel.parent, SPARK if on_spark else channel.at)
-    add_version(replace(channel, versions=list(channel.versions)), envelope.output)
 
 
 def _error(body: Reconfigure, failure: Failure) -> ReconfigurationFailed:
@@ -153,9 +140,7 @@ def _change(
     change = graph.begin_change(channel, envelope)
     if channel.onward != EVERYTHING:
         channel.onward, channel.whole_after = EVERYTHING, None
-    # Filters that count have to be given the same events again when they are recovered.
-    below = [channel, *graph.below(channel)] if channel.leaves_step else []
-    will_count = [each for each in below if each.sequenced and not each.closed]
+    counting = will_count(graph, channel)
     outcome: Failure | None = Failure(
         Cause.TIMEOUT,
         f"{STAYS}: a source of its events did not answer, or {LATE} (is a consumer slow?)",
@@ -164,7 +149,7 @@ def _change(
     try:
         widened = yield from _widen(pushdown, channel, wide, until)
         if widened is not None:
-            for each in will_count:
+            for each in counting:
                 yield from pushdown.widen(each)
             sent = yield Attempt(
                 [(outlet.node, ReportSent(outlet.id, channel.name)) for outlet, _ in feeds]
@@ -182,7 +167,7 @@ def _change(
         channel.next = None
         if outcome is None or channel.envelope is not change.envelope:  # else some did not change
             yield from pushdown.narrow(channel)
-        for each in will_count[1:]:
+        for each in counting[1:]:
             yield from pushdown.update(each)
     return outcome
 
@@ -229,16 +214,6 @@ def _orders(
     ]
 
 
-def _refusal(node: str, answer: bool | str | None) -> Failure:
-    """Why a stage has not changed."""
-    if answer is None:
-        return Failure(Cause.TIMEOUT, f"{STAYS}: {node!r} {LATE}", (("node", node),))
-    if not isinstance(answer, str):
-        return Failure(Cause.CLOSED, f"{STAYS}: its filter has ended")
-    cause = Cause.PROCESS_LOST if answer == SOURCE_LOST else Cause.REFUSED
-    return Failure(cause, f"{STAYS}: {answer}", (("node", node), ("error", answer)))
-
-
 def _change_stages(
     context: Context,
     wiring: Wiring,
@@ -254,7 +229,7 @@ def _change_stages(
     changing = False
     for (node, order), answer in zip(orders, answers, strict=True):
         if answer is not True:
-            failures.append(_refusal(node, answer))
+            failures.append(refusal(node, answer))
         if isinstance(answer, str):
             others.append(f"{node!r} could not ({answer})")
         elif answer is None:
@@ -292,7 +267,7 @@ def _upgrade_stages(
     answers = yield Attempt([*preparing], patience)
     ready = [each for each, answer in zip(orders, answers, strict=True) if answer is True]
     failures = [
-        _refusal(node, answer)
+        refusal(node, answer)
         for (node, _), answer in zip(orders, answers, strict=True)
         # At its suppliers, it goes on without the stages that are lost or have ended.
         if answer is not True
@@ -301,9 +276,9 @@ def _upgrade_stages(
     if failures:
         yield from wiring.tidy((node, KeepStage(each.stage, change.id)) for node, each in orders)
         return failures[0]
-    add_version(channel, change.envelope.output)
-    if change.envelope.shares and channel.shared is None:
-        channel.shared = Home(context.tell)
+    if orders and all(answer is False for answer in answers):
+        return refusal(orders[0][0], False)
+    accept(context, channel, change.envelope)
     if channel.recovers:
         return (yield from _change_stages(context, wiring, channel, change, ready, patience))
     channel.take(change.envelope)

@@ -6,6 +6,8 @@ or had it before an upgrade.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from msgspec import structs
 
 from activebroker.directory.graph import Graph
@@ -28,7 +30,18 @@ def name_of_twin(graph: Graph, body: Derive) -> str | None:
     return next(twins, None)
 
 
-def found_again(known: Channel, body: Derive) -> ChannelInfo | None:
+def replaced_by(graph: Graph, body: Derive) -> Derived | None:
+    """The channel that a request is for, if it brings other code or that of another Python."""
+    known = graph.channels.get(body.name or name_of_twin(graph, body) or "")
+    if not isinstance(known, Derived) or known.log is not None or body.again:
+        return None
+    same_python = known.envelope.python == body.envelope.python
+    return None if same_python and _later(known, body) is not None else known
+
+
+def found_again(
+    known: Channel, body: Derive, is_parked: Callable[[Derived], bool]
+) -> ChannelInfo | None:
     """The answer, if the request is for this channel."""
     if not isinstance(known, Derived):
         return None
@@ -37,6 +50,8 @@ def found_again(known: Channel, body: Derive) -> ChannelInfo | None:
         later: tuple[Version, ...] | None = () if same else None
     else:
         later = _later(known, body)
+        if not later and _needs_code(known, body, is_parked(known)):
+            return structs.replace(known.info, later=(), needs_code=True)
     if later is None:
         return None
     if not known.owned and known.owner == body.node:  # an earlier process of its name derived it
@@ -68,6 +83,15 @@ def remedy(known: Channel, body: Derive) -> str:
     if known.lease is None:
         return "it is kept. Derive it with keep=True, or choose another name."
     return "choose another name, or open it by its name. Only a kept channel is derived twice."
+
+
+def _needs_code(known: Derived, body: Derive, parked: bool) -> bool:
+    """Whether a kept filter runs nowhere, and takes the code that it is deployed with."""
+    if known.lease is not None or body.lease is not None or body.again:
+        return False
+    unsupplied = not known.stages and not known.recovers
+    foreign = unsupplied and known.envelope.python != body.envelope.python
+    return (parked or foreign) and _same_parents(known, body)
 
 
 def _later(known: Derived, body: Derive) -> tuple[Version, ...] | None:

@@ -88,7 +88,7 @@ class Channel(Bound):
     def _of(
         cls, membership: Membership, known: Described, extraction: Extraction | None = None
     ) -> Channel:
-        name, type, parent, routing, order, later = known
+        name, type, parent, routing, order, later, _ = known
         channel = cls(membership, name, type, parent, routing, order, None if later else extraction)
         channel._upgrades = Upgrades(membership, name, later)
         return channel
@@ -334,6 +334,8 @@ class Channel(Bound):
         )
         channel = Channel._of(membership, known, together)
         channel._derived = FilterSpec(Each), input_type
+        if known.needs_code:
+            channel.upgrade(filters)
         return channel
 
     def _derive(
@@ -370,6 +372,8 @@ class Channel(Bound):
         )
         channel = Channel._of(membership, known, extraction)
         channel._derived = spec.continuing(envelope), input_type
+        if known.needs_code:
+            channel.upgrade(filter)
         return channel
 
     def log(

@@ -54,6 +54,8 @@ def derive_from(
     )
     channel = Channel._of(membership, known)
     channel._derived = spec.continuing(envelope), types[0][1]
+    if known.needs_code:
+        channel.upgrade(filter)
     return channel
 
 

@@ -86,6 +86,7 @@ class Described(NamedTuple):
     routing: str
     order: Ordering
     later: tuple[Version, ...] | None
+    needs_code: bool
 
 
 class Membership:
@@ -213,7 +214,9 @@ class Membership:
 
     def _described(self, info: ChannelInfo) -> Described:
         type_ = self.type_of(info)
-        return Described(info.name, type_, info.parent, info.routing, info.order, info.later)
+        return Described(
+            info.name, type_, info.parent, info.routing, info.order, info.later, info.needs_code
+        )
 
     def type_of(self, info: ChannelInfo) -> EventType:
         return self._runtime.registry.resolve(info.type)

@@ -67,7 +67,7 @@ class Upgrades:
         membership.register(new.output)
         if has_code_of(running, envelope, key):
             self._later = ()
-            if running.python == envelope.python:
+            if running.python == envelope.python and not info.dormant:
                 return None, False
             envelope = without_migration(envelope, key)  # its state is of this version already
         elif self._has_had(version_of(envelope)):

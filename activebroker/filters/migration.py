@@ -29,9 +29,12 @@ _CONTAINERS = (dict, list, set, frozenset, tuple, deque, StateDict)
 
 class Migration:
     """From the filter of one envelope to that of the next. Its methods raise whatever user code
-    raises. If the old code is not at hand, `old` is `new`."""
+    raises. If it is `blind`, the old code is not at hand, and `old` is a copy of the new."""
 
-    def __init__(self, old: Payload, before: Envelope, new: Payload, after: Envelope) -> None:
+    def __init__(
+        self, old: Payload, before: Envelope, new: Payload, after: Envelope, blind: bool = False
+    ) -> None:
+        self._blind = blind
         self._old, self._before, self._new, self._after = old, before, new, after
         packed = after.lineage.migration
         self._migrate = shipping.loads(packed) if packed and not new.stateless else None
@@ -74,6 +77,11 @@ class Migration:
         """The instances of those filters of `derive_each` whose names have stayed."""
         old, new = self._old.make(), self._new.make()
         assert isinstance(old, Each) and isinstance(new, Each)
+        if self._blind and instances and self._before.lineage.text != self._after.lineage.text:
+            raise InvalidFilter(
+                "Without their old code, the filters of derive_each cannot be told apart: deploy "
+                "the same ones first, and then upgrade them."
+            )
         numbers = {each.name: number for number, each in enumerate(new.members)}
         before, after = (dict(each.lineage.members) for each in (self._before, self._after))
         made: dict[int, FIFOFilter] = {}
@@ -118,12 +126,11 @@ class Migration:
         return copies
 
     def _settings(self, state: State, fresh: State, known: Attributes) -> set[str]:
-        blind = self._old is self._new
         return {
             name
             for name in state
             if name not in known.assigned
-            if (blind and name not in known.varying)
+            if (self._blind and name not in known.varying)
             or (name in fresh and _equal(state[name], fresh[name]))
         }
 

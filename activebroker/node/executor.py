@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import traceback
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import TypeVar
 
 from msgspec.structs import replace
@@ -108,6 +109,8 @@ class Executor:
         self._runner: Runner | LogWriter | None = None
         self._replicas: Replicas | None = None
         self._payload: Payload | None = None
+        self._stands_in = False  # the payload is that of its successor
+        self._unrestored = ""  # why it lacks some of its state
         self._next: tuple[Executor, Taken] | None = None  # the new code, once it is prepared
 
     def load(self) -> StageLoaded:
@@ -117,7 +120,7 @@ class Executor:
             make = self._engines.get(self.spec.engine)
             if make is None:
                 raise ActiveBrokerError(f"This node cannot run filters on {self.spec.engine!r}.")
-            payload = self._payload = self._unpack(envelope)
+            payload = self._payload = self._code(envelope)
             self._replicas = Replicas(payload.cls, payload.namespace) if envelope.shares else None
             self._runner = make(payload, envelope, self.spec)
             log = None
@@ -127,6 +130,16 @@ class Executor:
         except BaseException as error:  # noqa: BLE001 - a payload can raise anything
             return StageLoaded(self.spec.id, error_line(error))
         return StageLoaded(self.spec.id, log=log)
+
+    def _code(self, envelope: Envelope) -> Payload:
+        """Where a stage only migrates a state, the new code may stand in for the old to read it."""
+        if self.spec.successor is None:
+            return self._unpack(envelope)
+        if not self._stands_in:
+            with suppress(Exception):
+                return self._unpack(envelope)
+        self._stands_in = True
+        return self._unpack(self.spec.successor)
 
     def carry_out(self, work: Work) -> list[Answer]:
         """Do a piece of work. The answer is empty if the filter was not loaded: the node knows."""
@@ -187,8 +200,13 @@ class Executor:
     def _prepare(self, runner: Runner, work: ChangeFilter) -> str | None:
         """Load new code beside the filter, and give it a copy of the state. Returns why that has
         failed, if it has; the filter is as it was in any case."""
+        if self._unrestored and self.spec.successor is not None:
+            return f"its state cannot be read: {self._unrestored}"
         new = Executor(
-            replace(self.spec, envelope=work.envelope), self._unpack, self._engines, self._store
+            replace(self.spec, envelope=work.envelope, successor=None),
+            self._unpack,
+            self._engines,
+            self._store,
         )
         new._states = self._states.fork()
         if (failed := new.load().error) is not None:
@@ -206,7 +224,7 @@ class Executor:
         runner, before, after = self._runner, old.spec.envelope, self.spec.envelope
         assert runner is not None and not isinstance(runner, LogWriter)
         assert old._payload and before and self._payload and after
-        migration = Migration(old._payload, before, self._payload, after)
+        migration = Migration(old._payload, before, self._payload, after, old._stands_in)
         if self._replicas is not None and old._replicas is not None:
             self._replicas.take_over(old._replicas, migration.copied)
         elif old._replicas is not None:
@@ -286,11 +304,22 @@ class Executor:
             return None
 
         refusal, failed = self._attempt(give)
+        if self.spec.successor is not None and (why := refusal or next(iter(failed), None)):
+            self._unrestored = why.error
+            return read if self._stands_in else self._restore_by_successor(state) or read
         if refusal is not None:  # to begin afresh would overwrite the checkpoint
             self.close()
             self._runner = None
             return [StateFailed(self.spec.id, (refusal,), refused=True), *read]
         return [*self._state_failed(failed), *read]
+
+    def _restore_by_successor(self, state: dict[str, State]) -> list[Answer]:
+        """The old code cannot read its state; the new code may have what that refers to."""
+        self._stands_in = True
+        if self.load().error is not None or isinstance(self._runner, LogWriter | None):
+            return []
+        self._unrestored = ""
+        return self._restore(self._runner, state)
 
     def _log(self, log: LogWriter, work: Work) -> list[Answer]:
         """Append to a log, or read from it."""

@@ -64,6 +64,7 @@ class ChannelInfo(msgspec.Struct, frozen=True):
     order: Ordering = BY_SUPPLIER
     # If a request to derive has found the channel there: the versions that came after its filter.
     later: tuple[Version, ...] | None = None
+    needs_code: bool = False  # no place can run its filter: upgrade it to the requested one
 
 
 class FilterInfo(msgspec.Struct, frozen=True):
@@ -72,6 +73,7 @@ class FilterInfo(msgspec.Struct, frozen=True):
     envelope: Envelope
     parents: tuple[ChannelInfo, ...]
     branches: tuple[Envelope, ...] = ()
+    dormant: bool = False  # it runs nowhere, until it is upgraded
 
 
 class LogSpec(msgspec.Struct, frozen=True):
@@ -248,6 +250,8 @@ class StageSpec(msgspec.Struct, frozen=True):
     prefix: str = ""  # of a branch: it passes all on, with this before the names of its streams
     derived_input: bool = False  # its parent is a derived channel
     again: bool = False  # its program has restored it; or it is a log, and has been opened
+    # The stage has no flows, and only takes its state to this envelope; see `directory/revival.py`.
+    successor: Envelope | None = None
 
     @property
     def makes(self) -> str:

@@ -21,6 +21,7 @@ from activebroker.matching import (
     COUNTED,
     Chunk,
     Interest,
+    doubted,
     renumbered,
     select,
     split,
@@ -176,6 +177,12 @@ class Outlet:
     def set_predicate(self, subscriber: str, interest: Interest) -> None:
         """Change what a subscriber wants, even if it has no flow now."""
         if (known := self.subscribers.get(subscriber)) is not None:
+            if known.flow is None and interest.json != known.interest.json:
+                # It may come back with other code, for which the old predicate decides nothing.
+                known.retained = deque(
+                    (name, at, doubted(item) if isinstance(item, Chunk) else item)
+                    for name, at, item in known.retained
+                )
             known.interest = interest
             self.subscribers[subscriber] = known
 

@@ -430,6 +430,8 @@ class Stage:
         waits = self.state is not StageState.IDLE or self.outlet.ended or self.saving.holds
         if not quiet or waits or self.inbox or not self.outlet.ready or not self.settled:
             return None
+        if self.spec.successor is not None:
+            return None
         if self._then is Then.END or (self.replica is not None and not self.replica.may_run()):
             return None
         self._enter(StageState.IDLING)

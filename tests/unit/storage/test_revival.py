@@ -1,0 +1,164 @@
+"""Upgrades in a fabric with a data directory, also of filters that run nowhere."""
+
+import sys
+
+import pytest
+from durable_for_tests import Order, Sum, Totals, cents, channel_status, pay, until
+
+import activebroker as ab
+from activebroker.core import errors
+
+
+class Needed:
+    """It can be loaded as long as a module is there."""
+
+    def __reduce__(self):
+        return eval, ("__import__('a_module_of_one_run') and None",)
+
+
+class Fragile(Sum):
+    needs = Needed()
+
+
+class Doubling(Sum):
+    def enqueue(self, event):
+        if event.content.cents > 1:
+            self.total += 2 * event.content.cents
+            ab.FIFOFilter.enqueue(self, event.replace(Order("", self.total)))
+
+
+def tenfold(old):
+    return old | {"total": old["total"] * 10}
+
+
+def fabric_in(data):
+    return ab.Fabric(["atlanta"], data=data)
+
+
+def deploy(fabric, filter, name="sums", of="orders"):
+    return fabric.channel(of, Order).derive(filter, name=name, at="atlanta", keep=True)
+
+
+def leave_unloadable(data, make):
+    sys.modules["a_module_of_one_run"] = ab
+    try:
+        with fabric_in(data) as fabric:
+            make(fabric)
+    finally:
+        del sys.modules["a_module_of_one_run"]
+
+
+def summed(fabric):
+    deploy(fabric, Fragile)
+    assert pay(fabric, 1, 2) == [1, 3]
+
+
+def test_code_and_state_are_stored_together_and_a_script_runs_again(tmp_path):
+    for first, total in ((True, 34), (False, 38)):
+        with fabric_in(tmp_path) as fabric:
+            sums = deploy(fabric, Sum)
+            if first:
+                pay(fabric, 3)
+            assert sums.upgrade(Doubling, migrate=tenfold) is first
+            assert pay(fabric, 2) == [total]
+
+
+def test_a_filter_that_cannot_be_loaded_continues_when_it_is_derived_again(tmp_path):
+    leave_unloadable(tmp_path, summed)
+    for total in (13, 23):
+        with fabric_in(tmp_path) as fabric:
+            deploy(fabric, Sum)
+            assert pay(fabric, 10) == [total]
+            status = channel_status(fabric, "sums")
+            assert (status["at"], status["waits"]) == ("atlanta", "")
+
+
+def test_or_when_it_is_upgraded_and_gets_the_events_that_have_waited(tmp_path):
+    leave_unloadable(tmp_path, summed)
+    with fabric_in(tmp_path) as fabric:
+        until(lambda: "a_module_of_one_run" in channel_status(fabric, "sums")["waits"])
+        sums = fabric.channel("sums")
+        with sums.subscribe(timeout=30) as events, fabric.channel("orders").supplier() as shop:
+            shop.publish(Order("a", 5))
+            with pytest.raises(errors.UpgradeFailed, match="KeyError"):
+                sums.upgrade(Doubling, migrate=lambda old: old["none"])
+            with pytest.raises(errors.UpgradeFailed, match="a_module_of_one_run"):
+                sums.upgrade(Fragile)
+            assert sums.upgrade(Doubling, migrate=tenfold)
+            shop.publish(Order("a", 2))
+            assert cents(events, 2) == [40, 44]
+
+
+def test_an_exact_filter_decides_anew_about_the_events_that_have_waited(tmp_path):
+    leave_unloadable(tmp_path, summed)
+
+    class Large(ab.FIFOFilter):
+        shared = True
+
+        def enqueue(self, event):
+            if event.content.cents > 10:
+                super().enqueue(event)
+
+    with fabric_in(tmp_path) as fabric:
+        until(lambda: "a_module_of_one_run" in channel_status(fabric, "sums")["waits"])
+        sums = fabric.channel("sums")
+        with sums.subscribe(timeout=30) as events, fabric.channel("orders").supplier() as shop:
+            shop.publish_batch([Order("a", 5), Order("a", 50)])
+            shop.flush()
+            sums.upgrade(Large)
+            shop.publish_batch([Order("a", 6), Order("a", 60)])
+            assert cents(events, 2) == [50, 60]
+
+
+def test_a_chain_with_keys_and_a_large_state_is_deployed_from_the_top(tmp_path):
+    class Keyed(Totals):
+        shared = True
+
+    class Hoarding(Sum):
+        def __init__(self):
+            self.seen = ab.StateDict()
+
+        def enqueue(self, event):
+            self.seen.update(((event.content.cents, n), n) for n in range(1000))
+            ab.FIFOFilter.enqueue(self, event.replace(Order("", len(self.seen))))
+
+    def chain(fabric, *more):
+        deploy(fabric, type("Upper", (Keyed, *more), {}), "totals")
+        deploy(fabric, type("Lower", (Hoarding, *more), {}), of="totals")
+
+    def run(fabric):
+        chain(fabric, type("Needing", (), {"needs": Needed()}))
+        assert pay(fabric, 1, 1) == [1000, 2000]
+
+    leave_unloadable(tmp_path, run)
+    for count in (3000, 4000):
+        with fabric_in(tmp_path) as fabric:
+            chain(fabric)
+            assert pay(fabric, 1) == [count]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_stopped_filter_starts_again_from_its_checkpoint(tmp_path, restarts):
+    class Stopping(Sum):
+        on_error = "stop"
+
+        def enqueue(self, event):
+            assert event.content.cents
+            super().enqueue(event)
+
+    def repair(fabric):
+        assert fabric.channel("sums").upgrade(Doubling)
+        assert pay(fabric, 2, 3) == [7, 13]
+
+    with fabric_in(tmp_path) as fabric:
+        deploy(fabric, Stopping)
+        assert pay(fabric, 3) == [3]
+        with pytest.raises(errors.ActiveBrokerError):
+            pay(fabric, 0)
+        until(lambda: not fabric.status()["nodes"]["atlanta"]["stages"])
+        if not restarts:
+            repair(fabric)
+    with fabric_in(tmp_path) as fabric:
+        if restarts:
+            repair(fabric)
+        assert pay(fabric, 2) == [17]
