@@ -10,19 +10,32 @@ import dataclasses
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from datetime import date, time, timedelta, tzinfo
+from enum import Enum
 from functools import cached_property
-from types import FunctionType
-from typing import Any, NamedTuple
+from logging import Logger
+from numbers import Number
+from opcode import opmap
+from re import Pattern
+from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType, NoneType
+from typing import NamedTuple
+
+from cloudpickle import cloudpickle as internals
 
 from activebroker.core.errors import PayloadRefused
+from activebroker.filters.wrapped import Cached
 
 FILTER = "<filter>"  # the name of the filter's own class, which an upgrade may change
 Definition = type | FunctionType
+_CONSTANT = (
+    *(type, FunctionType, BuiltinFunctionType, Cached, ModuleType, Logger, Pattern, Enum, NoneType),
+    *(Number, str, bytes, tuple, frozenset, date, time, timedelta, tzinfo),
+)
 
 
 class Reference(NamedTuple):
-    """A name in a state. `fields` are those of a dataclass or a named tuple, in their order then;
-    None for a function."""
+    """A name in a state. `fields` are what `fields_of` said of a class then; None for a
+    function."""
 
     module: str
     qualname: str
@@ -70,8 +83,10 @@ class Namespace:
             return None
         # A process may have the original of a definition, and copies from other envelopes.
         if isinstance(value, FunctionType):
-            stands_alone = "<" not in value.__qualname__  # no closure, no lambda
-            is_it = stands_alone and getattr(same[0], "__code__", None) == value.__code__
+            is_it = getattr(same[0], "__code__", None) == value.__code__
+            is_it = (
+                is_it and "<" not in value.__qualname__ and not self._has_variables(value, set())
+            )
         elif same[0] is self._cls:
             return Reference("", FILTER, ())
         else:
@@ -95,10 +110,30 @@ class Namespace:
             return best[0]
         return None if self._former is None else self._former.find(wanted)
 
+    def _has_variables(self, function: FunctionType, seen: set[FunctionType]) -> bool:
+        """Whether a function may keep state in its closure or its globals, which a name would
+        lose."""
+        seen.add(function)
+        code = function.__code__
+        if set(code.co_freevars) - {"__class__"} or _assigns_globals(code):
+            return True
+        for name in internals._extract_code_globals(code):
+            value = function.__globals__.get(name)
+            if not isinstance(value, _CONSTANT):
+                return True
+            own = isinstance(value, FunctionType) and value.__name__ in self._by_name
+            if own and value not in seen and self._has_variables(value, seen):  # type: ignore[arg-type]
+                return True
+        return False
+
     @cached_property
     def _by_name(self) -> dict[str, list[Definition]]:
         found: dict[str, list[Definition]] = {}
+        # `dataclass(slots=True)` makes a second class, whose methods may refer to the first.
+        remade = {id(_fields(each)) for each in self._defined if "__slots__" in vars(each)}
         for each in dict.fromkeys((*self._defined, *self._imported)):
+            if _fields(each) and id(_fields(each)) in remade and "__slots__" not in vars(each):
+                continue
             for name in {each.__name__, each.__qualname__.rpartition(".")[2]}:
                 found.setdefault(name, []).append(each)
         return found
@@ -112,9 +147,22 @@ def current() -> Namespace:
     return _CURRENT.get() or Namespace()
 
 
-def named(module: str, qualname: str, fields: tuple[str, ...] | None) -> Any:
-    """What a reference in a state is unpickled as. Raises PayloadRefused."""
-    if (found := current().find(Reference(module, qualname, fields))) is None:
+class Reshaped(Exception):
+    """A class has other fields than when the state was written; see `reshaping`."""
+
+
+def named(module: str, qualname: str, fields: tuple[str, ...] | None) -> Definition:
+    """What a reference in a state is unpickled as. Raises PayloadRefused and Reshaped."""
+    found = resolved(Reference(module, qualname, fields))
+    if isinstance(found, type) and qualname != FILTER and fields != fields_of(found):
+        raise Reshaped
+    return found
+
+
+def resolved(reference: Reference) -> Definition:
+    """What a reference means in the namespace in use. Raises PayloadRefused."""
+    module, qualname, fields = reference
+    if (found := current().find(reference)) is None:
         what = "function" if fields is None else "class"
         raise PayloadRefused(
             f"The filter's state refers to the {what} {qualname} of {module}, and its code has no "
@@ -127,10 +175,29 @@ def named(module: str, qualname: str, fields: tuple[str, ...] | None) -> Any:
 
 
 def fields_of(cls: type) -> tuple[str, ...]:
-    """The fields of a dataclass or a named tuple; none of another class."""
+    """The fields of a dataclass or a named tuple; none of another class. A mark follows where a
+    pickle does not have them as a dict."""
     if dataclasses.is_dataclass(cls):
-        return tuple(each.name for each in dataclasses.fields(cls))
-    return tuple(getattr(cls, "_fields", ())) if issubclass(cls, tuple) else ()
+        names = tuple(each.name for each in dataclasses.fields(cls))
+        if hasattr(cls, "__setstate__") and not has_own_state(cls):
+            return (*names, "[]")
+        return (*names, "{}") if "__slots__" in vars(cls) else names
+    return (*cls._fields, "()") if issubclass(cls, tuple) and hasattr(cls, "_fields") else ()
+
+
+def has_own_state(cls: type) -> bool:
+    """Whether the user has written how a class is unpickled."""
+    setter = getattr(cls, "__setstate__", None)
+    return setter is not None and getattr(setter, "__module__", None) != dataclasses.__name__
+
+
+def _fields(value: Definition) -> object:
+    return vars(value).get("__dataclass_fields__")
+
+
+def _assigns_globals(code: CodeType) -> bool:
+    inner = (each for each in code.co_consts if isinstance(each, CodeType))
+    return opmap["STORE_GLOBAL"] in code.co_code[::2] or any(map(_assigns_globals, inner))
 
 
 def _reference(value: Definition) -> Reference:

@@ -198,9 +198,11 @@ class _Finder(Pickler):
 P = TypeVar("P", bound=Pickler)
 
 
-class _Unpickler(pickle.Unpickler):
+class Finding:
+    """How an unpickler finds and makes classes."""
+
     def __init__(self, file: io.BytesIO, copied: type | None) -> None:
-        super().__init__(file)
+        super().__init__(file)  # type: ignore[call-arg]
         self._copied = copied
         self._here_already: set[type] = set()
         self.defined: list[Any] = []
@@ -216,13 +218,16 @@ class _Unpickler(pickle.Unpickler):
                 case "_make_function":
                     return self._make_function
         if (module, name) == ("pkgutil", "resolve_name"):
-            return resolve
+            return self.resolve
         if is_ours(module) and (ours := by_former_path(module, name)) is not None:
             return ours
-        found = super().find_class(module, name)
+        found = super().find_class(module, name)  # type: ignore[misc]
         if isinstance(found, type):
             self.imported.append(found)
         return found
+
+    def resolve(self, name: str) -> Any:
+        return resolve(name)
 
     def _make_function(self, *arguments: Any) -> Any:
         self.defined.append(made := internals._make_function(*arguments))
@@ -246,6 +251,10 @@ class _Unpickler(pickle.Unpickler):
     def _set_state(self, cls: type, state: Any) -> Any:
         self.defined.append(cls)
         return cls if cls in self._here_already else internals._class_setstate(cls, state)
+
+
+class _Unpickler(Finding, pickle.Unpickler):
+    pass
 
 
 def _is_of_session(cls: type) -> bool:

@@ -16,6 +16,7 @@ from __future__ import annotations
 import hashlib
 import pickle
 import sys
+from contextlib import suppress
 from enum import Enum
 from functools import cached_property
 from types import FunctionType
@@ -23,8 +24,8 @@ from typing import Any
 
 from activebroker.core.errors import PayloadRefused, error_line
 from activebroker.events.columns.generic import described_class, description_of
-from activebroker.filters import shipping
-from activebroker.filters.namespace import Namespace, current, named
+from activebroker.filters import reshaping, shipping
+from activebroker.filters.namespace import Namespace, Reshaped, current, named
 
 FORMAT = 1
 MAGIC, OWN = b"\xabSTA", b"\xabOWN"
@@ -56,7 +57,9 @@ def loads(state: bytes) -> Any:
         )
     _check(state)
     try:
-        return shipping.loads(state, start=_HEAD)
+        with suppress(Reshaped):
+            return shipping.loads(state, start=_HEAD)
+        return reshaping.loads(state, _HEAD)
     except (ImportError, AttributeError) as error:  # a package is missing, or a member of an enum
         raise PayloadRefused(
             f"The filter's state refers to what is not here: {error_line(error)}. Install it, or "
