@@ -23,6 +23,7 @@ from activebroker.core.release import __version__ as __version__
 from activebroker.events import Batch, Event, Precision, Shape, Zone
 from activebroker.events.match import Match
 from activebroker.fabric import Channel, Fabric, Subscription, Supplier, connect
+from activebroker.fabric.letters import DeadLetter
 from activebroker.filters import Failure, FIFOFilter, KeyedFilter, predicate_of
 from activebroker.filters.folders import NotLoaded, Rules, load_rules
 from activebroker.filters.intercepts import Flow, Load, Subscribers
@@ -37,6 +38,7 @@ __all__ = [
     "Balance",
     "Batch",
     "Channel",
+    "DeadLetter",
     "Event",
     "FIFOFilter",
     "Fabric",

@@ -11,6 +11,7 @@ from typing import Any, ParamSpec, TypeVar
 
 import activebroker.fabric as blocking
 from activebroker.aio.calls import Calls
+from activebroker.aio.letters import DeadLetters
 from activebroker.aio.wrapping import ClosingWrapper, Opening, Wrapper, awaited, making, opening
 from activebroker.core import deprecated
 from activebroker.core.errors import DeadlineExceeded
@@ -253,9 +254,9 @@ class Channel(Wrapper[blocking.Channel]):
         return self.sync.extraction
 
     @property
-    def errors(self) -> FailureLog:
-        """The events that this channel's filter lost by raising, where this process derived it."""
-        return self.sync.errors
+    def errors(self) -> DeadLetters:
+        """The events that this channel's filter lost by raising, with their tracebacks."""
+        return DeadLetters(self.sync.errors, self._calls)
 
     def subscribe(
         self,

@@ -22,6 +22,7 @@ from pyspark.sql.types import StructType
 
 from activebroker.connector.options import Endpoint, ReadOptions
 from activebroker.core.errors import EventRefused, InvalidOption, NotInLog, UnknownField, suggestion
+from activebroker.core.streams import supplier_in
 from activebroker.events import Batch
 from activebroker.fabric import Channel
 from activebroker.fabric.since import condition
@@ -205,7 +206,7 @@ def _column(batch: Batch, name: str) -> pa.Array:
         return batch.columns.column(name)
     match name:
         case "_supplier":
-            return pa.repeat(batch.supplier, len(batch))
+            return pa.repeat(supplier_in(batch.supplier), len(batch))
         case "_seq":
             return pa.array(batch.seqs)
         case "_time":

@@ -212,6 +212,10 @@ class UpgradeFailed(ReconfigurationFailed):
     message says which."""
 
 
+class ReplayFailed(ActiveBrokerError):
+    """Not all dead letters were given to their filter. The others are still kept."""
+
+
 class LogInUse(ActiveBrokerError):
     """Another writer has this log open: a log has one at a time."""
 

@@ -335,6 +335,7 @@ class Channels:
             gated=body.gated,
             again=body.again,
             replay=None if body.branches else replays.get(body.channel),
+            born=self._graph.last_id,
         )
         if body.log is not None:
             child.number = self._graph.stream(self._graph.new_id())

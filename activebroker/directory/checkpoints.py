@@ -7,6 +7,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from activebroker.directory import letters
 from activebroker.directory.context import Context
 from activebroker.directory.parts import SUPPLIER, Derived, Next
 from activebroker.directory.requests import Change, RequestQueue
@@ -94,6 +95,7 @@ class Checkpoints:
                 stored = partial(self._tell, self._context.members[node], stage)
                 if isinstance(made, Derived):
                     self._goes_on(made, taken.change)
+                    letters.checkpointed(self._context, made, taken.replayed)
                     if made.shared is not None:
                         made.shared.commit(stage, taken.updates)
                     self._context.recorder.checkpoint(made, taken.checkpoint)

@@ -14,6 +14,7 @@ from itertools import chain
 from typing import Any
 
 from activebroker.core.errors import ActiveBrokerError, Cause, Unreachable
+from activebroker.directory import letters
 from activebroker.directory.attaching import Attaching
 from activebroker.directory.channels import Channels
 from activebroker.directory.checkpoints import Checkpoints
@@ -51,6 +52,7 @@ from activebroker.directory.wiring import Wiring
 from activebroker.protocol.copies import CopyFailed, CopyOpened, CopyWritten, Stored
 from activebroker.protocol.flows import FlowDropped
 from activebroker.protocol.groups import AwaitGroup, OpenGroup, ResetGroup, SyncGroup
+from activebroker.protocol.letters import DiscardLetters, LettersPosted, ReadLetters, ReplayLetters
 from activebroker.protocol.messages import (
     CheckpointTaken,
     CopyDiffered,
@@ -168,6 +170,8 @@ class Directory:
                 self._groups.request(body, done)
             case DescribeFilter(channel):
                 describe_filter(self.context, self._revival, channel, done)
+            case ReadLetters():
+                letters.read(self.context, body, done)
             case ClaimName():
                 self._membership.claim(body, done)
             case Dismiss(name):
@@ -269,6 +273,10 @@ class Directory:
                 return self._moves.offload(body)
             case Distribute():
                 return self._trees.distribute(body)
+            case ReplayLetters():
+                return letters.replay(self.context, self._wiring, body)
+            case DiscardLetters():
+                return letters.discard(self.context, body)
             case Reconfigure():
                 return reconfigure(self.context, self._wiring, body, self._revival)
 
@@ -367,7 +375,14 @@ class Directory:
                 if planned.channel.root in family:
                     return f"Channel {planned.plan.channel!r} is still moving"
             whole = isinstance(
-                body, Move | Offload | Distribute | Reconfigure | SwitchChannel | CloseChannel
+                body,
+                Move
+                | Offload
+                | Distribute
+                | Reconfigure
+                | SwitchChannel
+                | CloseChannel
+                | ReplayLetters,
             )
             relays = (relay.name for each in family for relay in self.graph.relays_of(each))
             if whole and any(map(self._recoveries.waits, relays)):
@@ -450,6 +465,8 @@ class Directory:
         match body:
             case CheckpointTaken():
                 self._checkpoints.taken(body)
+            case LettersPosted():
+                letters.posted(self.context, body)
             case OutletDrained(outlet, stopped):
                 self._endings.drained(outlet, stopped)
             case FlowRefused(node, flow, outlet):

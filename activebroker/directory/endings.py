@@ -6,6 +6,7 @@ import logging
 from collections.abc import Sequence
 
 from activebroker.core.errors import Cause
+from activebroker.directory import letters
 from activebroker.directory.checkpoints import Checkpoints
 from activebroker.directory.context import Context
 from activebroker.directory.logs import log_notices, lost_logs
@@ -154,6 +155,8 @@ class Endings:
                 bequeath(self._graph, top)
         for channel in self._graph.subtree(*tops):
             channel.closed = True
+            if isinstance(channel, Derived):
+                letters.closed(self._context, channel)
             self._context.recorder.forget(channel)
             for relay in self._graph.relays_of(channel):
                 self._remove_relay(relay)

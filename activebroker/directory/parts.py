@@ -11,6 +11,7 @@ from typing import ClassVar
 
 from activebroker.core.errors import Cause
 from activebroker.directory.homes import Home
+from activebroker.directory.ledger import Remains
 from activebroker.directory.routes import Routes
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
@@ -310,6 +311,8 @@ class Derived(_Channel):
     shared: Home | None = None  # of its filter's shared objects
     fallen: tuple[tuple[str, int], ...] = ()  # (node, stage): earlier places lost during a move
     fenced: int = 0  # stages up to this id have been replaced: nothing of them counts any more
+    born: int = 0  # stages up to this id were of earlier channels
+    remains: Remains | None = None  # its dead letters, once it is closed
     delivered: Offsets = field(default_factory=dict)  # the most that a subscriber has said it has
     # By inlet, the subscriptions that were lost with their processes: where each had begun.
     away: dict[int, Had] = field(default_factory=dict)

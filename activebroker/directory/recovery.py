@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from functools import reduce
 
 from activebroker.core.errors import ActiveBrokerError, Cause, DeadlineExceeded, Unreachable
+from activebroker.directory import letters
 from activebroker.directory.context import Context
 from activebroker.directory.horizons import set_horizon
 from activebroker.directory.parts import (
@@ -154,6 +155,7 @@ class Recovery:
         outlets = tuple(stage for _, stage in old)
         if isinstance(made, Derived):
             made.fenced = max((made.fenced, *outlets))
+            letters.recovered(self._context, made)
             if made.shared is not None:
                 made.shared.remove(outlets)
         inlets = made.wanting

@@ -24,7 +24,7 @@ from activebroker.events.match import match_type
 from activebroker.fabric import groups
 from activebroker.fabric.bound import Bound
 from activebroker.fabric.callbacks import check_callback
-from activebroker.fabric.failures import FailureLog
+from activebroker.fabric.letters import DeadLetters
 from activebroker.fabric.membership import PATIENCE, PUBLISHING, Described, Membership
 from activebroker.fabric.since import Since, place, starts, wanted
 from activebroker.fabric.subscription import NamedSubscription, Subscription
@@ -94,10 +94,11 @@ class Channel(Bound):
         return channel
 
     @property
-    def errors(self) -> FailureLog:
-        """The events that this channel's filter lost by raising. Only in the process that derived
-        it."""
-        return self._membership.failures(self.name)
+    def errors(self) -> DeadLetters:
+        """The events that this channel's filter lost by raising, with their tracebacks."""
+        letters = self._membership.failures(self.name)
+        letters.own |= self._derived is not None or self.parent is None
+        return letters
 
     def supplier(self, name: str | None = None) -> Supplier:
         """Open a supplier. Raises NameTaken, Closed, or, on a derived channel, InvalidFilter."""

@@ -25,7 +25,7 @@ from activebroker.core.errors import (
     check_text,
 )
 from activebroker.directory.parts import SPARK
-from activebroker.events import EventType
+from activebroker.events import EventType, TypeDescription
 from activebroker.fabric.arguments import check_request
 from activebroker.fabric.closing import (
     CLOSING,
@@ -35,8 +35,8 @@ from activebroker.fabric.closing import (
     time_left,
     within,
 )
-from activebroker.fabric.failures import FailureLog
 from activebroker.fabric.hosting import Host, leave
+from activebroker.fabric.letters import DeadLetters
 from activebroker.fabric.rejoining import Rejoining
 from activebroker.fabric.spark_brokers import SparkPlaces
 from activebroker.fabric.stalls import Stalls
@@ -74,6 +74,7 @@ C = TypeVar("C", bound=Closing)
 PATIENCE = 60.0  # seconds for the directory to answer: a move may come first
 BLAME = 5.0  # seconds more, for the directory to find out which processes hold up a move
 DIAGNOSIS = 1.0  # seconds more, to find out whether a log holds up an acknowledgement
+LAST_LETTERS = 4.0  # seconds, of which closing takes half to read dead letters
 PUBLISHING = 60.0  # seconds that a publisher waits for slow consumers
 
 
@@ -98,7 +99,7 @@ class Membership:
     def __init__(self, host: Host, lease: float, reconnect: bool) -> None:
         self.lease = lease
         self._host = host
-        self._failures: dict[str, FailureLog] = {}
+        self._failures: dict[str, DeadLetters] = {}
         self._program: Program[EventQueue, PublishBuffer] = Program()
         self._stalls = Stalls(self._program, lambda: self._runtime, host.signing_key)
         self._open: dict[int, Closing] = {}
@@ -250,8 +251,11 @@ class Membership:
         """Let events of this type come as instances of its class."""
         self._runtime.registry.register(type)
 
-    def failures(self, channel: str) -> FailureLog:
-        return self._failures.setdefault(channel, FailureLog())
+    def failures(self, channel: str) -> DeadLetters:
+        return self._failures.setdefault(channel, DeadLetters(self, channel))
+
+    def resolve(self, description: TypeDescription) -> EventType:
+        return self._runtime.registry.resolve(description)
 
     def find_log(self, channel: str, patience: float, supplier: str = "") -> LogInfo:
         """What a channel's log has. While its broker is away, wait for `patience` seconds."""
@@ -397,6 +401,8 @@ class Membership:
                 else:
                     log.warning("closed %r though consumers had not taken everything", self.node)
                 self._spark.close()
+                with within(time_left(LAST_LETTERS) / 2):
+                    self._quietly(self._read_letters)
                 self._quietly(lambda: leave(self._runtime, time_left(CLOSING)))
         finally:
             self._closed = True
@@ -405,6 +411,12 @@ class Membership:
             self._host.close()
         if failures:
             raise failures[0]
+
+    def _read_letters(self) -> None:
+        """Let `channel.errors` have its last state, for use after the end."""
+        for letters in list(self._failures.values()):
+            if time_left(LAST_LETTERS):
+                letters.read()
 
     def _close_each(self, objects: Iterable[Closing], patience: float) -> list[Exception]:
         """Close objects one after another, and return the errors. `patience` is for each of them,

@@ -18,7 +18,7 @@ from activebroker.filters.payload import Envelope, Payload
 from activebroker.filters.runner import Failure, FilterRunner, RunResult
 from activebroker.filters.state import state_of
 
-SAMPLES = 10  # late events of a run of which more is told than that there were some
+SAMPLES = 10_000  # late events of a run that become dead letters; others are only counted
 
 
 class KeyedRunner(FilterRunner):

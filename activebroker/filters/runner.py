@@ -76,6 +76,8 @@ class RunResult:
     stopped: bool = False
     late: int = 0  # events that a keyed filter lost since they came late
     late_samples: list[Failure] = field(default_factory=list)  # some of these
+    # The events of `failures` and then of `late_samples`, as far as they are known.
+    rows: list[tuple[Batch, int] | None] = field(default_factory=list, kw_only=True)
     keys: int = 0  # instances of a keyed filter now
     changed: bool = False  # intercept hooks have changed the state, if that was asked
     update: Update | None = None  # of shared objects

@@ -12,6 +12,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
+from activebroker.core.streams import supplier_in
 from activebroker.events import ANY, Batch
 from activebroker.events.small_batch import SmallBatch
 from predicate_extract import Always, Const, Field, Predicate, Term
@@ -43,7 +44,7 @@ class Objects:
     """
 
     def __init__(self, batch: Batch, shared: bool = False, real: bool = False) -> None:
-        self._header = Header(batch.supplier, batch.type.name, batch.type.names)
+        self._header = Header(supplier_in(batch.supplier), batch.type.name, batch.type.names)
         self.unreadable: list[int] = []
         self._rows: list[tuple[int, Any, int, int]]  # row, content, seq, time
         if isinstance(batch, SmallBatch) and not real:
@@ -95,7 +96,7 @@ class Columns:
     def __init__(self, batch: Batch) -> None:
         self.rows = batch.num_rows
         self._batch = batch
-        self._origin = batch.supplier, batch.type.names
+        self._origin = supplier_in(batch.supplier), batch.type.names
         self._distinct: dict[Term, tuple[list[Any], npt.NDArray[np.int64]]] = {}
 
     def mask(self, predicate: Predicate) -> Mask:
@@ -166,7 +167,7 @@ def for_origin(predicate: Predicate, batch: Batch) -> Predicate:
     """What is left of a predicate for the events of a batch's supplier and type."""
     if not _reads_origin(predicate):
         return predicate
-    return _for_origin(predicate, batch.supplier, batch.type.names)
+    return _for_origin(predicate, supplier_in(batch.supplier), batch.type.names)
 
 
 @lru_cache(maxsize=4096)

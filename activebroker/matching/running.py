@@ -3,7 +3,7 @@ whose predicate is exact sees none."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from functools import cached_property
 from typing import Any
@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from activebroker.core.errors import InvalidFilter
 from activebroker.events import ANY, Batch, Event, sketch
 from activebroker.events.batch import int_column
 from activebroker.events.match import matches_of
@@ -82,6 +83,23 @@ class EachRunner(FilterRunner):
             decided = np.concatenate([decided, more])
         if len(decided):
             result.batches.append(self._matches(batch, each_once(decided)))
+
+    def run_one(self, name: str, items: Sequence[Batch | str]) -> RunResult:
+        """Give batches to the filter of this name alone: the others have had them."""
+        result = RunResult()
+        number = next((n for n, each in enumerate(self._members) if each.name == name), None)
+        for batch in (self._payload.own(item) for item in items if isinstance(item, Batch)):
+            if number is None:
+                gone = InvalidFilter(f"The channel has no filter {name!r} any more.")
+                for seq in batch.seqs.tolist():
+                    self._fail(result, gone, batch.supplier, seq)
+                continue
+            each = self._instance(batch.supplier, result)
+            assert isinstance(each, Each)
+            events = self._events(batch, [np.arange(len(batch))], result)
+            if rows := self._forwarded(each, number, batch, list(events), events, result):
+                result.batches.append(self._matches(batch, np.array(rows, np.int64) << 32 | number))
+        return result
 
     @cached_property
     def _filed(self) -> tuple[Ints, Bools]:

@@ -194,6 +194,7 @@ class RunStage(Struct, frozen=True):
     interception: Interception | None = None  # call the intercept hooks instead
     news: News | None = None  # merge these into its shared objects instead
     large: bool = False  # its state is saved in blocks, some of which may be written early
+    only: str = ""  # of the filters of `derive_each`, the one that gets the items
 
 
 class OpenLog(Struct, frozen=True):

@@ -33,6 +33,7 @@ from activebroker.filters import (
     make_runner,
 )
 from activebroker.filters.blocks import Ahead, States, Taken
+from activebroker.filters.failed import failed_rows
 from activebroker.filters.migration import Migration
 from activebroker.filters.shared import News, Replicas
 from activebroker.matching.running import EachRunner
@@ -170,11 +171,15 @@ class Executor:
                     result, failed = self._attempt(runner.idle)
                 elif end:
                     result, failed = self._attempt(runner.end_all)
+                elif work.only and isinstance(runner, EachRunner):
+                    result, failed = self._attempt(lambda: runner.run_one(work.only, items))
                 else:
                     result, failed = self._attempt(lambda: runner.run(items))
                 result = result or RunResult(failures=failed)
                 if self._replicas is not None:
                     self._share(self._replicas, news, result)
+                if lost := [*result.failures, *result.late_samples]:
+                    result.rows = self._attempt(lambda: failed_rows(lost, items))[0] or []
                 if work.large:
                     self._states.write_early()
                 return [WorkDone(stage, result)]

@@ -14,6 +14,7 @@ from activebroker.node.dataplane.appending import LogStage
 from activebroker.node.dataplane.inlets import Inlets
 from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import FilterChanged, Plane
+from activebroker.node.dataplane.replaying import ENDED
 from activebroker.node.dataplane.saving import SavingState
 from activebroker.node.dataplane.stage import Stage
 from activebroker.node.dataplane.stages import Stages
@@ -35,6 +36,7 @@ from activebroker.node.links.peers import Peers
 from activebroker.node.lookups import Lookups
 from activebroker.node.moves import Moves
 from activebroker.node.switches import Switches
+from activebroker.protocol.letters import FeedLetters
 from activebroker.protocol.messages import FailuresReported, StateRefused
 from activebroker.protocol.orders import (
     AbandonInlet,
@@ -109,6 +111,8 @@ class Orders:
                 self._stages.keeping.copy_ahead(order, lambda: done(None, None))
             case ChangeStage():
                 self._change(order, done)
+            case FeedLetters():
+                self._feed(order, done)
             case AwaitBacklog():
                 self.backlogs.wait(order, done)
             case LocateInLog():
@@ -162,6 +166,7 @@ class Orders:
             case StateFailed(_, failures) if stage is not None:
                 if not stage.saving.fails:  # else it was reported, and a move has asked once more
                     self._report(stage, failures, len(failures))
+                    stage.posting.add([(each, None) for each in failures], 0, {}, {})
                 saving = stage.saving.state is SavingState.TAKING or stage.changing is not None
                 stage.saving.fails |= saving
             case StageChanged(_, state, error, blocks) if stage is not None:
@@ -173,6 +178,7 @@ class Orders:
 
     def _answer(self, order: Order) -> Any:
         """Carry out an order at once; return the answer."""
+        assert not isinstance(order, FeedLetters)
         assert not isinstance(order, Deploy | CopyAhead | ChangeStage | AwaitBacklog | SwitchOrder)
         assert not isinstance(order, LocateInLog)
         match order:
@@ -249,9 +255,9 @@ class Orders:
             return
         self.deploying[spec.id] = done
         self._context.effects.append(LoadStage(spec))
-        if stage.committing is not None and spec.checkpoint is not None and spec.checkpoint.saved:
+        if spec.checkpoint is not None and spec.checkpoint.saved:
             self._unconnected[spec.id] = None
-            stage.committing.resume(spec.checkpoint.saved, self._context.registry)
+            stage.replaying.resume(spec.checkpoint.saved, self._context.registry)
         if spec.checkpoint is not None and spec.checkpoint.state:
             self._stages.keeping.recover(stage, spec.checkpoint.state, lambda: self._start(spec.id))
 
@@ -289,6 +295,14 @@ class Orders:
             return
         self._changing[order.stage] = done
         stage.change(order.change, order.envelope, order.after, order.passed, order.prepares)
+        self._plane.touch(order.stage)
+
+    def _feed(self, order: FeedLetters, done: Done) -> None:
+        if (stage := self._plane.stages.get(order.stage)) is None:
+            done(ENDED, None)
+            return
+        stage.replaying.begin(order, self._context.registry, lambda answer: done(answer, None))
+        stage.posting.allow_burst()
         self._plane.touch(order.stage)
 
     def _close_outlet(self, outlet_id: int, finished: bool) -> None:

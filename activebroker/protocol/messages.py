@@ -29,6 +29,7 @@ from activebroker.protocol.flows import (
     StreamEnded,
     TypeAnnounced,
 )
+from activebroker.protocol.letters import LettersPosted, Replayed
 from activebroker.protocol.orders import (
     Order,
 )
@@ -115,6 +116,7 @@ class CheckpointTaken(Message, frozen=True):
     checkpoint: Checkpoint
     change: int = 0  # the last `ChangeStage` before the checkpoint; 0: none
     updates: tuple[Update, ...] = ()  # of shared objects: they count if the checkpoint does
+    replayed: Replayed | None = None  # so do the dead letters whose effects it has
 
 
 class CheckpointStored(Message, frozen=True):
@@ -205,6 +207,7 @@ class Expelled(Message, frozen=True):
 ToDirectory = (
     CheckpointTaken
     | OutletDrained
+    | LettersPosted
     | FlowRefused
     | StateRefused
     | PeerSuspected
@@ -228,6 +231,7 @@ Body = (
     | Answer
     | MembersChanged
     | FailuresReported
+    | LettersPosted
     | PrepareMove
     | Prepared
     | Refused

@@ -6,6 +6,7 @@ from typing import Any
 
 from activebroker.filters import Envelope
 from activebroker.matching import Interest
+from activebroker.protocol.letters import FeedLetters
 from activebroker.protocol.specs import (
     FlowSpec,
     Horizon,
@@ -348,6 +349,7 @@ Order = (
     | SetHorizon
     | ChangeStage
     | KeepStage
+    | FeedLetters
     | CloseInlet
     | AbandonInlet
     | ReleaseInlet

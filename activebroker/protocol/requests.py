@@ -6,6 +6,7 @@ from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.groups import GroupRequest
+from activebroker.protocol.letters import DiscardLetters, ReadLetters, ReplayLetters
 from activebroker.protocol.specs import (
     ChannelInfo,
     FilterInfo,
@@ -234,6 +235,7 @@ Question = (
     | ReportStatus
     | TellStory
     | ReadShared
+    | ReadLetters
     | DescribeFilter
 )
 
@@ -255,5 +257,7 @@ ChangeRequest = (
     | Move
     | Offload
     | Distribute
+    | ReplayLetters
+    | DiscardLetters
     | Reconfigure
 )

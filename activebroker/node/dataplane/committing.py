@@ -112,14 +112,11 @@ class Committing:
         """What is unsent, with the offsets that the outlet will give it."""
         offsets = of_suppliers(self._outlet.offsets, map(supplier_of, self.unsent))
         for item in self.unsent:
+            name, count = supplier_of(item), item.batch.num_rows if isinstance(item, Chunk) else 1
+            counted = self._outlet.counted(offsets, name, item.upto[0], count)
+            offsets[name] = counted if self._outlet.counts(item.upto) else item.upto
             if isinstance(item, StreamEnded):
-                name = item.supplier
-                offsets[name] = self._outlet.counted(offsets, name, item.upto[0], 1)
                 yield SavedOutput(name, offsets[name])
             else:
-                name = item.batch.supplier
-                offsets[name] = self._outlet.counted(
-                    offsets, name, item.upto[0], item.batch.num_rows
-                )
                 data = tuple(map(bytes, item.buffers)) if buffers else ()
                 yield SavedOutput(name, offsets[name], describe(item.batch.type), data)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection
 
+from activebroker.core.streams import supplier_in
 from activebroker.matching import Chunk, split
 from activebroker.node.dataplane.inlet import InFlow, supplier_of
 from activebroker.protocol.flows import Mark, StreamEnded
@@ -78,7 +79,7 @@ class Inbox:
     def take_all(self) -> tuple[tuple[str, Item], ...]:
         """Empty the inbox for a hand-over: (supplier, item) in order, without the marks."""
         items = (item for _, item in self.items if not isinstance(item, Mark))
-        taken = tuple((supplier_of(item), item) for item in items)
+        taken = tuple((supplier_in(supplier_of(item)), item) for item in items)
         self.items.clear()
         return taken
 

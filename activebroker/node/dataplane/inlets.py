@@ -20,6 +20,7 @@ from activebroker.matching import Chunk, received
 from activebroker.node.dataplane.inlet import InFlow, Inlet, Item, offsets_after
 from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.dataplane.plane import Arrival, InputBegan, InputEnded, Plane, SwitchAdvanced
+from activebroker.node.dataplane.replaying import as_published
 from activebroker.node.dataplane.sharing import part_of, positions_of, shares_of
 from activebroker.node.dataplane.subscribers import WINDOW
 from activebroker.node.effects import Advance, Deliver, EndSubscription
@@ -334,7 +335,7 @@ class Inlets:
     def _deliver(self, inlet: Inlet, flow: InFlow, item: Item) -> None:
         switch = inlet.switch
         if isinstance(item, Chunk):
-            events = self._context.registry.renew(item.batch)
+            events = self._context.registry.renew(as_published(item.batch))
             batch = Deliver(inlet.id, flow.id, events, item.nbytes, item.certain, item.positions)
             flow.unpaid += batch.nbytes
             if events.supplier in inlet.absent:  # an end hook made it of events before the switch

@@ -294,7 +294,7 @@ class Outlet:
         if self._stalled or self._full:
             self._stalled = dict.fromkeys(filter(self._is_stalled, self._stalled))
             self._full = dict.fromkeys(filter(self._is_full, self._full))
-        if self._counts(chunk.upto):
+        if self.counts(chunk.upto):
             chunk = renumbered(chunk, self.counted(self.offsets, supplier, chunk.upto[0], rows))
         self.offsets[supplier], self.advanced[supplier] = chunk.upto, None
         parts = largest = 0
@@ -313,12 +313,16 @@ class Outlet:
         end in the input, at a stage."""
         if upto is None:
             upto = advanced(self.offsets, supplier, self.stream, 1)
-        elif self._counts(upto):
+        elif self.counts(upto):
             upto = self.counted(self.offsets, supplier, upto[0], 1)
         self.offsets[supplier], self.advanced[supplier] = upto, None
         for subscriber in self._open():
             self._give(subscriber, supplier, StreamEnded(0, 0, supplier, upto))
         self._finish()
+
+    def counts(self, upto: Offset) -> bool:
+        """Whether an item with this offset gets another one here."""
+        return self.numbers or self.left_step or (self.in_step and upto[1] >= COUNTED)
 
     def counted(self, offsets: Offsets, supplier: str, stream: int, count: int) -> Offset:
         """The offset that it gives the next `count` items of a stream after `offsets`."""
@@ -409,10 +413,6 @@ class Outlet:
             self._send(flow, flow.waiting.popleft())
 
     # --- inside -------------------------------------------------------------------------------
-
-    def _counts(self, upto: Offset) -> bool:
-        """Whether an item with this offset gets another one here."""
-        return self.numbers or self.left_step or (self.in_step and upto[1] >= COUNTED)
 
     def _now(self) -> Offset | None:
         """Where a supplier's stream is now."""

@@ -16,6 +16,7 @@ from collections.abc import Collection, Iterable
 from msgspec import structs
 
 from activebroker.core.errors import Cause, FilterStopped, flatten
+from activebroker.core.streams import suffix_of, supplier_in
 from activebroker.events import Batch
 from activebroker.filters import Envelope, RunResult
 from activebroker.filters.shared import Update
@@ -27,6 +28,8 @@ from activebroker.node.dataplane.inlet import InFlow, Inlet, offsets_after, supp
 from activebroker.node.dataplane.intercepting import Intercepting
 from activebroker.node.dataplane.marking import Marking
 from activebroker.node.dataplane.outlet import Outlet
+from activebroker.node.dataplane.posting import Posting, lost_in
+from activebroker.node.dataplane.replaying import Replaying, as_published
 from activebroker.node.dataplane.replica import Replica
 from activebroker.node.dataplane.saving import Saving
 from activebroker.node.dataplane.states import BUSY, NEXT, StageState, Then
@@ -37,6 +40,7 @@ from activebroker.node.effects import (
     SnapshotStage,
 )
 from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
+from activebroker.protocol.letters import Replayed
 from activebroker.protocol.specs import NOWHERE, Offsets, StageSpec, later
 from derivation.protocol import Error, State
 
@@ -78,9 +82,12 @@ class Stage:
         self.intercepting: Intercepting | None = None
         self.replica: Replica | None = None
         self.committing: Committing | None = None
+        self.replaying = Replaying(spec, self.saving, outlet)
         if spec.envelope is not None:
             self._equip(spec.envelope)
         self.updates: tuple[Update, ...] = ()  # that go with the checkpoint under way
+        self.replayed: Replayed | None = None  # as does this
+        self.posting = Posting(spec)
         if spec.checkpoint is not None:
             self.take_over(spec.checkpoint.inputs, spec.checkpoint.outputs)
 
@@ -97,6 +104,7 @@ class Stage:
                 self.committing.replica = self.replica
         if envelope.commits and self.committing is None:
             self.committing = Committing(self.saving, outlet, self.replica)
+            self.replaying.committing = self.committing
 
     def take_over(self, inputs: Offsets, outputs: Offsets) -> None:
         """Go on from where another place has come to."""
@@ -119,13 +127,13 @@ class Stage:
             and self._then is Then.GO_ON
             and self.saving.rests
             and not (self.inbox or self.changing or self.outlet.ended)
-            and not (self.intercepting or self.committing)
+            and not (self.intercepting or self.committing or self.posting or self.replaying.waits)
         )
 
     @property
     def settled(self) -> bool:
         """Whether nothing that the filter has made is held back."""
-        return self.committing is None or self.committing.settled
+        return self.replaying.settled and (self.committing is None or self.committing.settled)
 
     @property
     def intercepted(self) -> bool:
@@ -231,6 +239,10 @@ class Stage:
             if self.changing is None or self.changing.prepares:
                 return None
             return self._change_filter(self.changing)
+        if self.committing is None and self.replaying.waits and (replay := self._replay()):
+            return replay  # one checkpoint does for all runs
+        if not self.replaying.settled and not self.outlet.ended:
+            self._emit(self.replaying.release())
         if self.committing is not None and (merge := self._release(self.committing)):
             return merge
         if self._captures and (self.outlet.ended or (self.settled and not self.saving.holds)):
@@ -246,6 +258,8 @@ class Stage:
             return None
         if self.intercepting is not None and (call := self._intercept(self.intercepting)):
             return call
+        if self.replaying.waits and (replay := self._replay()):
+            return replay
         # Subscribers have waited during a hand-over: one piece of work goes before a snapshot.
         resumes, self._resumes = self._resumes, False
         if self.saving.due and not (resumes and self.inbox):
@@ -286,6 +300,18 @@ class Stage:
         self._enter(StageState.MERGING)
         return RunStage(self.spec.id, news=news)
 
+    def _replay(self) -> RunStage | None:
+        """Give the filter dead letters, if a checkpoint could follow at once."""
+        saving, envelope = self.saving, self.spec.envelope
+        if self.moving or self._captures or self.changing is not None or self._then is Then.END:
+            return None
+        if self.state is not StageState.IDLE or saving.holds or not saving.covers:
+            return None
+        if self.outlet.ended or not self.outlet.ready or not self.replaying.may_run():
+            return None
+        self._enter(StageState.WORKING)
+        return self.replaying.work(several=envelope is not None and envelope.several)
+
     def _emit(self, items: Iterable[Item]) -> None:
         for item in items:
             if isinstance(item, Chunk):
@@ -295,8 +321,9 @@ class Stage:
                 self.saving.urge()  # so that the supplier's process, which waits for it, can end
 
     def _save(self, state: dict[str, State], change: int = 0) -> None:
-        output = None if self.committing is None else self.committing.to_save
-        self.saving.taken(state, change, output)
+        held = self.committing or self.replaying.output
+        self.saving.taken(state, change, None if held is None else held.to_save)
+        self.replayed, self.posting.urgent = self.replaying.outcome, True
         self.updates = () if self.replica is None else tuple(self.replica.unconfirmed)
 
     def _intercept(self, intercepting: Intercepting) -> RunStage | None:
@@ -361,11 +388,20 @@ class Stage:
     def done(self, result: RunResult, cpu_seconds: float = 0.0) -> None:
         """The driver has run the work: emit the result."""
         self.cpu_seconds += cpu_seconds
-        self.lost_events += len(result.failures) + result.late
-        self.late_events += result.late
         self.keys = result.keys
+        lost, unnamed = lost_in(result), result.late - len(result.late_samples)
+        if self.replaying.in_hand is not None:
+            lost = self.replaying.done(result, lost)
+            result = RunResult(failures=result.failures, stopped=result.stopped)
+        taken = self._in_hand if self.saving.recovers else {}
+        self.posting.add(lost, unnamed, self.saving.inputs, taken)
+        self.lost_events += len(lost) + unnamed
+        self.late_events += result.late
         made: list[Item] = []
+        suffix = suffix_of(next(iter(self._in_hand), ""))
         for batch in result.batches:
+            if suffix:  # what is made of replayed events stays in their stream
+                batch = batch.of_supplier(batch.supplier + suffix)
             if self.state is StageState.ENDING and self._lags(batch.supplier):
                 # The supplier died with the events after the checkpoint. What the end hook makes
                 # of that older state would contradict what subscribers have got already.
@@ -559,6 +595,8 @@ class Stage:
             stream, count = self._in_hand.get(supplier_of(item), item.upto)
             if self._passes(item) or stream != item.upto[0] or count < COUNTED <= item.upto[1]:
                 break
+            if items and suffix_of(supplier_of(item)) != suffix_of(next(iter(self._in_hand))):
+                break
             self.inbox.items.popleft()
             if isinstance(item, Chunk):
                 item = self.inbox.cut(flow, item, most - events)
@@ -566,13 +604,13 @@ class Stage:
                 events += item.batch.num_rows
                 self.taken_events += item.batch.num_rows
                 self.python_events += item.batch.num_rows
-                items.append(item.batch)
+                items.append(as_published(item.batch))
                 if self.intercepting is not None:
                     self.intercepting.saw(item)
                 self.inbox.give_back(flow, item)
             else:
                 # The end of a stream is emitted after what the work forwards, so it ends the work.
-                items.append(item.supplier)
+                items.append(supplier_in(item.supplier))
                 self._stream_ended = item
             self._in_hand[supplier_of(item)] = item.upto
             if self._stream_ended is not None:
@@ -616,6 +654,8 @@ class Stage:
     ) -> None:
         if self.committing is not None and not self.outlet.ended:  # it was stopped
             self._emit(self.committing.unsent)
+        if not self.outlet.ended:
+            self._emit(self.replaying.give_up())
         self.outlet.end(finished=finished, error=error, retains=retains)
         self._enter(StageState.ENDED)
 

@@ -25,6 +25,7 @@ from activebroker.node.dataplane.states import BUSY
 from activebroker.node.effects import CancelTimer, Effect, RunStage, SetTimer, UnloadStage
 from activebroker.node.links.link import Link
 from activebroker.protocol.flows import Acknowledged, FlowEnded, StreamEnded
+from activebroker.protocol.letters import LettersPosted
 from activebroker.protocol.messages import CheckpointTaken, OutletDrained
 from activebroker.protocol.sharing import FromHome, JoinHome, ToHome
 from activebroker.protocol.specs import Offsets, StageSpec
@@ -98,6 +99,7 @@ class Stages:
         if (stage := self._plane.stages.pop(id, None)) is None:
             return
         self._plane.awake.pop(id, None)
+        self._post(stage, gone=True)
         if stage.replica is not None:
             self._tell_home(stage.replica.farewell(saves=stage.saving.in_use))
         self.keeping.forget(id)
@@ -200,7 +202,7 @@ class Stages:
     def active(self) -> bool:
         """Whether time brings a checkpoint of any stage nearer, or news for its hooks."""
         stages = self._plane.awake.values()
-        return any(stage.saving.active or stage.intercepting is not None for stage in stages)
+        return any(each.saving.active or each.intercepting or each.posting for each in stages)
 
     def tick(self, links: Mapping[str, Link]) -> None:
         """Called several times a second."""
@@ -233,10 +235,11 @@ class Stages:
             self._inlets.give_back(flow)
         if stage.saving.take_haste():
             stage.outlet.hurry()
+        self._post(stage, gone=stage.outlet.ended)
         if (checkpoint := stage.saving.to_send()) is not None:
             change = stage.saving.change
             taken = CheckpointTaken(
-                stage.spec.makes, stage.spec.id, checkpoint, change, stage.updates
+                stage.spec.makes, stage.spec.id, checkpoint, change, stage.updates, stage.replayed
             )
             self._context.send(self._context.directory, taken, ())
         self._acknowledge(stage.saving.acknowledgements())
@@ -257,6 +260,20 @@ class Stages:
             self._plane.awake.pop(stage.spec.id, None)
         else:
             self._plane.awake[stage.spec.id] = stage
+
+    def _post(self, stage: Stage, gone: bool) -> None:
+        """Tell the directory of failures, and of what has come of a replay."""
+        context, spec = self._context, stage.spec
+        if stage.posting:
+            urgent = gone or stage.inlet.quiet or stage.changing is not None
+            if (posted := stage.posting.take(context.now, urgent)) is not None:
+                context.send(context.directory, posted, ())
+        stage.posting.urgent = False
+        if stage.replaying.under_way:
+            if (outcome := stage.replaying.take_outcome()) is not None:
+                posted = LettersPosted(spec.channel, spec.id, replayed=outcome)
+                context.send(context.directory, posted, ())
+            stage.replaying.answer(gone)
 
     def _acknowledge(self, due: list[Acknowledgement]) -> None:
         for node, outlet, subscriber, upto, ended in due:

@@ -113,7 +113,7 @@ def test_many_failures_are_all_counted(fabric: ab.Fabric, channel: ab.Channel) -
         assert list(events) == []
     assert derived.errors.wait(3000)
     assert len(derived.errors) == 3000
-    assert 0 < len(list(derived.errors)) <= KEPT
+    assert [failure.seq for failure in derived.errors] == list(range(3000))
 
 
 def test_a_filter_that_cannot_be_made_where_it_runs_loses_events_visibly(

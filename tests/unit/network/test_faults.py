@@ -147,7 +147,7 @@ def test_state_that_cannot_move_is_reported_and_the_stream_goes_on(
     source.publish(0, 1)
     scene.move(derived, "dallas")
     source.publish(2, 3)
-    scene.settle()
+    scene.net.run_for(3.0)  # until the next checkpoint is due
     assert sink.traces == ["0/1", "1/2", "2/1", "3/2"]
     reported = [(each.filter, each.seq) for each in scene.host("west").failures]
     assert reported == [(filter.__name__, -1)] * failures

@@ -1,0 +1,25 @@
+"""The names of the streams in which replayed dead letters travel.
+
+A replayed event has an old sequence number, so it cannot have an offset in its supplier's stream.
+It goes in a stream of its own, named after the supplier and the channel that replays it. Offsets go
+by that name; filters, predicates and consumers see the supplier's.
+"""
+
+from __future__ import annotations
+
+_MARK = "\x1freplayed by "
+
+
+def replay_suffix(channel: str) -> str:
+    """What follows a supplier's name in the streams that a channel replays."""
+    return _MARK + channel
+
+
+def supplier_in(stream: str) -> str:
+    """The supplier of a stream's events."""
+    return stream.partition(_MARK)[0]
+
+
+def suffix_of(stream: str) -> str:
+    """The `replay_suffix` of a stream; empty if it is a supplier's own."""
+    return stream[len(supplier_in(stream)) :]

@@ -1,0 +1,284 @@
+"""A channel's dead letters and the counts of its failures, as records.
+
+Recovery gives a filter its input since the last checkpoint again, and the filter fails again. So
+until a checkpoint covers them, failures are also noted by their offsets, in *spans*. Recovery puts
+the spans in doubt, and a failure in a span that is in doubt is taken for a repetition.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Protocol
+
+import msgspec
+from msgspec.structs import replace
+
+from activebroker.core.encoding import encoded
+from activebroker.events import TypeDescription
+from activebroker.protocol.letters import (
+    MOST_BYTES,
+    MOST_LETTERS,
+    PAGE_BYTES,
+    PAGE_LETTERS,
+    Failed,
+    Letter,
+    Page,
+    Replayed,
+    Types,
+)
+from activebroker.protocol.specs import NOWHERE, Offset, Offsets
+
+TALLY, LETTER, TYPE, SPAN = KINDS = "failures", "letter", "letter type", "failed span"
+MOST_SPANS = 10_000  # those of suppliers that never come back are never covered
+
+
+class Shelf(Protocol):
+    """Where records are: see `Records`."""
+
+    def of(self, kind: str, channel: str) -> Mapping[str, bytes]: ...
+    def put(self, kind: str, channel: str, name: str, value: bytes) -> None: ...
+    def delete(self, kind: str, channel: str, name: str) -> None: ...
+
+
+class Remains:
+    """The records of a closed channel, which are in memory only. Its filter may still fail on its
+    last events."""
+
+    def __init__(self, records: Shelf, channel: str) -> None:
+        self._values = {kind: dict(records.of(kind, channel)) for kind in KINDS}
+
+    def of(self, kind: str, channel: str) -> Mapping[str, bytes]:
+        return self._values[kind]
+
+    def put(self, kind: str, channel: str, name: str, value: bytes) -> None:
+        self._values[kind][name] = value
+
+    def delete(self, kind: str, channel: str, name: str) -> None:
+        del self._values[kind][name]
+
+
+class Tally(msgspec.Struct):
+    failed: int = 0
+    replayed: int = 0
+    discarded: int = 0
+    first: int = 1  # no letter has a lower number
+    last: int = 0
+    nbytes: int = 0  # of the letters' records
+    spans: int = 0  # the number of the last one
+    doubts: bool = False  # a span may be in doubt
+
+
+class Span(msgspec.Struct):
+    """See `Failed`. `count` and `letters` are those that recovery has not repeated."""
+
+    stream: str
+    after: Offset
+    upto: Offset
+    count: int
+    letters: list[tuple[str, str, int, int]]  # filter, supplier, sequence number, number
+    doubted: bool = False
+
+
+class Ledger:
+    """A view of a channel's records for one input."""
+
+    def __init__(self, records: Shelf, channel: str) -> None:
+        self._records = records
+        self._channel = channel
+        stored = records.of(TALLY, channel).get("")
+        self.tally = Tally() if stored is None else msgspec.msgpack.decode(stored, type=Tally)
+
+    # --- reading ------------------------------------------------------------------------------
+
+    def page(self, after: int | None) -> Page:
+        """The counts, and the first letters after a number."""
+        tally, kept = self.tally, self._of(LETTER)
+        letters = () if after is None else a_page(self.letters(after))
+        numbers = map(str, range(tally.last, tally.first - 1, -1))
+        newest = next((_letter(kept[name]).error for name in numbers if name in kept), "")
+        return Page(
+            *(tally.failed, len(kept), self._dropped, tally.replayed, tally.discarded),
+            *(tally.last, newest, letters, self.types(letters)),
+        )
+
+    def letters(self, after: int) -> Iterator[Letter]:
+        """Those after a number, oldest first."""
+        kept = self._of(LETTER)
+        names = map(str, range(max(after + 1, self.tally.first), self.tally.last + 1))
+        return (_letter(kept[name]) for name in names if name in kept)
+
+    def types(self, letters: Iterable[Letter]) -> Types:
+        names, known = {each.type: None for each in letters if each.type}, self._of(TYPE)
+        return {name: msgspec.msgpack.decode(known[name], type=TypeDescription) for name in names}
+
+    def doubted(self) -> set[int]:
+        """The letters whose events their suppliers may still send again."""
+        return {each[3] for span in self._doubted().values() for each in span.letters}
+
+    # --- failures -----------------------------------------------------------------------------
+
+    def post(self, failures: Iterable[Failed], types: Types) -> None:
+        tally, doubted = self.tally, self._doubted()
+        for name, each in types.items():
+            if name not in self._of(TYPE):
+                self._put(TYPE, name, each)
+        for failed in failures:
+            repeated, numbers = self._repeated(failed, doubted)
+            tally.failed += failed.count - repeated
+            noted = []
+            for letter in failed.letters:
+                key = letter.filter, letter.supplier, letter.seq
+                noted.append((*key, numbers[key].pop(0) if numbers.get(key) else self._add(letter)))
+            if failed.stream:
+                tally.spans += 1
+                span = Span(failed.stream, failed.after, failed.upto, failed.count, noted)
+                self._put(SPAN, str(tally.spans), span)
+                self._delete(SPAN, str(tally.spans - MOST_SPANS))
+        self._save()
+
+    def doubt(self) -> None:
+        """The filter is recovered from its last checkpoint."""
+        if spans := self._spans():
+            for name, span in spans.items():
+                self._put(SPAN, name, replace(span, doubted=True))
+            self.tally.doubts = True
+            self._save()
+
+    def cover(self, inputs: Offsets, exactly: bool) -> None:
+        """A checkpoint covers these inputs. `exactly`: the filter's output is saved before it
+        leaves, so an event that has not failed again has had its effect, and is no dead letter."""
+        tally, doubts = self.tally, False
+        for name, span in self._spans().items():
+            if (at := inputs.get(span.stream, NOWHERE)) < span.upto:
+                doubts |= span.doubted
+                continue
+            self._delete(SPAN, name)
+            if span.doubted and exactly and at[0] == span.upto[0]:
+                tally.failed -= span.count
+                self._remove(each[3] for each in span.letters)
+        if tally.doubts:
+            tally.doubts = doubts
+            self._save()
+
+    # --- what users do ------------------------------------------------------------------------
+
+    def replayed(self, outcome: Replayed) -> None:
+        self.tally.replayed += self._remove(outcome.succeeded)
+        for again in outcome.failed:
+            if (stored := self._of(LETTER).get(str(again.number))) is not None:
+                self._remove([again.number])
+                self._keep(replace(_letter(stored), error=again.error, traceback=again.traceback))
+        self._save()
+
+    def discard(self, numbers: Iterable[int] | None) -> int:
+        """Remove letters, or all with the count of the dropped. Returns how many these were."""
+        if numbers is None:
+            count = self._dropped + self._remove(sorted(map(int, self._of(LETTER))))
+        else:
+            count = self._remove(numbers)
+        if count:
+            self.tally.discarded += count
+            self._save()
+        return count
+
+    # --- inside -------------------------------------------------------------------------------
+
+    @property
+    def _dropped(self) -> int:
+        tally = self.tally
+        return max(0, tally.failed - tally.replayed - tally.discarded - len(self._of(LETTER)))
+
+    def _repeated(
+        self, failed: Failed, doubted: dict[str, Span]
+    ) -> tuple[int, dict[tuple[str, str, int], list[int]]]:
+        """How many of these failures are repetitions, and the numbers that their letters have."""
+        count = 0
+        numbers: dict[tuple[str, str, int], list[int]] = {}
+        unmatched = Counter((each.filter, each.supplier, each.seq) for each in failed.letters)
+        for name, span in doubted.items():
+            same = (span.stream, span.upto[0]) == (failed.stream, failed.upto[0])
+            if not (same and span.after < failed.upto and failed.after < span.upto):
+                continue
+            taken = min(span.count, failed.count - count)
+            span.count, count = span.count - taken, count + taken
+            letters, span.letters = span.letters, []
+            for each in letters:
+                if unmatched[each[:3]]:
+                    unmatched[each[:3]] -= 1
+                    numbers.setdefault(each[:3], []).append(each[3])
+                else:
+                    span.letters.append(each)
+            self._put(SPAN, name, span)
+        return count, numbers
+
+    def _spans(self) -> dict[str, Span]:
+        """In the order of their ends."""
+        spans = [(n, msgspec.msgpack.decode(v, type=Span)) for n, v in self._of(SPAN).items()]
+        return dict(sorted(spans, key=lambda each: (each[1].upto, int(each[0]))))
+
+    def _doubted(self) -> dict[str, Span]:
+        spans = self._spans() if self.tally.doubts else {}
+        return {name: span for name, span in spans.items() if span.doubted}
+
+    def _add(self, letter: Letter) -> int:
+        self.tally.last += 1
+        if letter.type not in self._of(TYPE):
+            letter = replace(letter, type="", event=b"")
+        self._keep(replace(letter, number=self.tally.last))
+        return self.tally.last
+
+    def _keep(self, letter: Letter) -> None:
+        self.tally.nbytes += self._put(LETTER, str(letter.number), letter)
+
+    def _remove(self, numbers: Iterable[int]) -> int:
+        count = 0
+        for name in map(str, numbers):
+            if (stored := self._of(LETTER).get(name)) is not None:
+                self.tally.nbytes, count = self.tally.nbytes - len(stored), count + 1
+                self._delete(LETTER, name)
+        return count
+
+    def _save(self) -> None:
+        """Drop the oldest letters that are beyond the bounds, and write the tally."""
+        tally = self.tally
+        while tally.first <= tally.last:
+            kept = self._of(LETTER)
+            if (
+                str(tally.first) in kept
+                and len(kept) <= MOST_LETTERS
+                and tally.nbytes <= MOST_BYTES
+            ):
+                break
+            self._remove([tally.first])
+            tally.first += 1
+        for name in () if self._of(LETTER) else sorted(self._of(TYPE)):
+            self._delete(TYPE, name)
+        self._put(TALLY, "", tally)
+
+    def _of(self, kind: str) -> Mapping[str, bytes]:
+        return self._records.of(kind, self._channel)
+
+    def _put(self, kind: str, name: str, value: msgspec.Struct) -> int:
+        self._records.put(kind, self._channel, name, data := encoded(value))
+        return len(data)
+
+    def _delete(self, kind: str, name: str) -> None:
+        if name in self._of(kind):
+            self._records.delete(kind, self._channel, name)
+
+
+def a_page(letters: Iterable[Letter]) -> tuple[Letter, ...]:
+    """The first letters, as many as go into one message."""
+    page: list[Letter] = []
+    nbytes = 0
+    for letter in letters:
+        page.append(letter)
+        nbytes += letter.nbytes
+        if len(page) >= PAGE_LETTERS or nbytes >= PAGE_BYTES:
+            break
+    return tuple(page)
+
+
+def _letter(stored: bytes) -> Letter:
+    return msgspec.msgpack.decode(stored, type=Letter)

@@ -1,0 +1,215 @@
+"""`channel.errors`: a channel's dead letters, which the directory keeps."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager
+from functools import cached_property, partial
+from typing import Any, Protocol
+
+from msgspec import structs
+
+from activebroker.core.errors import Closed, DeadlineExceeded, InvalidOption, Unreachable
+from activebroker.events import Event, EventType, TypeDescription, load
+from activebroker.fabric.failures import FailureLog
+from activebroker.filters import Failure
+from activebroker.protocol.letters import (
+    MOST_LETTERS,
+    DiscardLetters,
+    Letter,
+    Page,
+    ReadLetters,
+    ReplayLetters,
+    Round,
+    Types,
+)
+from activebroker.protocol.messages import CallBody
+
+READING = 10.0  # seconds for the directory to answer a question
+TURN = 60.0  # seconds more for a replay, which waits for other changes
+FIRST_LOOK, LAST_LOOK = 0.005, 0.25  # seconds between two looks of `wait`; each is twice the last
+
+
+class Member(Protocol):
+    """What dead letters need of a `Membership`."""
+
+    def request(self, body: CallBody, patience: float = ...) -> Any: ...
+    def resolve(self, description: TypeDescription) -> EventType: ...
+    def steady(self, patience: float = ...) -> AbstractContextManager[None]: ...
+
+
+class DeadLetter(Failure, frozen=True, dict=True):
+    """A failure that a channel keeps. `number` rises with each, from 1; it is 0 for one that this
+    process knows only from the filter. `replayable`: its event is kept."""
+
+    number: int = 0
+    replayable: bool = False
+
+    @cached_property
+    def event(self) -> Event | None:
+        """The event as the filter was given it; None unless it is `replayable`. Raises
+        EventRefused if it cannot be decoded in this process."""
+        make: Callable[[], Event] | None = vars(self).get("_make")
+        return None if make is None else make()
+
+    def as_dict(self) -> dict[str, Any]:
+        """Its fields, which are strings, integers and a boolean."""
+        return structs.asdict(self)
+
+
+class DeadLetters(FailureLog):
+    """The events that a channel's filter has lost by raising, and that were neither replayed nor
+    discarded since. Its length counts them all; iteration gives those that are kept, oldest first.
+
+    Each use asks the directory. Once the fabric is closed, it has what this process knew by then.
+    """
+
+    def __init__(self, member: Member, channel: str) -> None:
+        super().__init__()  # what the filter has told the process that derived it
+        self.own = False  # this process has derived the channel, and so is told of failures
+        self._member = member
+        self._channel = channel
+        self._page: Page | None = None  # the last counts from the directory
+        self._letters: list[DeadLetter] = []  # as they were when all were last read
+        self._told = 0  # by the filter, before these counts
+
+    def __len__(self) -> int:
+        """How many events are lost, including those that are not kept."""
+        page = self._counts()
+        return page.kept + page.dropped
+
+    def __bool__(self) -> bool:
+        return len(self) > 0
+
+    def __iter__(self) -> Iterator[DeadLetter]:
+        return iter(self.read())
+
+    @property
+    def dropped(self) -> int:
+        """How many of the lost events are not kept, since they were beyond the bounds."""
+        return self._counts().dropped
+
+    def counts(self) -> dict[str, int]:
+        """How many failures there were (`failed`); how many of them are `kept`, `dropped`,
+        `replayed` and `discarded`; and the `last` number of a letter."""
+        page = self._counts()
+        names = "failed", "kept", "dropped", "replayed", "discarded", "last"
+        return {name: getattr(page, name) for name in names}
+
+    def read(self, after: int = 0) -> list[DeadLetter]:
+        """The letters that are kept, oldest first; only those with a number above `after`."""
+        letters: list[DeadLetter] = []
+        at, last = after, None
+        while (page := self._ask(at)) is not None:
+            letters += (self._letter(each, page.types) for each in page.letters)
+            last = page.last if last is None else last  # more may come all the time
+            if not page.letters or (at := page.letters[-1].number) >= last:
+                if not after:
+                    self._letters = letters
+                return list(letters)
+        if self._knows_more:
+            return [] if after else [DeadLetter(*structs.astuple(e)) for e in super().__iter__()]
+        return [each for each in self._letters if each.number > after]
+
+    def wait(self, count: int, patience: float = 10.0) -> bool:
+        """Wait until at least `count` events are lost; False if that takes too long."""
+        end, pause = time.monotonic() + patience, FIRST_LOOK
+        while len(self) < count:
+            if (left := end - time.monotonic()) <= 0:
+                return False
+            time.sleep(min(pause, left))
+            pause = min(2 * pause, LAST_LOOK)
+        return True
+
+    def replay(
+        self, letters: Iterable[DeadLetter | int] | None = None, *, timeout: float = 10.0
+    ) -> int:
+        """Give the kept events to the channel's filter again, oldest first; or only these letters,
+        or those with these numbers. Returns how many have succeeded.
+
+        Each meets the present state of its supplier's instance, and of its key. Those that succeed
+        are removed; those that fail again stay, with the new error. `timeout` is for each 1,000.
+
+        Raises Closed, and ReplayFailed; it is safe to call this again after an error.
+        """
+        body = ReplayLetters(self._channel, timeout, _numbers(letters))
+        succeeded = 0
+        while True:
+            with self._member.steady():  # not repeated on another node: the count would be wrong
+                done: Round = self._member.request(body, timeout + TURN)
+            succeeded += done.succeeded
+            if done.after >= done.upto:
+                return succeeded
+            body = structs.replace(body, after=done.after, upto=done.upto)
+
+    def discard(self, letters: Iterable[DeadLetter | int] | None = None) -> int:
+        """Remove these letters, or those with these numbers; without any given, all of them and
+        the count of the dropped. Returns how many these were."""
+        with self._member.steady():
+            count: int = self._member.request(DiscardLetters(self._channel, _numbers(letters)))
+        return count
+
+    def __repr__(self) -> str:
+        try:
+            page = self._counts()
+        except (Unreachable, DeadlineExceeded):
+            return f"<dead letters of channel {self._channel!r}, whose fabric does not answer>"
+        last = f", last: {page.newest}" if page.newest else ""
+        return f"<{page.kept + page.dropped} events lost{last}>"
+
+    @property
+    def _knows_more(self) -> bool:
+        """Whether the filter has told of failures that the directory's last answer lacked."""
+        page = self._page
+        return page is None or self._count > max(self._told, page.failed)
+
+    def _counts(self) -> Page:
+        if (page := self._ask(None)) is not None:
+            return page
+        if self._page is not None and not self._knows_more:
+            return self._page
+        kept = list(super().__iter__())
+        newest = kept[-1].error if kept else ""
+        return Page(self._count, len(kept), self._count - len(kept), newest=newest)
+
+    def _ask(self, after: int | None) -> Page | None:
+        """None if there is no directory that knows the channel. Raises Unreachable and
+        DeadlineExceeded, unless the filter tells this process of its failures."""
+        told = self._count
+        try:
+            page: Page | None = self._member.request(ReadLetters(self._channel, after), READING)
+        except Closed:
+            return None
+        except (Unreachable, DeadlineExceeded):
+            if not (told or self.own):
+                raise
+            return None
+        if page is not None:
+            self._page, self._told = structs.replace(page, letters=(), types={}), told
+        return page
+
+    def _letter(self, each: Letter, types: Types) -> DeadLetter:
+        about = self._channel, each.filter, each.supplier, each.seq
+        texts = each.error, each.traceback, each.content
+        letter = DeadLetter(*about, *texts, each.number, bool(each.type))
+        if each.type:
+            vars(letter)["_make"] = partial(self._event, each, types[each.type])
+        return letter
+
+    def _event(self, letter: Letter, type: TypeDescription) -> Event:
+        return load(self._member.resolve(type), letter.supplier, [letter.event]).events()[0]
+
+
+def _numbers(letters: Iterable[DeadLetter | int] | None) -> tuple[int, ...] | None:
+    if letters is None:
+        return None
+    given = list(letters) if isinstance(letters, Iterable) else [None]
+    numbers = [each.number if isinstance(each, DeadLetter) else each for each in given]
+    valid = {each: None for each in numbers if type(each) is int and 0 <= each < 1 << 63}
+    if len(valid) > MOST_LETTERS or any(type(e) is not int or e not in valid for e in numbers):
+        raise InvalidOption(
+            f"Expected a list of dead letters or of their numbers, {MOST_LETTERS:,} at most, as in "
+            f"errors.replay([letter]); got {letters!r}."
+        )
+    return tuple(valid)

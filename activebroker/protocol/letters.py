@@ -1,0 +1,138 @@
+"""Dead letters on their way: from a stage to the directory, to users, and back to the stage."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from activebroker.events import TypeDescription
+from activebroker.protocol.specs import Offset, Request
+from derivation.protocol import Message
+
+MOST_LETTERS, MOST_BYTES = 10_000, 16 << 20  # that a channel keeps
+LARGEST_EVENT = 1 << 20  # bytes; of a larger one only the failure is kept
+PAGE_LETTERS, PAGE_BYTES = 1000, 1 << 20  # that are read, or replayed, at a time
+
+Numbers = Annotated[tuple[int, ...], msgspec.Meta(max_length=MOST_LETTERS)]
+Types = dict[str, TypeDescription]  # by fingerprint
+
+
+class Letter(msgspec.Struct, frozen=True):
+    """A failure with its event. It is also the value of a record."""
+
+    filter: str
+    supplier: str
+    seq: int
+    error: str
+    traceback: str
+    content: str
+    type: str = ""  # the event's fingerprint; empty if the event is not kept
+    event: bytes = b""  # a batch of one row
+    number: int = 0  # which the directory gives it
+
+    @property
+    def nbytes(self) -> int:
+        texts = self.filter, self.supplier, self.error, self.traceback, self.content
+        return len(self.event) + sum(map(len, texts))
+
+
+class Failed(msgspec.Struct, frozen=True):
+    """`count` failures on the input of a stream between two offsets, and those that are kept.
+    `stream` is empty if recovery would not repeat them."""
+
+    stream: str
+    after: Offset
+    upto: Offset
+    count: int
+    letters: tuple[Letter, ...]
+
+
+class Replayed(msgspec.Struct, frozen=True):
+    """What has come of a replay so far. To learn it twice does no harm."""
+
+    succeeded: Numbers = ()
+    failed: tuple[Letter, ...] = ()  # with their new errors, and without their events
+
+
+class LettersPosted(Message, frozen=True):
+    """A stage's node to the directory, before any checkpoint that covers these failures."""
+
+    channel: str
+    stage: int
+    failed: tuple[Failed, ...] = ()
+    types: Types = {}
+    replayed: Replayed | None = None
+
+
+class Run(msgspec.Struct, frozen=True):
+    """Events of one supplier and type with rising sequence numbers; without any, the end of the
+    instance that such events have started."""
+
+    supplier: str
+    stream: int  # the number of the stream for what the filter makes of them
+    letters: tuple[Letter, ...] = ()
+
+
+class FeedLetters(Request, frozen=True):
+    """Directory to a node: give these events to a stage's filter. The answer is how many have
+    succeeded, once no crash can undo that; or why not all were given."""
+
+    stage: int
+    runs: tuple[Run, ...]
+    types: Types
+
+    answer = int | str
+
+
+class Page(msgspec.Struct, frozen=True):
+    """The counts of a channel's failures, and some of those that are kept."""
+
+    failed: int = 0  # in all
+    kept: int = 0
+    dropped: int = 0
+    replayed: int = 0
+    discarded: int = 0
+    last: int = 0  # the highest number so far
+    newest: str = ""  # the error of the last one that is kept
+    letters: tuple[Letter, ...] = ()
+    types: Types = {}
+
+
+class ReadLetters(Request, frozen=True):
+    """Answer with the counts and a page of the letters after a number; None: with no letters. The
+    answer is None if the directory does not know the channel."""
+
+    channel: str
+    after: int | None = None
+
+    answer = Page | None
+
+
+class Round(msgspec.Struct, frozen=True):
+    """How far a replay has come."""
+
+    succeeded: int
+    after: int
+    upto: int
+
+
+class ReplayLetters(Request, frozen=True):
+    """Replay a page of the letters after a number."""
+
+    channel: str
+    patience: float
+    numbers: Numbers | None = None  # None: all
+    after: int = 0
+    upto: int | None = None  # None: up to the last, once the filter has had what was sent to it
+
+    answer = Round
+
+
+class DiscardLetters(Request, frozen=True):
+    """Remove letters, and answer with how many; None: all, with the count of the dropped."""
+
+    channel: str
+    numbers: Numbers | None = None
+
+    answer = int
