@@ -10,6 +10,7 @@ from dataclasses import replace
 from activebroker.routing.policies import VARIANTS
 from activebroker.simulation.chains import chained
 from activebroker.simulation.group_scenarios import GROUPS, with_groups
+from activebroker.simulation.letters import LETTERS, with_letters
 from activebroker.simulation.logs import DAMAGED, DISK_FAULTS
 from activebroker.simulation.outages import restarting
 from activebroker.simulation.pasts import REPLAYING, replaying
@@ -54,6 +55,8 @@ def vary(scenario: Scenario) -> Scenario:
         return with_groups(random.Random(f"groups {scenario.seed}"), scenario)
     if scenario.seed // AIMED == REPLAYING:
         return replaying(scenario)
+    if scenario.seed // AIMED == LETTERS:
+        return with_letters(random.Random(f"letters {scenario.seed}"), scenario)
     if 0 <= (kind := scenario.seed // AIMED) - SWITCHING <= 4:
         rng = random.Random(f"all switching {scenario.seed}")
         return switching(rng, _of_kind(kind - SWITCHING, scenario))

@@ -10,7 +10,7 @@ from functools import partial
 from activebroker.directory.recoveries import LONGEST_WAIT
 from activebroker.node.dataplane.blocks import SWEEP
 from activebroker.node.dataplane.keeping import AHEAD
-from activebroker.simulation import checkers
+from activebroker.simulation import checkers, letters
 from activebroker.simulation.acknowledgements import Acknowledgements
 from activebroker.simulation.allowance import Allowance
 from activebroker.simulation.committed import STEPS, Committed
@@ -87,6 +87,7 @@ def _play(world: World, scenario: Scenario) -> None:
     committed = Committed(users)
     acknowledgements = Acknowledgements(users)
     groups = Groups(users)
+    failing = letters.Letters(users)
     faults = Faults(world)
     world.rejoin = Rejoining(users).departed
     allowance = Allowance(world, scenario)
@@ -102,6 +103,7 @@ def _play(world: World, scenario: Scenario) -> None:
     for step in scenario.steps:
         who = Switches(users) if step.do == "switch" else committed if step.do in STEPS else users
         do = Replaying(users).do if step.do == "derive past" else who.do
+        do = failing.do if step.do in letters.STEPS else do
         world.soon(step.at, partial(groups.do if step.do in groups.STEPS else do, step))
     faults.plan(scenario.faults)
     world.run_for(scenario.length)
@@ -113,6 +115,7 @@ def _play(world: World, scenario: Scenario) -> None:
         world.violations += checkers.leases(users)
     groups.finish(partial(_calm, world, users))
     world.violations += committed.converged()
+    failing.finish()
     asker = world.asker
     for channel in users.channels:
         if channel.parent is None and not channel.ended:
@@ -124,6 +127,8 @@ def _play(world: World, scenario: Scenario) -> None:
     world.violations += checkers.deliveries(users, allowance)
     world.violations += losses(users)
     world.violations += acknowledgements.answered(allowance)
+    world.violations += failing.checked(allowance)
+    failing.leave()
     committed.leave()
     for consumer in users.consumers:
         if consumer.there:

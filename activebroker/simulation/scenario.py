@@ -51,6 +51,10 @@ Do = Literal[
     "commit",
     "reset group",
     "derive past",
+    "derive failing",
+    "mend",
+    "replay",
+    "move failing",
 ]
 
 FaultKind = Literal[
