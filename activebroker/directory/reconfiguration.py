@@ -70,6 +70,9 @@ def reconfigure(
     if (new.number, new.earlier) != (old.number + body.upgrades, expected):
         why = f"{STAYS}: another process has upgraded it meanwhile"
         raise _error(body, Failure(Cause.OUTDATED, why))
+    if body.replaces not in ("", channel.envelope.code_hash):
+        why = f"{STAYS}: another process has reconfigured it meanwhile"
+        raise _error(body, Failure(Cause.OUTDATED, why))
     if len(body.branches) != len(channel.branches) or len(body.between) != len(body.branches):
         raise InvalidFilter(f"The filter of channel {channel.name!r} has several parents.")
     if body.upgrades:

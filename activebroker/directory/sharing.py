@@ -37,11 +37,12 @@ class Sharing:
         self._channels = {home: self._channels[home] for home in self.homes.values()}
 
     def read(self, name: str, done: Done) -> None:
-        """Answer with the base and the entries of a channel's home."""
+        """Answer with the base and the entries of a channel's home, and with its filter."""
         channel = self._context.graph.channels.get(name)
         if channel is None:
             done(None, UnknownChannel(f"There is no channel {name!r} any more."))
         elif not isinstance(channel, Derived) or channel.shared is None:
             done(None, InvalidFilter(f"Channel {name!r} has no filter with shared objects."))
         else:
-            done((channel.shared.base, [entry for _, entry in channel.shared.entries]), None)
+            entries = [entry for _, entry in channel.shared.entries]
+            done((channel.shared.base, entries, channel.envelope), None)

@@ -16,12 +16,11 @@ from activebroker.core.errors import (
     LogUnavailable,
     NameTaken,
     check_text,
-    suggestion,
 )
 from activebroker.core.names import fitted
 from activebroker.events import Event, EventType
 from activebroker.events.match import match_type
-from activebroker.fabric import groups
+from activebroker.fabric import groups, parameters
 from activebroker.fabric.bound import Bound
 from activebroker.fabric.callbacks import check_callback
 from activebroker.fabric.letters import DeadLetters
@@ -30,11 +29,10 @@ from activebroker.fabric.since import Since, place, starts, wanted
 from activebroker.fabric.subscription import NamedSubscription, Subscription
 from activebroker.fabric.supplier import Supplier
 from activebroker.fabric.upgrading import Upgrades
-from activebroker.filters import FIFOFilter, FilterSpec, analyse, pack
+from activebroker.filters import FilterSpec, analyse, pack
 from activebroker.filters.analysis import analyse_next
 from activebroker.filters.each import Each, pack_each
 from activebroker.filters.filter import Everything
-from activebroker.filters.shared import News, Replicas, shared_objects
 from activebroker.filters.succession import Migrate
 from activebroker.matching import EVERYTHING
 from activebroker.node.member import EVERY, Options
@@ -42,7 +40,6 @@ from activebroker.protocol.requests import (
     CloseChannel,
     Derive,
     OpenSupplier,
-    ReadShared,
     StartReplay,
     Subscribe,
     Unsubscribe,
@@ -445,33 +442,17 @@ class Channel(Bound):
 
     def reconfigure(self, *, timeout: float = 10.0, **values: object) -> None:
         """Set parameters of this channel's filter while events flow: attributes that its class
-        names in `parameters`. Call it on the channel that `derive` returned.
+        names in `parameters`. From any process that can load the filter.
 
         Returns when the filter has the new values. At each place the old values decide about the
         events up to one point, and the new values about those after it. The predicate changes with
         them, also upstream. The filter's state stays.
 
-        Raises InvalidFilter, FilterNotPicklable, and ReconfigurationFailed: the message says
-        whether the filter stays as it was, does not have the values yet after `timeout` seconds, or
-        has them only at some of its suppliers.
+        Raises InvalidFilter, FilterNotPicklable, PayloadRefused, and ReconfigurationFailed: the
+        message says whether the filter stays as it was, does not have the values yet after
+        `timeout` seconds, or has them only at some of its suppliers.
         """
-        if self._derived is None:
-            raise InvalidFilter(
-                f"The filter of channel {self.name!r} can be reconfigured where it was derived: on "
-                "the channel that derive(...) returned."
-            )
-        if self.extraction is None:
-            raise InvalidFilter(
-                f"The filter of channel {self.name!r} has several parents, and keeps its "
-                "parameters: send new ones as the events of a further parent."
-            )
-        membership = self._membership
-        spec, input_type = self._derived
-        spec = spec.reconfigured(values)
-        extraction = analyse(spec, input_type)
-        envelope = pack(spec, input_type, extraction, key=membership.signing_key)
-        membership.reconfigure(self.name, envelope, timeout)
-        self._derived, self.extraction = (spec, input_type), extraction
+        self.extraction = parameters.reconfigure(self._membership, self.name, values, timeout)
 
     def upgrade(
         self, filter: object, *, migrate: Migrate | None = None, timeout: float = 30.0
@@ -511,20 +492,12 @@ class Channel(Bound):
 
     def shared(self, name: str) -> Any:
         """The value of a `Shared` object of this channel's filter, with all updates that have come
-        to its home. Call it on the channel that `derive` returned, also after it was closed.
+        to its home. From any process that can load the filter, also after the channel was closed.
 
-        Raises InvalidFilter, and UnknownChannel if a hundred channels have been closed since.
+        Raises InvalidFilter, PayloadRefused, and UnknownChannel if a hundred channels have been
+        closed since.
         """
-        cls = FIFOFilter if self._derived is None else self._derived[0].cls
-        if name not in (known := shared_objects(cls)):
-            raise InvalidFilter(
-                f"Channel {self.name!r} has no shared object {name!r}, or is not the one that "
-                f"derive(...) returned.{suggestion(name, known)}"
-            )
-        base, entries = self._membership.request(ReadShared(self.name))
-        replicas = Replicas(cls)
-        replicas.hear(News(base, tuple((False, each) for each in entries)))
-        return replicas.values[name]
+        return parameters.read_shared(self._membership, self.name, name)
 
     def move(self, to: str | SparkPlace, *, timeout: float = 30.0) -> None:
         """Move this channel's filter, or its sequencer, to another place while events flow.

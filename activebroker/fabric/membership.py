@@ -40,7 +40,6 @@ from activebroker.fabric.letters import DeadLetters
 from activebroker.fabric.rejoining import Rejoining
 from activebroker.fabric.spark_brokers import SparkPlaces
 from activebroker.fabric.stalls import Stalls
-from activebroker.filters import Envelope
 from activebroker.filters.lineage import Version
 from activebroker.filters.sequencer import pack_sequencer
 from activebroker.filters.succession import placed
@@ -230,10 +229,6 @@ class Membership:
 
     def move(self, channel: str, to: str, timeout: float) -> None:
         self.derive_elsewhere(Move(channel, to, self.node, timeout))
-
-    def reconfigure(self, channel: str, envelope: Envelope, timeout: float) -> None:
-        with self.steady():
-            self.change_filter(Reconfigure(channel, envelope, self.node, timeout))
 
     def describe_filter(self, channel: str) -> FilterInfo:
         """A channel's filter. If this process has to derive the channel again, it takes that."""

@@ -162,6 +162,7 @@ class Reconfigure(Request, frozen=True):
     # Of a filter with several parents: the branches as in `Derive`, and each for both versions.
     branches: tuple[tuple[str, Envelope], ...] = ()
     between: tuple[Envelope, ...] = ()
+    replaces: str = ""  # if given: only the envelope with this `code_hash`
 
 
 class Offload(Request, frozen=True):
@@ -211,11 +212,11 @@ class TellStory(Request, frozen=True):
 
 
 class ReadShared(Request, frozen=True):
-    """Answer with the base and the entries of a filter's shared objects."""
+    """Answer with the base and the entries of a filter's shared objects, and with the filter."""
 
     channel: str
 
-    answer = tuple[bytes | None, list[bytes]]
+    answer = tuple[bytes | None, list[bytes], Envelope]
 
 
 class DescribeFilter(Request, frozen=True):

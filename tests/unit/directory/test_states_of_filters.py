@@ -97,7 +97,7 @@ def test_only_the_node_of_a_replica_speaks_for_it() -> None:
     sharing.told("b1", ToHome(50, updates=((1, b"real"),)))
     ending = Ending()
     sharing.read("x.Late", ending.set)
-    assert ending.result == (None, [b"real"])
+    assert ending.result[:2] == (None, [b"real"])
 
 
 def test_replicas_go_when_they_leave_or_their_node_does_and_a_fenced_one_does_not_come() -> None:

@@ -199,7 +199,7 @@ def test_a_setter_that_raises_leaves_the_filter_as_it_was(channel: ab.Channel, a
         assert prices(events) == [1, 2, 4]
 
 
-def test_what_cannot_be_reconfigured_is_told(fabric: ab.Fabric, channel: ab.Channel) -> None:
+def test_what_cannot_be_reconfigured_is_told(channel: ab.Channel) -> None:
     derived = channel.derive(Every, name="every")
     with pytest.raises(InvalidFilter, match=r"no parameter 'rset' to reconfigure\. Did you mean"):
         derived.reconfigure(rset=1)
@@ -209,9 +209,7 @@ def test_what_cannot_be_reconfigured_is_told(fabric: ab.Fabric, channel: ab.Chan
         derived.reconfigure()
     with pytest.raises(FilterNotPicklable):
         derived.reconfigure(rest=(each for each in ()))
-    with pytest.raises(InvalidFilter, match="where it was derived"):
-        fabric.channel("every").reconfigure(rest=1)
-    with pytest.raises(InvalidFilter, match="where it was derived"):
+    with pytest.raises(InvalidFilter, match="is not derived"):
         channel.reconfigure(rest=1)
 
 
