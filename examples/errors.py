@@ -1,6 +1,7 @@
-"""What becomes of a filter's mistakes: an event that makes it raise is lost, counted and reported.
+"""What becomes of a filter's mistakes: an event that makes it raise becomes a dead letter.
 
-The stream goes on. `on_error = "stop"` in the class would end it instead.
+The stream continues. `errors.replay()` gives such events to a repaired filter.
+`on_error = "stop"` in the class would end it instead.
 """
 
 from dataclasses import dataclass

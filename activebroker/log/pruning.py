@@ -12,6 +12,7 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any
 
+from activebroker.core.streams import supplier_in
 from activebroker.events import ANY, EventType
 from activebroker.log.statistics import ColumnStatistics, value_of
 from predicate_extract.algebra.header import IS, SUPPLIER, TYPE
@@ -46,7 +47,7 @@ class _Judge:
         self, type: EventType, suppliers: Collection[str], columns: Sequence[ColumnStatistics]
     ) -> None:
         self._type = type
-        self._suppliers = suppliers
+        self._suppliers = list(map(supplier_in, suppliers))
         self._columns = columns
 
     def outcomes(self, predicate: Predicate) -> Outcomes:

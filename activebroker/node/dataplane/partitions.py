@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from activebroker.core.streams import supplier_in
 from activebroker.events import Batch
 from activebroker.events.small_batch import Ints, SmallBatch
 from activebroker.matching.chunk import Chunk, taken
@@ -41,7 +42,7 @@ class Share:
 def partitions_of(batch: Batch, key: Sequence[str]) -> Ints:
     """The partition of each row; without a key, one for all of them."""
     if not key:
-        return np.array([partition_of(batch.supplier)])
+        return np.array([partition_of(supplier_in(batch.supplier))])
     found = np.zeros(batch.num_rows, np.int64)
     for field in key:
         found = (found * 31 + _of_field(batch, field)) % PARTITIONS
