@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections import Counter
 from contextlib import redirect_stdout
+from functools import partial
 from typing import Annotated, Any
 
 import typer
 
 from activebroker.cli.channels import check_lasting
 from activebroker.cli.session import Address, AsJson, Key, report_outcome, visit
-from activebroker.cli.targets import load_filter, load_type
-from activebroker.core.errors import InvalidOption, UnknownChannel, UnknownPlace, suggestion
+from activebroker.cli.since import HELP, since_of
+from activebroker.cli.targets import load, load_filter, load_type
+from activebroker.core.errors import (
+    InvalidOption,
+    NameTaken,
+    UnknownChannel,
+    UnknownPlace,
+    suggestion,
+)
 from activebroker.core.names import fitted
+from activebroker.directory.parts import SUPPLIER
 from activebroker.fabric import Channel, Fabric
 from activebroker.filters import FilterSpec
 from activebroker.observe.catalogue import Topology
@@ -41,9 +51,20 @@ def deploy(
         str | None,
         typer.Option(
             metavar="PLACE",
-            help="A broker's name, or 'supplier'; by default the broker with the fewest filters.",
+            help="A broker's name, or 'supplier'; by default the broker with the fewest filters, "
+            "or with --since that of the log.",
         ),
     ] = None,
+    since: Annotated[
+        str | None,
+        typer.Option(
+            metavar="POSITION",
+            help=f"Feed it from the parent's log first, once it has a consumer or a log. {HELP}.",
+        ),
+    ] = None,
+    start: Annotated[
+        bool, typer.Option("--start", help="With --since: do not wait for a consumer.")
+    ] = False,
     event_type: Annotated[
         str | None,
         typer.Option(
@@ -62,6 +83,7 @@ def deploy(
     check_lasting(at)
     if event_type is not None and len(parents) > 1:
         raise InvalidOption("--type is for one parent: several have to exist already.")
+    first = None if since is None else since_of(since, "--since")
     with redirect_stdout(sys.stderr):  # what the file prints is no part of the answer
         filter = load_filter(target)
         cls = None if event_type is None else load_type(event_type).cls
@@ -70,13 +92,55 @@ def deploy(
         status = fabric.status()
         before = Topology(status).open
         opened = [_parent(fabric, each, cls, list(before)) for each in parents]
-        at = at or before.get(name, {}).get("at") or _least_loaded(status)
-        if len(opened) == 1:
-            channel = opened[0].derive(filter, at=at, name=name, keep=True)
-        else:
-            channel = fabric.derive(opened, filter, at=at, name=name, keep=True)
+        at = at or (_least_loaded(status) if first is None else SUPPLIER)  # the log's broker
+        derive = opened[0].derive if len(opened) == 1 else partial(fabric.derive, opened)
+        try:
+            channel = derive(filter, at=at, name=name, keep=True, since=first)
+        except NameTaken as error:
+            if not before.get(name, {}).get("filter"):
+                raise
+            command = shlex.join(["activebroker", "upgrade", name, target])
+            raise NameTaken(f"{error} To replace only its code here: {command}") from error
+        if start:
+            channel.start_replay()
         outcome = _outcome(fabric, channel) | {"created": name not in before}
     verb = "is deployed" if outcome["created"] else "was deployed already"
+    waits = outcome["created"] and first is not None and not start
+    note = " Its replay begins with its first consumer or log, or with --start." if waits else ""
+    report_outcome(_sentence(outcome, verb) + note, outcome, as_json)
+
+
+def upgrade(
+    address: Address,
+    channel: Annotated[str, typer.Argument(help="The derived channel.")],
+    target: Target,
+    migrate: Annotated[
+        str | None,
+        typer.Option(
+            metavar="FILE.py:FUNCTION",
+            help="It gets a dict of each instance's attributes, and returns the new instance's.",
+        ),
+    ] = None,
+    timeout: Annotated[
+        float, typer.Option(metavar="SECONDS", min=0.1, help="For each phase of the upgrade.")
+    ] = 30.0,
+    key: Key = None,
+    as_json: AsJson = False,
+) -> None:
+    """Give a channel's filter new code, and keep its state. If that fails, the old code continues.
+
+    This imports the file, and so runs its top-level code.
+    """
+    with redirect_stdout(sys.stderr):
+        filter = load_filter(target)
+        function = None if migrate is None else load(migrate)
+    if migrate is not None and not callable(function):
+        raise InvalidOption(f"--migrate names a function, as FILE.py:FUNCTION; not {migrate}.")
+    with visit("upgrade", address, key) as fabric:
+        opened = fabric.channel(channel)
+        changed = opened.upgrade(filter, migrate=function, timeout=timeout)
+        outcome = _outcome(fabric, opened) | {"changed": changed}
+    verb = "is upgraded" if changed else "has this filter already"
     report_outcome(_sentence(outcome, verb), outcome, as_json)
 
 

@@ -1,4 +1,4 @@
-"""`channels`, `deploy`, `move`, `close` and `ping`."""
+"""The commands on a running fabric."""
 
 import itertools
 import socket
@@ -134,3 +134,71 @@ def test_ping(fabric, monkeypatch):
         unused.bind(("127.0.0.1", 0))
         address = f"tcp://127.0.0.1:{unused.getsockname()[1]}"
         assert f"Nothing answered at {address}" in run("ping", address, "--wait", 0.2, code=2)
+
+
+def test_deploying_again_changes_nothing_and_an_upgrade_keeps_the_state(fabric, file, tmp_path):
+    orders = fabric.channel("orders", Order)
+    deploy = "deploy", f"{file}:Total", "--from", "orders", "--name", "totals"
+    run(*deploy, "--at", "dallas")
+    (new := tmp_path / "second.py").write_text(
+        FILTERS
+        + "def doubled(state): return state | {'sum': 2 * state['sum']}\n"
+        + "def broken(state): raise KeyError('no such thing')\n"
+    )
+    with fabric.channel("totals").subscribe(timeout=30) as events, orders.supplier() as shop:
+        shop.publish(Order(10))
+        assert cents(events, 1) == [10]
+        assert answer(*deploy).items() >= {"created": False, "at": "dallas"}.items()
+        other = run("deploy", f"{new}:Mended", *deploy[2:], code=2)
+        assert f"activebroker upgrade totals {new}:Mended" in other
+        upgrade = "upgrade", "totals", f"{new}:Mended", "--migrate"
+        assert "no such thing" in run(*upgrade, f"{new}:broken", code=2)
+        assert "names a function" in run(*upgrade, new, code=2)
+        shop.publish(Order(10))
+        assert cents(events, 1) == [20]
+        assert [answer(*upgrade, f"{new}:doubled")["changed"] for _ in range(2)] == [True, False]
+        assert answer(*deploy)["filter"] == "Mended"
+        shop.publish(Order(10))
+        assert cents(events, 1) == [1040]
+
+
+@pytest.fixture
+def logged(fabric, tmp_path):
+    orders = fabric.channel("orders", Order)
+    orders.log(tmp_path / "log", at="dallas")
+    with orders.supplier() as shop:
+        shop.publish_batch([Order(50), Order(25), Order(20)])
+        shop.flush(acknowledged=True)
+    return orders
+
+
+def test_a_filter_that_starts_in_the_past(fabric, file, logged):
+    deploy = "deploy", f"{file}:Total", "--from", "orders", "--since"
+    assert "is not understood" in run(*deploy, "yesterday", code=2)
+    assert "at dallas. Its predicate is TRUE. Its replay begins" in run(*deploy, 1)
+    assert not answer(*deploy, 1)["created"]
+    with fabric.channel("orders.Total").subscribe(timeout=30) as events:
+        assert cents(events, 2) == [4, 9]
+
+
+def test_groups_are_listed_reset_and_deleted(fabric, logged):
+    def read():
+        with logged.subscribe(name=ODD, since=0, follow=False, timeout=30) as events:
+            return cents(events, 9)
+
+    assert answer("groups") == []
+    assert read() == [50, 25, 20]
+    assert answer("reset", "orders", ODD, "--to", 2)["was"] == 3
+    (group,) = answer("groups", "orders")
+    assert (group["name"], group["position"], group["lag"]) == (ODD, 2, 1)
+    assert SHOWN in run("groups")
+    assert read() == [20]
+    assert SHOWN in run("reset", "orders", ODD, "--to", "2020-01-01T00:00Z")
+    assert answer("groups")[0]["lag"] == 3
+    run("reset", "orders", ODD, "--to", "end")
+    assert read() == []
+    assert "no position 9" in run("reset", "orders", ODD, "--to", 9, code=2)
+    assert "Give either" in run("reset", "orders", ODD, code=2)
+    assert "nobody" in run("reset", "orders", "nobody", "--to", 0, code=2)
+    run("reset", "orders", ODD, "--delete")
+    assert answer("groups") == []

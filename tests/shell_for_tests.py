@@ -47,10 +47,10 @@ def large(order):
 
 
 def run(*arguments, code=0):
-    """The standard output of a command; its standard error if it is to fail."""
+    """The standard output of a command; its standard error if it is to end with an error."""
     result = CliRunner().invoke(app, list(map(str, arguments)), color=True, env={"COLUMNS": "900"})
     assert result.exit_code == code, (result.output, result.exception)
-    text = result.stdout if code == 0 else re.sub("\x1b\\[(31|0)m", "", result.stderr)
+    text = result.stdout if code != 2 else re.sub("\x1b\\[(31|0)m", "", result.stderr)
     assert not re.search("[\x00-\x08\x0b-\x1f\x7f-\x9f\u202e]", text)
     return text
 
