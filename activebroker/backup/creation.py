@@ -1,0 +1,148 @@
+"""Makes a backup while a broker writes.
+
+The database is copied first, then the logs. So every position and offset in the database, of a
+consumer group or of a checkpoint, is one that the copied logs have reached.
+"""
+
+from __future__ import annotations
+
+import shutil
+import tempfile
+from collections.abc import Sequence
+from contextlib import closing
+from datetime import UTC, datetime
+from pathlib import Path
+
+from msgspec.msgpack import decode
+
+from activebroker.backup.currency import await_current, read_head
+from activebroker.backup.manifest import (
+    SNAPSHOT,
+    Manifest,
+    OmittedLog,
+    OnStep,
+    SavedLog,
+    checksums,
+    size_of,
+    write_manifest,
+)
+from activebroker.core.errors import DataUnavailable, LogUnavailable
+from activebroker.core.release import __version__
+from activebroker.directory.stored import CHANNEL, Declaration
+from activebroker.fabric.hosting import LOCAL
+from activebroker.log import copy_log
+from activebroker.log.disk import make_directory, sync_directory, sync_file
+from activebroker.protocol.copies import Holder
+from activebroker.storage import take_snapshot
+from activebroker.storage.database import Database
+from activebroker.storage.directory import FILES
+
+
+def create_backup(
+    directory: Path,
+    target: Path,
+    *,
+    key: str | None = None,
+    logs: bool = True,
+    more_logs: Sequence[Path] = (),
+    patience: float = 30.0,
+    on_step: OnStep = lambda *_: None,
+) -> Manifest:
+    """Copy a data directory, and its broker's `logs`, to a new directory. That gets its name when
+    it is complete and durable.
+
+    Raises DataUnavailable, DataDamaged, LogUnavailable, LogDamaged.
+    """
+    began, head = datetime.now(UTC), read_head(directory)
+    own = head.roster.holders.get(head.id)
+    if own is None and not more_logs:
+        raise DataUnavailable(
+            f"{directory} has no copy of its fabric's data: `activebroker status` shows the "
+            "brokers that have one. To back up only logs of this broker, name them with --log.",
+            path=str(directory),
+        )
+    if target.exists() and (not target.is_dir() or any(target.iterdir())):
+        raise DataUnavailable(
+            f"{target} exists, and a backup replaces nothing: choose a new name.", path=str(target)
+        )
+    doubt = await_current(directory, head, key, patience) if own else ""
+    target = target.resolve()
+    try:
+        make_directory(target.parent)
+        folder = Path(tempfile.mkdtemp(".unfinished", f".{target.name}-", target.parent))
+        try:
+            channels, declared = _copy_database(directory, folder, on_step) if own else (None, [])
+            here = [each for each in declared if logs and own and _is_at(each, own)]
+            saved = _copy_logs(here, more_logs, folder, on_step)
+            omitted = [each for each in declared if each not in here]
+            names = [e.relative_to(folder).as_posix() for e in folder.rglob("*") if e.is_file()]
+            files = checksums(folder, sorted(names), on_step)
+            about = began, __version__, head.fabric, own.name if own else ""
+            manifest = Manifest(*about, channels, doubt, saved, omitted, files)
+            write_manifest(folder, manifest)
+            for name in names:
+                with (folder / name).open("rb") as file:
+                    sync_file(file.fileno())
+            sync_directory(folder)
+            folder.rename(target)
+        finally:
+            shutil.rmtree(folder, ignore_errors=True)
+        sync_directory(target.parent)
+    except (DataUnavailable, LogUnavailable):
+        raise
+    except OSError as error:
+        raise DataUnavailable(
+            f"The backup {target} could not be written: {error}. Choose a place that this user may "
+            "write, on a disk with room.",
+            path=str(target),
+        ) from error
+    return manifest
+
+
+def _copy_database(directory: Path, folder: Path, on_step: OnStep) -> tuple[int, list[OmittedLog]]:
+    """Returns the number of channels, and the logs among them."""
+    snapshot = folder / SNAPSHOT
+    on_step("Database", size_of(directory / each for each in FILES), lambda: size_of([snapshot]))
+    take_snapshot(directory, snapshot)
+    with closing(Database(snapshot, writes=False)) as database:
+        declared = {
+            each.key[0]: decode(each.value, type=Declaration).derivation
+            for each in database.records()
+            if each.key[1] == CHANNEL and each.value is not None
+        }
+    logs = [
+        OmittedLog(name, each.log.path, each.asked)
+        for name, each in sorted(declared.items())
+        if each is not None and each.log is not None
+    ]
+    return len(declared), logs
+
+
+def _is_at(log: OmittedLog, own: Holder) -> bool:
+    """All brokers of an embedded fabric are in the process that has its directory."""
+    return log.broker == own.name or (own.name == LOCAL and not own.address.startswith("tcp://"))
+
+
+def _copy_logs(
+    declared: list[OmittedLog], more: Sequence[Path], folder: Path, on_step: OnStep
+) -> list[SavedLog]:
+    wanted = {each.resolve(): ("", str(each.absolute())) for each in more}
+    wanted |= {Path(each.path).resolve(): (each.channel, each.path) for each in declared}
+    saved = []
+    for number, (source, (channel, path)) in enumerate(wanted.items()):
+        if not source.is_dir():
+            raise LogUnavailable(
+                f"The log {channel or path!r} is not in {source}. Run the backup on its broker's "
+                "machine and, if its path is relative, in the broker's working directory; or "
+                "leave out the logs with --no-logs.",
+                path=str(source),
+            )
+        name = f"log-{number}"
+
+        def copied(name: str = name) -> int:
+            return size_of(folder.glob(f".{name}-*/*"))  # where `copy_log` works
+
+        on_step(f"Log {channel or path}", size_of(source.iterdir()), copied)
+        positions = copy_log(source, folder / name)
+        saved.append(SavedLog(channel, path, name, positions.start, positions.stop))
+    return saved

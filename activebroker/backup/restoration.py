@@ -1,0 +1,224 @@
+"""Makes a data directory, and logs, of a backup.
+
+Everything is checked first, then copied into a folder inside each destination, and only then
+renamed into place, the database last. So a refusal or a full disk changes nothing. A destination
+itself is never renamed: it may be a mount point.
+"""
+
+from __future__ import annotations
+
+import secrets
+import shutil
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from urllib.parse import quote
+
+import msgspec
+from msgspec.msgpack import decode, encode
+from msgspec.structs import replace
+
+from activebroker.backup.manifest import (
+    SNAPSHOT,
+    Manifest,
+    OnStep,
+    SavedLog,
+    size_of,
+    verify_backup,
+)
+from activebroker.core.errors import ActiveBrokerError, DataUnavailable, LogDamaged
+from activebroker.directory.stored import CHANNEL, Declaration
+from activebroker.log import committed
+from activebroker.log.disk import make_directory, sync_directory, sync_file
+from activebroker.log.lock import Lock
+from activebroker.log.segments import Gone, Segment, numbers
+from activebroker.storage import restore_snapshot
+from activebroker.storage.database import Database
+from activebroker.storage.directory import DATABASE, FILES, lock
+
+STAGING = ".restoring"
+
+
+class RestoredLog(msgspec.Struct, frozen=True):
+    channel: str
+    path: str
+    kept: bool  # the log that was there continues the backup's, and stays
+    next: int
+
+
+class Restored(msgspec.Struct, frozen=True):
+    backup: Manifest
+    logs: list[RestoredLog]
+    set_aside: list[str]  # folders with the files that were in the way
+
+
+@dataclass
+class _Destination:
+    path: Path
+    old: list[Path]  # the files that are in the way
+    fill: Callable[[Path], None]
+    step: tuple[str, int]
+
+
+def restore_backup(
+    folder: Path,
+    directory: Path | None,
+    *,
+    logs_in: Path | None = None,
+    keep_logs: bool = False,
+    set_aside: bool = False,
+    on_step: OnStep = lambda *_: None,
+) -> Restored:
+    """Restore a backup's database into a data directory, unless that is None; and its logs where
+    they were, or below `logs_in`.
+
+    Files in the way are refused, or with `set_aside` moved into a folder beside them. With
+    `keep_logs`, a log stays if it is intact and has all of the backup's.
+
+    Raises DataUnavailable, DataDamaged, DataInUse, LogInUse.
+    """
+    manifest = verify_backup(folder, on_step)
+    if directory is not None and manifest.channels is None:
+        raise DataUnavailable(f"{folder} has logs, and no database: restore it with --logs-only.")
+    paths = [_path(each, logs_in) for each in manifest.logs]
+    for path in filter(None, [directory, *paths]):
+        if path.resolve().is_relative_to(folder.resolve()):
+            raise DataUnavailable(f"{path} is in the backup itself: restore to another place.")
+    with ExitStack() as stack, _errors():
+        destinations, logs = [], []
+        if directory is not None:
+            stack.enter_context(closing(lock(directory)))
+            old = [directory / each for each in FILES if (directory / each).exists()]
+            if old and not set_aside:
+                raise DataUnavailable(
+                    f"{directory} has the data of a fabric. Restore into an empty directory, or "
+                    "add --set-aside, which moves those files into a folder there.",
+                    path=str(directory),
+                )
+            moved = {e.channel: str(p) for e, p in zip(manifest.logs, paths, strict=True)}
+            fill = partial(_fill_database, folder / SNAPSHOT, moved if logs_in else {})
+            step = "Database", size_of([folder / SNAPSHOT])
+            destinations.append(_Destination(directory, old, fill, step))
+        for saved, path in zip(manifest.logs, paths, strict=True):
+            make_directory(path)
+            stack.enter_context(closing(Lock(path)))
+            old = [each for each in sorted(path.iterdir()) if _is_of_log(each)]
+            end = _continued_to(path, folder / saved.folder) if old else None
+            kept = end is not None and (keep_logs or end == saved.next)
+            if old and not kept and not set_aside:
+                raise _in_the_way(path, saved, end)
+            next = end if kept and end else saved.next
+            logs.append(RestoredLog(saved.channel, str(path), kept, next))
+            if not kept:
+                files = [folder / e for e in manifest.files if e.startswith(f"{saved.folder}/")]
+                step = f"Log {saved.channel or saved.path}", size_of(files)
+                destinations.append(_Destination(path, old, partial(_fill_log, files), step))
+        for each in destinations:
+            staging = each.path / STAGING
+            shutil.rmtree(staging, ignore_errors=True)  # of a restore that was killed
+            staging.mkdir()
+            stack.callback(shutil.rmtree, staging, ignore_errors=True)
+            on_step(*each.step, partial(_filled, staging))
+            each.fill(staging)
+        name = time.strftime(f"replaced-%Y%m%d-%H%M%S-{secrets.token_hex(2)}")
+        for each in destinations:
+            _move(each.old, each.path / name)
+        for each in reversed(destinations):
+            _move(sorted((each.path / STAGING).iterdir()), each.path)
+    return Restored(manifest, logs, [str(each.path / name) for each in destinations if each.old])
+
+
+def _path(log: SavedLog, logs_in: Path | None) -> Path:
+    if logs_in is None:
+        return Path(log.path).absolute()
+    name = quote(log.channel, safe="")
+    return logs_in.absolute() / (name if name.strip(".") and len(name) < 200 else log.folder)
+
+
+def _is_of_log(file: Path) -> bool:
+    return file.name == committed.NAME or (file.name[:12].isdecimal() and file.name[12:13] == ".")
+
+
+def _continued_to(path: Path, saved: Path) -> int | None:
+    """The position after the last event of a log, if it is intact and continues a saved one."""
+    with suppress(LogDamaged, FileNotFoundError, Gone):
+        ours, theirs = committed.read_committed(saved), committed.read_committed(path)
+        with closing(Segment(saved, ours.segment)) as segment:
+            salt = segment.header.salt  # random: another log has another
+        first = min(numbers(path), default=theirs.segment)
+        for number in range(first, theirs.segment + 1):
+            with closing(Segment(path, number)) as segment:
+                if number == ours.segment and segment.header.salt != salt:
+                    return None
+                if number == first:
+                    position = segment.header.position
+                if position != segment.header.position:
+                    return None
+                end = theirs.bytes if number == theirs.segment else segment.size
+                position += sum(frame.events for frame, _ in segment.walk(segment.begin, end))
+        if theirs >= ours:
+            return theirs.position
+    return None
+
+
+def _in_the_way(path: Path, saved: SavedLog, end: int | None) -> DataUnavailable:
+    aside = "--set-aside, which moves its files into a folder there"
+    text = (
+        f"{path} has a log that is damaged, older than the backup's, or another one. Add {aside}"
+        if end is None
+        else f"The log in {path} has {end - saved.next:,} events more than the backup. Add "
+        f"--keep-logs to keep it; or {aside}"
+    )
+    return DataUnavailable(f"{text}; or restore the logs elsewhere, with --logs.", path=str(path))
+
+
+def _fill_database(snapshot: Path, moved: dict[str, str], staging: Path) -> None:
+    """`moved` are the new paths of logs, by their channels."""
+    restore_snapshot(snapshot, staging)
+    if not moved:
+        return
+    with closing(Database(staging / DATABASE)) as database:
+        changed = []
+        for record in database.records():
+            if record.key[1] == CHANNEL and record.key[0] in moved and record.value is not None:
+                declared = decode(record.value, type=Declaration)
+                derived = declared.derivation
+                assert derived is not None and derived.log is not None
+                log = replace(derived.log, path=moved[record.key[0]])
+                value = encode(replace(declared, derivation=replace(derived, log=log)))
+                changed.append(replace(record, value=value))
+        database.write(database.head, changed)
+
+
+def _fill_log(files: list[Path], staging: Path) -> None:
+    for each in files:
+        with Path(shutil.copyfile(each, staging / each.name)).open("rb") as file:
+            sync_file(file.fileno())
+
+
+def _filled(staging: Path) -> int:
+    return size_of(staging.iterdir())
+
+
+def _move(files: list[Path], folder: Path) -> None:
+    if files:
+        make_directory(folder)
+        for each in files:
+            each.rename(folder / each.name)
+        sync_directory(folder)
+
+
+@contextmanager
+def _errors() -> Iterator[None]:
+    try:
+        yield
+    except ActiveBrokerError:
+        raise
+    except OSError as error:
+        raise DataUnavailable(
+            f"The backup could not be restored: {error}. Run this as the broker's user, on a disk "
+            "with room; --logs names another place for the logs."
+        ) from error
