@@ -1,0 +1,180 @@
+"""The commands in `deploy/`, as plain processes: with other paths, ports and hosts."""
+
+import configparser
+import json
+import os
+import re
+import shlex
+import shutil
+import socket
+import subprocess
+import sys
+import tomllib
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+import yaml
+from brokers_for_tests import until
+
+import activebroker as ab
+
+ROOT = Path(__file__).parents[2]
+DEPLOY = ROOT / "deploy"
+BIN = Path(sys.executable).parent
+KEY = ab.generate_key()
+DOCKERFILE = (DEPLOY / "Dockerfile").read_text().replace("\\\n", "")
+MANIFEST = {e["kind"]: e for e in yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())}
+SET = MANIFEST["StatefulSet"]["spec"]
+(CONTAINER,) = SET["template"]["spec"]["containers"]
+linux = pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8")
+
+
+def instructions(name):
+    return re.findall(rf"^{name} (.*)", DOCKERFILE, re.MULTILINE)
+
+
+class Machine:
+    """Runs commands with its folder for the root, and a free port for 7400."""
+
+    def __init__(self, folder, port, environment=()):
+        self._folder, self._port = folder, port
+        given = {"ACTIVEBROKER_KEY": KEY, **dict(environment)}
+        self._environment = {"PATH": f"{BIN}{os.pathsep}{os.defpath}"}
+        self._environment |= {name: self.here(value) for name, value in given.items()}
+
+    def here(self, text):
+        text = text.replace("/opt/activebroker/bin", str(BIN)).replace(":7400", f":{self._port}")
+        text = re.sub("/(etc|var/lib)/activebroker", lambda it: f"{self._folder}{it[0]}", text)
+        text = re.sub(r"//(10\.0\.0\.|activebroker-)(\d)[\w.]*", r"//127.0.0.1\2", text)
+        return text.replace("//0.0.0.0", "//127.0.0.1")
+
+    def start(self, stack, command):
+        process = subprocess.Popen(list(map(self.here, command)), env=self._environment)
+        stack.enter_context(process)
+        stack.callback(process.kill)
+        return process
+
+    def passes(self, command):
+        done = subprocess.run(list(map(self.here, command)), env=self._environment, check=False)
+        return done.returncode == 0
+
+
+@pytest.fixture
+def port():
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return free.getsockname()[1]
+
+
+def survives_a_restart(machines, command_of, probe, address, copies):
+    """Start the brokers, the last one first; stop them as an init system does; and again."""
+    for is_first in True, False:
+        with ExitStack() as stack:
+            running = [each.start(stack, command_of(each)) for each in reversed(machines)]
+            for each in machines:
+                until(lambda each=each: each.passes(probe), "the probe passes", 120)
+            with ab.connect(machines[0].here(address), KEY) as fabric:
+                fabric.channel("kept", object if is_first else None)
+                until(lambda: len(fabric.status()["data"]["copies"]) == copies, "all have a copy")
+            for each in running:
+                each.terminate()
+            assert [each.wait(60) for each in running] == [0] * len(machines)
+    assert not machines[0].passes(probe)
+
+
+@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd")
+def test_systemd_accepts_the_unit(tmp_path):
+    unit = tmp_path / "activebroker.service"
+    unit.write_text((DEPLOY / unit.name).read_text().replace("/opt/activebroker/bin", str(BIN)))
+    command = ["systemd-analyze", "verify", "--man=no", unit]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0 and unit.name not in done.stderr, done.stderr
+
+
+@linux
+@pytest.mark.slow
+def test_the_command_of_the_unit_on_three_machines(tmp_path, port):
+    unit = configparser.ConfigParser()
+    unit.read(DEPLOY / "activebroker.service")
+    text = (DEPLOY / "broker.toml").read_text()
+    settings = tomllib.loads(text)
+    assert settings["data"] == f"/var/lib/{unit['Service']['StateDirectory']}"
+    command, machines = shlex.split(unit["Service"]["ExecStart"]), []
+    for name, address in zip(("atlanta", "dallas", "houston"), settings["join"], strict=True):
+        machine = Machine(tmp_path / name, port, {"ACTIVEBROKER_ADDRESS": address})
+        file = Path(machine.here(command[-1]))
+        file.parent.mkdir(parents=True)
+        own = text.replace("atlanta", name).replace(settings["listen"], address, 1)
+        file.write_text(machine.here(own))
+        machines.append(machine)
+    survives_a_restart(machines, lambda _: command, ["activebroker", "ping"], address, 3)
+
+
+def test_the_image_gets_all_that_the_wheel_needs():
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    needed = {"pyproject.toml", project["project"]["readme"], *project["project"]["license-files"]}
+    needed.update(project["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"])
+    copied = {e for line in instructions("COPY") if "--from" not in line for e in line.split()[:-1]}
+    assert copied == needed
+
+
+@pytest.mark.slow
+def test_the_commands_of_the_image(tmp_path, port):
+    environment = dict(each.split("=") for each in instructions("ENV") if "PATH" not in each)
+    command = [*json.loads(*instructions("ENTRYPOINT")), *json.loads(*instructions("CMD"))]
+    assert command[-2:] == ["--data", *instructions("VOLUME")]
+    probe = json.loads(instructions("HEALTHCHECK")[0].partition("CMD")[2])
+    address = environment["ACTIVEBROKER_ADDRESS"]
+    survives_a_restart([Machine(tmp_path, port, environment)], lambda _: command, probe, address, 1)
+
+
+def pod(number):
+    """The environment and the command of a pod, as the kubelet expands them."""
+    fields = {
+        "metadata.name": f"{MANIFEST['StatefulSet']['metadata']['name']}-{number}",
+        "metadata.namespace": "shop",
+        "status.podIP": f"127.0.0.1{number}",
+    }
+    environment = {}
+
+    def expanded(text):
+        return re.sub(r"\$\((\w+)\)", lambda found: environment[found[1]], text)
+
+    for each in CONTAINER["env"]:
+        if "value" in each:
+            environment[each["name"]] = expanded(each["value"])
+        elif "fieldRef" in each["valueFrom"]:
+            environment[each["name"]] = fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
+        else:
+            environment[each["name"]] = KEY
+    return environment, [
+        *json.loads(*instructions("ENTRYPOINT")),
+        *map(expanded, CONTAINER["args"]),
+    ]
+
+
+def test_the_parts_of_the_manifest_fit_each_other():
+    service, labels = MANIFEST["Service"], SET["template"]["metadata"]["labels"]
+    assert service["spec"]["selector"] == SET["selector"]["matchLabels"] == labels
+    assert service["metadata"]["name"] == SET["serviceName"]
+    names = [f"tcp://activebroker-{n}.{SET['serviceName']}.shop.svc:7400" for n in range(3)]
+    for number in range(SET["replicas"]):
+        flags = dict(each.split("=") for each in pod(number)[1][2:])
+        assert (flags["--advertise"], flags["--join"]) == (names[number], ",".join(names))
+    (claim,) = SET["volumeClaimTemplates"]
+    mounts = {each["name"]: each["mountPath"] for each in CONTAINER["volumeMounts"]}
+    assert mounts[claim["metadata"]["name"]] == flags["--data"]
+    user = SET["template"]["spec"]["securityContext"]["runAsUser"]
+    assert instructions("USER") == [f"{user}:{user}"]
+
+
+@linux
+@pytest.mark.slow
+def test_the_commands_of_the_pods(tmp_path, port):
+    pods = [pod(number) for number in range(SET["replicas"])]
+    commands = {
+        Machine(tmp_path / environment["POD"], port, environment): command
+        for environment, command in pods
+    }
+    probe = CONTAINER["readinessProbe"]["exec"]["command"]
+    survives_a_restart(list(commands), commands.get, probe, pods[0][0]["ACTIVEBROKER_ADDRESS"], 3)
