@@ -281,6 +281,12 @@ class Channels:
     def derive(
         self, body: Derive, is_parked: Callable[[Derived], bool] = lambda _: False
     ) -> Change:
+        stored = (
+            self._graph.channels.get(body.name or "") if self._context.records.durable else None
+        )
+        is_back = body.again and stored is not None and not stored.closed
+        if is_back and stored and (info := found_again(stored, body, is_parked)) is not None:
+            return info  # whether or not its broker is back
         logs = self._logs_for(body)
         if logs and body.at == SUPPLIER:
             body = replace(body, at=next(iter(logs.values())).home)

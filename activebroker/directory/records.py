@@ -88,6 +88,10 @@ class Records:
         else:
             self._waits.append(_Wait(self._needed, done, result, insists))
 
+    @property
+    def is_awaited(self) -> bool:
+        return bool(self._waits)
+
     def after_storing(self, action: Callable[[], None]) -> None:
         """Act when no restart can undo the changes so far, however long that takes."""
         if self._needed <= self.stored:

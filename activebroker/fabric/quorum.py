@@ -143,7 +143,8 @@ class Quorum:
         if current := [at for at in epochs if epochs[at] >= own.stamp[0]]:
             return max(current, key=epochs.__getitem__)
         # The first broker founds a fabric when it has lost its directory: the others take it back.
-        strangers = [at for at in running if at not in epochs and at not in self.addresses]
+        known = set(self.addresses)
+        strangers = [at for at, it in running.items() if not known & {at, it.directory_address}]
         if strangers and not self._first and not epochs:
             what = "is another one" if running[strangers[0]].data else "has no data directory"
             raise InvalidOption(
@@ -209,7 +210,12 @@ class Quorum:
             return f"Broker {self._name!r} has no data yet, and waits for its fabric."
         there = {head.id, *(each.head.id for each in hellos or () if each.head)}
         lacking = [each for each in head.roster.holders.values() if each.id not in there]
-        names = ", ".join(f"{each.name!r} at {each.address}" for each in lacking)
+        running = {each.directory_address for each in hellos or () if each.head is None}
+        names = ", ".join(
+            f"{each.name!r} at {each.address}"
+            + " (another fabric is there)" * (each.address in running)
+            for each in lacking
+        )
         return (
             f"Broker {self._name!r} waits for a majority of the brokers with the fabric's data"
             + (f"; not back yet: {names}." if names and hellos is not None else ".")

@@ -142,7 +142,8 @@ class Rejoining:
     def _attempt(self) -> None:
         runtime = self._join(Succession(self._registry, self._left, self._departed))
         try:
-            steps = self._program.restore(runtime, self._left, time.monotonic())
+            durable = runtime.data_id is not None
+            steps = self._program.restore(runtime, self._left, time.monotonic(), durable)
             with suppress(StopIteration):
                 ask = next(steps)
                 while True:

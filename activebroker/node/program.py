@@ -176,18 +176,23 @@ class Program(Generic[S, P]):
         return channel == source or any(each and each.channel == source for each in unlogged)
 
     def restore(
-        self, node: Successor[S, P], left: Legacy, now: float
+        self, node: Successor[S, P], left: Legacy, now: float, durable: bool = False
     ) -> Generator[Ask, Answer, None]:
         """Make all of it in the fabric of this node; `left` is what the nodes before have left.
         Subscriptions and suppliers that the fabric refuses end with the reason.
 
         Consumers come before suppliers, so that they miss nothing that is published next.
 
+        A `durable` fabric has kept what lives until it is closed. If that is missing, it has been
+        closed, and is not made again.
+
         Raises Unreachable and DeadlineExceeded.
         """
         # Brokers, and the processes that make channels and logs, may not be back yet.
-        until = now + RETURNING
+        until: float | None = now + RETURNING
         opened, derived = list(self._opened.values()), list(self._derived.values())
+        if durable:
+            opened, derived = [], [each for each in derived if each.lease is not None]
         used = self._used()
         # If the chosen broker is away, the process is given another one.
         if self._router and (error := (yield from _ask(Attach(node.name, self._router))).error):
@@ -204,12 +209,13 @@ class Program(Generic[S, P]):
                 log.warning("a filter is not derived again, since its name is in use: %s", error)
             elif error:
                 log.error("a filter cannot be derived again: %s", error)
+        until = None if durable else until
         for subscriber in list(self.subscriptions.values()):
             if subscriber.ended:
                 continue
             node.open_inlet(subscriber.inlet, subscriber)
             if error := (yield from _ask(_resuming(subscriber, node.name, left), until)).error:
-                subscriber.end(self._explained(error, subscriber.channel))
+                subscriber.end(error if durable else self._explained(error, subscriber.channel))
         for key, publisher in list(self.suppliers.items()):
             if key not in self.suppliers:
                 continue  # it was closed meanwhile

@@ -102,8 +102,8 @@ class Registrar:
 
     def snapshot(self) -> bytes | None:
         """None while a change or a call is under way: these are generators and closures."""
-        if self.node.calls.pending:  # which pickle would find out only after much work
-            return None
+        if self.node.calls.pending or self.directory.context.records.is_awaited:
+            return None  # which pickle would find out only after much work
         try:
             return pickle.dumps(self, pickle.HIGHEST_PROTOCOL)
         except (pickle.PicklingError, TypeError, AttributeError) as error:

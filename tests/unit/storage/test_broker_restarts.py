@@ -125,3 +125,37 @@ def test_the_directories_of_two_fabrics_are_not_mixed(tmp_path):
         stranger = Broker("dallas", listen, one.key, tmp_path / "dallas", join)
         stranger.wait()
     assert stranger.error.cause == errors.Cause.OTHER_FABRIC
+
+
+@pytest.mark.slow
+def test_a_program_that_reconnects_does_not_make_again_what_another_has_closed(tmp_path):
+    with Brokers(tmp_path, "atlanta") as brokers:
+        brokers.start()
+        with brokers.connect() as deployer:
+            deployer.channel("orders", Order).derive(Sum, name="sums", at="atlanta", keep=True)
+            deployer.channel("refunds", Order)
+            before = deployer._membership._runtime
+            with brokers.connect() as other:
+                other.channel("sums").close()
+                other.channel("refunds").close()
+            brokers.kill()
+            brokers.start()
+            until(lambda: deployer._membership._runtime is not before)
+            assert [each["name"] for each in deployer.status()["channels"]] == ["orders"]
+
+
+@pytest.mark.slow
+def test_a_program_does_not_join_a_fabric_that_has_lost_its_data(tmp_path, caplog):
+    with Brokers(tmp_path, "atlanta") as brokers:
+        brokers.start()
+        with brokers.connect() as fabric:
+            fabric.channel("orders", Order)
+            brokers.kill()
+            (tmp_path / "atlanta").rename(tmp_path / "unmounted")
+            brokers.start()
+            until(lambda: "It is in another fabric" in caplog.text)
+            brokers.kill()
+            shutil.rmtree(tmp_path / "atlanta")
+            (tmp_path / "unmounted").rename(tmp_path / "atlanta")
+            brokers.start()
+            assert [each["name"] for each in fabric.status(timeout=30)["channels"]] == ["orders"]
