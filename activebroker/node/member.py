@@ -32,6 +32,7 @@ from activebroker.protocol.specs import Partitions, Since
 
 EVERY = 1.0  # seconds between commits
 RETRY = 2 * LOOK_UP  # seconds after a request has failed
+NEVER = 1 << 63  # a position after all others
 
 
 class Drop(NamedTuple):
@@ -107,6 +108,7 @@ class GroupMember:
         self._hands: dict[Hashable, int] = {}  # the first position in each
         self._handed = 0  # the position after the last event that was handed out
         self._passed = 0  # nothing before it waits to be handed out
+        self._failed_at = NEVER  # the first position that a failed consumer had in hand
         self._repeated = False  # events were handed out that it cannot commit any more
 
     @property
@@ -131,6 +133,14 @@ class GroupMember:
         """The consumer has finished with what is in this hand."""
         self._hands.pop(hand, None)
 
+    def holds(self, hand: Hashable) -> bool:
+        return hand in self._hands
+
+    def fail(self, hand: Hashable) -> None:
+        """The consumer of what is in this hand has failed: read again from there."""
+        self._failed_at = min(self._failed_at, self._hands.pop(hand))
+        self._stale = self.listens = True
+
     def passed(self, position: int) -> None:
         """The inlet has nothing more to hand out before a position."""
         if position > self._passed:
@@ -139,6 +149,7 @@ class GroupMember:
     def commit(self) -> int:
         """All that was handed out is done. It is stored when `synced` has reached the result."""
         self._hands.clear()
+        self._failed_at = NEVER
         self._fold()
         for each in self.held.values():
             each.claimed = each.finished
@@ -221,7 +232,7 @@ class GroupMember:
 
     def _fold(self) -> None:
         """Note for each partition how far the consumer has come."""
-        finished = min(self._hands.values(), default=self._passed)
+        finished = min(self._failed_at, self._passed, *self._hands.values())
         automatic = self._options.commit_every is not None
         for partition in self._reading:
             each = self.held[partition]
@@ -247,6 +258,7 @@ class GroupMember:
             self.listens = True
             return actions
         self._reading, self._stale, self._handed, self._passed = set(), False, 0, 0
+        self._failed_at = NEVER
         for partition, each in self.held.items():
             if partition not in keeps and not each.released:
                 each.released = self._urgent = True

@@ -3,6 +3,7 @@
 Each iteration has a *hand*, with the event or batch that it got last. It has finished with that
 when it asks for the next. An iteration that was left, by `break` or by an error, keeps its hand
 full until its thread or task iterates again, commits, or closes the subscription without an error.
+What a task had in hand when it failed, or was cancelled, is read again.
 """
 
 from __future__ import annotations
@@ -184,11 +185,17 @@ class GroupQueue(EventQueue):
             hand.number, me = next(self._numbers), taker()
             for _ in range(len(self._left)):
                 number = self._left.popleft()
-                if (each := self._takers[number]) is me or _has_ended(each):
+                each = self._takers[number]
+                if each is me or not self.member.holds(number) or _has_returned(each):
                     self.member.finish(number)
-                    del self._takers[number]
-                else:
+                elif not _has_ended(each):
                     self._left.append(number)
+                    continue
+                elif isinstance(each, threading.Thread):  # another thread continues its work
+                    self.member.finish(number)
+                else:
+                    self.member.fail(number)
+                del self._takers[number]
             self._takers[hand.number] = me
         return hand.number
 

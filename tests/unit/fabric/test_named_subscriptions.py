@@ -177,6 +177,24 @@ def test_asyncio_commits_what_iterations_and_callbacks_have_finished(tmp_path):
     asyncio.run(main())
 
 
+def test_the_event_of_a_failed_task_is_read_again(orders):
+    async def fail(events):
+        async for _ in events:
+            raise BoomError
+
+    async def main(events):
+        with pytest.raises(BoomError):
+            await asyncio.create_task(fail(events))
+        async for event in events:
+            if event.position == 0:
+                return
+
+    publish(orders, range(6))
+    with orders.subscribe(name="books", since=0, timeout=WAIT) as events:
+        asyncio.run(main(events))
+    assert rest(orders, "books") == [1, 2, 3, 4, 5]
+
+
 @pytest.mark.parametrize("every", [0.01, pytest.param(None, marks=pytest.mark.slow)])
 def test_positions_advance_over_what_where_drops(fabric, orders, every):
     with orders.subscribe(name="rare", where="n < 0", commit_every=every):
