@@ -32,6 +32,7 @@ from predicate_extract import Predicate
 MOST_BYTES = 1 << 20
 MOST_SKIPPED = 256  # blocks at a time: appends wait while a broker reads
 T = TypeVar("T")
+Undecided = Callable[[EventType], bool]
 
 
 class Entry(NamedTuple):
@@ -139,16 +140,21 @@ class Reader:
         return self._next(upto, lambda end, last, limit: self._read(end, last, limit, most_bytes))
 
     def select(
-        self, where: Predicate, upto: int | None = None, most_bytes: int = MOST_BYTES
+        self,
+        where: Predicate,
+        upto: int | None = None,
+        most_bytes: int = MOST_BYTES,
+        undecided: Undecided = lambda type: False,
     ) -> list[Record | Skip]:
         """Like `read`, with a `Skip` in place of blocks whose statistics show that a predicate is
         false for all their events. Records that are read are whole, and ends of streams all come.
 
-        No skip goes beyond the position `upto`, but records may.
+        No skip goes beyond the position `upto`, but records may. Events of a version of the type
+        for which the predicate is `undecided` are read.
         """
 
         def select(end: int, last: int, _: int) -> list[Record | Skip]:
-            found = self._skip(where, end, last if upto is None else upto)
+            found = self._skip(where, undecided, end, last if upto is None else upto)
             if not found:
                 following = self._block_from(self._at + 1, end)
                 size = min(most_bytes, (following.at if following else end) - self._at)
@@ -170,7 +176,9 @@ class Reader:
         except Gone as gone:
             raise self._lost(gone.number) from None
 
-    def _skip(self, where: Predicate, end: int, upto: int) -> list[Record | Skip]:
+    def _skip(
+        self, where: Predicate, undecided: Undecided, end: int, upto: int
+    ) -> list[Record | Skip]:
         """Go past the blocks that begin here and have no event that may match."""
         found: list[Record | Skip] = []
         offsets: Offsets = {}
@@ -182,7 +190,7 @@ class Reader:
             last = self._segment.frame_at(block.last)
             if last is None or last.check != block.check or last.end > end:
                 break
-            if last.position + last.events > upto or self._may_match(where, block):
+            if last.position + last.events > upto or self._may_match(where, undecided, block):
                 break
             for position, supplier, offset in block.ends:
                 if position > told:
@@ -193,13 +201,13 @@ class Reader:
             self._at, self._position = last.end, last.position + last.events
         return [*found, Skip(self._position - told, offsets)] if offsets else []
 
-    def _may_match(self, where: Predicate, block: Block) -> bool:
+    def _may_match(self, where: Predicate, undecided: Undecided, block: Block) -> bool:
         try:
             types = [self._segment.type(p.type_at, block.last, self._types) for p in block.parts]
         except (LogDamaged, ProtocolError):
             return True  # reading reports it, after all that comes before
         return any(
-            may_match(where, type, part.suppliers, part.columns)
+            undecided(type) or may_match(where, type, part.suppliers, part.columns)
             for type, part in zip(types, block.parts, strict=True)
         )
 

@@ -12,13 +12,12 @@ from activebroker.core.errors import (
     NotInLog,
 )
 from activebroker.events import Batch
-from activebroker.matching import Chunk
+from activebroker.matching import EVERYTHING, Chunk, Interest
 from activebroker.node.effects import ReadLog
 from activebroker.node.inputs import LogRead, LogState, Unread
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets, Since, later
 from derivation.protocol import Error
-from predicate_extract import TRUE, Predicate
 
 
 class Record(Protocol):
@@ -70,11 +69,11 @@ class Store(Protocol):
         ...
 
     def read(
-        self, position: int, upto: int, nbytes: int, where: Predicate = TRUE
+        self, position: int, upto: int, nbytes: int, where: Interest = EVERYTHING
     ) -> Sequence[Record | Unread]:
         """The committed records from a position to another one, about so many bytes of them.
         The end of a stream has the position of the next event; all ends at `position` come.
-        Events for which `where` is false may be left unread."""
+        Events that `where` does not want may be left unread."""
         ...
 
     def position_of(self, time: int) -> int:
@@ -150,8 +149,7 @@ class LogWriter:
                 before = later(self._store.offsets_at(position), since)
         items: tuple[Chunk | StreamEnded | Unread, ...] = ()
         if position < asked.upto:
-            where = asked.interest.predicate or TRUE
-            records = self._store.read(position, asked.upto, asked.nbytes, where)
+            records = self._store.read(position, asked.upto, asked.nbytes, asked.interest)
             items = tuple(map(_item, records))
             if not items:
                 raise LogUnavailable(

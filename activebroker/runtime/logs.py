@@ -11,11 +11,12 @@ from activebroker.core.errors import LogInUse, LogUnavailable
 from activebroker.events import EventType
 from activebroker.log import Log, Reader, Record, Skip
 from activebroker.log.records import Streams
-from activebroker.matching import Chunk
+from activebroker.matching import EVERYTHING, Chunk, Interest
+from activebroker.matching.assumptions import undecided
 from activebroker.node.inputs import Unread
 from activebroker.node.logwriter import LogWriter
 from activebroker.protocol.specs import LogSpec, Offset, Offsets
-from predicate_extract import TRUE, Predicate
+from predicate_extract import TRUE
 
 IN_USE = 3.0  # seconds to wait for another writer, which may be about to end
 LOOK_UP = 0.02  # seconds between attempts
@@ -87,7 +88,7 @@ class _Disk:
                 self._close_readers()  # a deleted file keeps its space while it is open
 
     def read(
-        self, position: int, upto: int, nbytes: int, where: Predicate = TRUE
+        self, position: int, upto: int, nbytes: int, where: Interest = EVERYTHING
     ) -> Sequence[Record | Unread]:
         reader = self._readers.pop(position, None) or self._reader(position)
         try:
@@ -157,10 +158,10 @@ def _opened(open: Callable[[], Log]) -> Log:
         time.sleep(LOOK_UP)
 
 
-def _next(reader: Reader, upto: int, nbytes: int, where: Predicate) -> Sequence[Record | Skip]:
-    if where == TRUE:
+def _next(reader: Reader, upto: int, nbytes: int, where: Interest) -> Sequence[Record | Skip]:
+    if (predicate := where.predicate or TRUE) == TRUE:
         return [each.record for each in reader.read(most_bytes=nbytes)]
-    return reader.select(where, upto, nbytes)
+    return reader.select(predicate, upto, nbytes, lambda type: undecided(type, where.assumes))
 
 
 def _before(found: Sequence[Record | Skip], events: int) -> Iterator[Record | Unread]:

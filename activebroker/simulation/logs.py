@@ -9,7 +9,7 @@ from activebroker.core.errors import LogDamaged, LogUnavailable, NotInLog, Proto
 from activebroker.events import Batch
 from activebroker.log.pruning import may_match
 from activebroker.log.statistics import statistics_of
-from activebroker.matching import Chunk, split
+from activebroker.matching import EVERYTHING, Chunk, Interest, split
 from activebroker.node.inputs import Unread
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets
 from predicate_extract import TRUE, Predicate
@@ -103,7 +103,7 @@ class MemoryLog:
         self.first = position
 
     def read(
-        self, position: int, upto: int, nbytes: int, where: Predicate = TRUE
+        self, position: int, upto: int, nbytes: int, where: Interest = EVERYTHING
     ) -> Sequence[Record | Unread]:
         if position < self.first:
             raise NotInLog(f"position {position} is gone, {self.first} is the first", self.first)
@@ -124,7 +124,7 @@ class MemoryLog:
                 part = _between(record, position, upto)
                 found.append(part)
                 nbytes -= 0 if part.batch is None else part.batch.nbytes
-        return [self._selected(each, where) for each in found]
+        return [self._selected(each, where.predicate or TRUE) for each in found]
 
     def _selected(self, record: Record, where: Predicate) -> Record | Unread:
         """Each record is a block of its own."""

@@ -245,6 +245,18 @@ def test_a_log_opens_with_each_version(order, tmp_path):
             assert came(events) == expected(VERSIONS[name], lambda o: o.amount == 7)
 
 
+def test_statistics_skip_no_events_of_a_version_for_which_a_condition_is_undecided(
+    fabric, tmp_path
+):
+    channels = opened(fabric)
+    channels["old"].log(tmp_path, at="atlanta", segment_bytes=1 << 14)
+    for number in range(8):
+        orders = [Old(7, 1, OldState.NEW, None, [])] * 500
+        channels["old"].publish_once(orders, supplier="a", number=number)
+    events = channels["new"].subscribe(since=0, follow=False, where="str(amount) = '7.0'")
+    assert sum(map(len, events.batches())) == 4000
+
+
 def test_a_named_subscription_has_the_positions_of_what_it_can_hold(fabric, tmp_path):
     channels = opened(fabric)
     channels["new"].log(tmp_path, at="atlanta")
