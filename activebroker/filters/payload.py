@@ -428,7 +428,8 @@ def unpack(envelope: Envelope, key: bytes) -> Payload:
     if tuple(envelope.python) != PYTHON_VERSION:
         raise PayloadRefused(
             f"Filter {envelope.name} was packed by Python {_dotted(envelope.python)}; this process "
-            f"runs {_dotted(PYTHON_VERSION)}. Use the same minor version on both sides.",
+            f"runs {_dotted(PYTHON_VERSION)}. Use the same minor version on both sides. A stored "
+            "filter continues with its state when it is deployed again.",
             cause="other-python",
             python=_dotted(envelope.python),
         )

@@ -1,0 +1,123 @@
+"""A broker's data directory under another Python; only with `--rounds N`."""
+
+import json
+import sys
+
+import pytest
+from processes_for_tests import Programs
+from test_mixed_fabric import UV, interpreter
+
+import activebroker as ab
+
+pytestmark = [
+    pytest.mark.table,
+    pytest.mark.timeout(900),
+    pytest.mark.skipif(UV is None, reason="no uv on PATH"),
+]
+
+BROKER = """
+from activebroker.cli import main
+sys.argv[1:] = ["broker", "--name", "hub", "--listen", "tcp://127.0.0.1:*", "--data", sys.argv[1]]
+main()
+"""
+PROGRAM = """
+import time
+from collections import Counter, defaultdict
+from dataclasses import field
+
+@dataclass
+class Tally:
+    prices: list = field(default_factory=list)
+
+class Keyed(ab.KeyedFilter):
+    key, shared = "name", True
+
+    def __init__(self):
+        self.tally = Tally()
+
+    def enqueue(self, event):
+        self.tally.prices.append(event.content.price)
+        self.forward(Trade(self.key, sum(self.tally.prices)))
+
+class Large(ab.FIFOFilter):
+    shared = True
+
+    def __init__(self):
+        self.seen, self.tallies = ab.StateDict(), defaultdict(Tally)
+
+    def enqueue(self, event):
+        self.seen.update({len(self.seen) + n: event.content for n in range(5000)})
+        self.tallies[0].prices.append(self.seen[len(self.seen) - 1].price)
+        super().enqueue(event.replace(Trade("", sum(self.tallies[0].prices))))
+
+class Sharing(ab.FIFOFilter):
+    trades = ab.Shared(Counter())
+
+    def enqueue(self, event):
+        self.trades.update({event.content: 1})
+        super().enqueue(event.replace(Trade("", sum(t.price for t in self.trades.value))))
+
+class Coded(ab.FIFOFilter):
+    shared = True
+
+    def __init__(self):
+        self.sums = defaultdict(lambda: 0)
+
+    def enqueue(self, event):
+        self.sums[0] += event.content.price
+        super().enqueue(event.replace(Trade("", self.sums[0])))
+
+FILTERS = {"keyed": Keyed, "large": Large, "sharing": Sharing, "coded": Coded}
+FILTERS["function"] = lambda trade: hash(trade.name) != 0
+
+def waits(fabric):
+    channels = fabric.status()["channels"]
+    return {each["name"]: each["waits"] for each in channels if each["name"] in FILTERS}
+
+with ab.connect(sys.argv[1]) as fabric:
+    while not all("Python" in each for each in waits(fabric).values()):
+        time.sleep(0.1)
+    say(json.dumps(waits(fabric)))
+    made = {}
+    for name, filter in FILTERS.items():
+        trades = fabric.channel(f"to {name}", Trade)
+        try:
+            derived = trades.derive(filter, name=name, at="hub", keep=True)
+        except ab.ActiveBrokerError as error:
+            made[name] = str(error)
+            continue
+        with derived.subscribe(timeout=60) as events, trades.supplier() as supplier:
+            supplier.publish(Trade("IBM", float(sys.argv[2])))
+            supplier.flush(60, acknowledged=True)
+            made[name] = next(iter(events)).content.price
+    say(json.dumps(made))
+"""
+
+
+def test_filters_wait_and_continue_with_their_states_when_they_are_deployed_again(tmp_path):
+    ours, theirs = "{}.{}".format(*sys.version_info), "3.13"
+    theirs = "3.11" if ours == theirs else theirs
+    key, other = ab.generate_key(), interpreter(theirs, tmp_path / "environment")
+    (folder := tmp_path / "programs").mkdir()
+
+    def run(python, price):
+        with Programs(folder, key) as programs:  # whose end is SIGKILL
+            broker = programs.run(BROKER, str(tmp_path / "data"), command=[python])
+            address = next(each for each in broker.line().split() if each.startswith("tcp://"))
+            program = programs.run(PROGRAM, address.rstrip(".,"), str(price), command=[python])
+            return json.loads(program.line()), json.loads(program.line())
+
+    assert set(run(sys.executable, 1)[1].values()) == {1.0}
+    waits, made = run(other, 10)
+    assert len(waits) == 5
+    assert all(f"packed by Python {ours}; this process runs {theirs}" in w for w in waits.values())
+    assert f"compiled by Python {ours}, and this is Python {theirs}" in made.pop("coded")
+    assert made == {"keyed": 11.0, "large": 11.0, "sharing": 11.0, "function": 10.0}
+    with Programs(folder, key) as programs:  # the filter that was refused has its state still
+        broker = programs.run(BROKER, str(tmp_path / "data"))
+        address = next(each for each in broker.line().split() if each.startswith("tcp://"))
+        text = PROGRAM.replace("while not all", "while not any")
+        program = programs.run(text, address.rstrip(".,"), "100")
+        program.line()
+        made = json.loads(program.line())
+    assert made == {"keyed": 111, "large": 111, "sharing": 111, "function": 100, "coded": 101}
