@@ -53,6 +53,7 @@ class Excuse(StrEnum):
     CANNOT_LOAD = "request: for a broker that loads no filter"
     ENDED_BEFORE = "request: for a channel that was not recovered"
     NOT_RESTORED = "request: for a channel that a new fabric lacks yet"
+    NOT_STORED = "request: no majority of data directories stores it"
     ENDED_BY_DAMAGE = "request: for a filter that has read a damaged log"
     REQUEST_AT_EDGE = "request: meets a failure at an edge"
     IMPATIENT = "request: has a short timeout"
@@ -93,7 +94,7 @@ class Allowance:
         # route is late by two seconds, and the answers to it may be late as well.
         late = options.slowest >= SLOW and (options.straggling > 0 or options.reordering > 0)
         lasting = (fault.do for fault in scenario.faults if fault.seconds > SHORT)
-        silent = any(do not in ("crash", "disk", "outage") for do in lasting)
+        silent = any(do not in ("crash", "disk", "outage", "data", "wipe") for do in lasting)
         self._silent = silent
         self._slow = silent or (scenario.length > PATIENCE and (options.loss > 0 or late))
 

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from activebroker.routing.policies import VARIANTS
 from activebroker.simulation.chains import chained
+from activebroker.simulation.durable.scenarios import DURABLE, durable
 from activebroker.simulation.group_scenarios import GROUPS, with_groups
 from activebroker.simulation.letters import LETTERS, with_letters
 from activebroker.simulation.logs import DAMAGED, DISK_FAULTS
@@ -57,6 +58,8 @@ def vary(scenario: Scenario) -> Scenario:
         return replaying(scenario)
     if scenario.seed // AIMED == LETTERS:
         return with_letters(random.Random(f"letters {scenario.seed}"), scenario)
+    if scenario.seed // AIMED == DURABLE:
+        return durable(random.Random(f"durable {scenario.seed}"), scenario)
     if 0 <= (kind := scenario.seed // AIMED) - SWITCHING <= 4:
         rng = random.Random(f"all switching {scenario.seed}")
         return switching(rng, _of_kind(kind - SWITCHING, scenario))

@@ -73,7 +73,9 @@ class Committed:
 
     def _place(self, one: Committing, number: int) -> str:
         places = ["consumer", *self._users.brokers] + ["supplier"] * 4 * (one.filter is not Join)
-        return places[number % len(places)]
+        parent = one.channels[0].parent
+        assert parent is not None
+        return self._users.lasting(places[number % len(places)], parent)
 
     def _derive(self, host: Host, step: Step) -> None:
         users, filter = self._users, FILTERS[step.choice % len(FILTERS)]
@@ -124,7 +126,7 @@ class Committed:
         host = pick([each for each in users.world.alive() if each.has_users], inlet) or owner
         if host.paused:
             host = owner
-        one.intake = host.open_inlet(inlet, None)
+        one.intake = intake = host.open_inlet(inlet, None)
 
         def subscribed(_: object) -> None:
             for channel in one.channels:
@@ -133,6 +135,8 @@ class Committed:
                     consumer.latest_start = channel.content.lengths()
                     consumer.absent = users.absent(channel.root)
                 one.consumers.append(consumer)
+            whole = Consumer(Channel(one.names[-1], Content()), host, inlet, intake, True)
+            users.bundled[whole] = one.consumers
 
         request = Subscribe(one.names[-1], host.name, inlet)
         what = f"subscribes to {one.names[-1]} as {inlet}"

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
+from activebroker.directory.deaths import Budget
 from activebroker.events import Batch, TypeRegistry
 from activebroker.filters import Failure
 from activebroker.node import effects as fx
@@ -25,11 +26,14 @@ from activebroker.node.inputs import (
 from activebroker.node.node import TICK, Node
 from activebroker.node.program import Program
 from activebroker.node.registrar.node import ReplicatedNode
+from activebroker.node.store import Store
+from activebroker.protocol.copies import Stored
 from activebroker.protocol.messages import CallBody, FailuresReported
 from activebroker.protocol.requests import Join
 from activebroker.protocol.specs import Member
 from activebroker.simulation import edge
 from activebroker.simulation.course import Course
+from activebroker.simulation.data import DataThread
 from activebroker.simulation.handles import Answered, Intake, Supply
 from activebroker.simulation.logs import MemoryLog
 from activebroker.simulation.machines import idle_ticks
@@ -77,9 +81,17 @@ class Surroundings(Course, ABC):
 
 
 class Host:
-    """A process of the fabric. It can die, stand still for a while, and be slow."""
+    """A process of the fabric. It can die, stand still for a while, and be slow. With
+    `stored`, and the `blocks` that this names, it founds its fabric from a data directory."""
 
-    def __init__(self, world: Surroundings, member: Member, before: Legacy | None = None) -> None:
+    def __init__(
+        self,
+        world: Surroundings,
+        member: Member,
+        before: Legacy | None = None,
+        stored: Stored | None = None,
+        blocks: Mapping[str, bytes] = {},
+    ) -> None:
         self.world = world
         self.name = member.name
         self.member = member
@@ -87,12 +99,17 @@ class Host:
         for type_ in (ITEM, TOUCHY):  # what a program that uses the channel knows
             self.registry.register(type_)
         self.node: Node
+        self.workers = Workers(world, self)
+        self.disk: DataThread | None = None
         if world.options.replicated:
-            contact = world.contact()
-            self.node = ReplicatedNode(member, contact, self.registry, before=before, era=world.era)
+            contact, store = world.contact(), Store(dict(blocks))
+            self.node = ReplicatedNode(
+                member, contact, self.registry, Budget(), before, world.era, store, stored
+            )
             self.node.replica.compacts_from = 0  # so that even short runs have snapshots
         else:
-            self.node = Node(member, HUB, self.registry, before=before, era=world.era)
+            self.node = Node(member, HUB, self.registry, Budget(), before, world.era, stored)
+            self.workers.store.blocks.update(blocks)
             self.node.peers.members.setdefault(HUB, Member(HUB, HUB, True, 0))
         self.program: Program[Any, Any] = Program()  # what its users have asked for
         self.rejoins = before is not None
@@ -108,7 +125,6 @@ class Host:
         self.switches: dict[int, Callable[[], None]] = {}  # by new inlet: called when it takes over
         self.reports: list[FailuresReported] = []
         self.garbles_until = 0.0  # until when it sends nonsense for events
-        self.workers = Workers(world, self)
         self._closed_outlets: dict[int, bool] = {}  # before their supplies were made
         self._answers: dict[int, Answered] = {}
         self._last_request = 0
@@ -377,6 +393,10 @@ class Host:
 
         self.world.soon(0.0, depart)
 
+    def _store_data(self, effect: fx.StoreData) -> None:
+        assert self.disk is not None
+        self.disk.store(effect.body, self.workers.store.blocks, self.post)
+
     def _forget_peer(self, effect: fx.ForgetPeer) -> None:
         self.world.network.forget(self.name, effect.peer)
 
@@ -440,6 +460,7 @@ _PERFORM: dict[type, Callable[[Host, Any], None]] = {
     fx.DropBlocks: _by_workers(Workers.keep),
     fx.ReadAhead: _by_workers(Workers.read_ahead),
     fx.UnloadStage: _by_workers(Workers.unload),
+    fx.StoreData: Host._store_data,
     fx.Reply: Host._reply,
     fx.SetTimer: Host._set_timer,
     fx.CancelTimer: Host._cancel_timer,

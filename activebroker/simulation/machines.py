@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping
 
+from activebroker.directory.copies import Copies
 from activebroker.directory.directory import Directory
 from activebroker.directory.homes import Home
 from activebroker.directory.parts import Derived, inputs_of
@@ -158,6 +159,24 @@ def is_member(hub: Node, member: Member) -> bool:
 def hands_over(hub: Node) -> bool:
     """Whether a member waits to be relieved of its copy of the directory at `hub`."""
     return hub.directory is not None and bool(hub.directory.context.excused)
+
+
+def epoch_of(node: Node) -> int:
+    """Of a node's fabric, as far as it knows; 0 without data directories."""
+    directory = node.peers.members.get(node.plane.context.directory)
+    return 0 if directory is None or directory.data is None else directory.data.epoch
+
+
+def copies_of(hub: Node) -> Copies:
+    """What the directory at `hub` knows of the data directories."""
+    assert hub.directory is not None and hub.directory.copies is not None
+    return hub.directory.copies
+
+
+def waits_for_a_place(hub: Node) -> bool:
+    """Whether a filter runs nowhere, as the directory at `hub` knows."""
+    assert hub.directory is not None
+    return hub.directory._recoveries.any_waits
 
 
 def leftovers(node: Node) -> dict[str, object]:

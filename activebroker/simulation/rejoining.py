@@ -68,7 +68,9 @@ class _Attempt:
         self._rejoining, self._users, self._world = rejoining, users, users.world
         self._host, self._left = host, left
         host.program.subscriptions = {
-            each.inlet: _Subscriber(each) for each in users.consumers if each.host is host
+            each.inlet: _Subscriber(each)
+            for each in (*users.consumers, *users.bundled)
+            if each.host is host
         }
         host.program.suppliers = {
             id(each): _Publisher(each) for each in users.suppliers if each.host is host
@@ -79,7 +81,8 @@ class _Attempt:
 
         def joined(_: object) -> None:
             host.joined = True
-            self._next(host.program.restore(self, self._left, self._world.env.now), None)
+            now, durable = self._world.env.now, bool(self._world.options.data)
+            self._next(host.program.restore(self, self._left, now, durable), None)
 
         answer = host.request(host.joining(), joined, lambda: self._give_up(answer.error))
 
@@ -126,9 +129,10 @@ class _Attempt:
         answer = self._host.request(ask.body, answered, answered)
 
     def _is_back(self, consumer: Consumer) -> None:
-        consumer.gaps += 1
-        consumer.back = consumer.channel.content.lengths()
-        consumer.absent |= self._users.absent(consumer.channel.root)
+        for each in self._users.bundled.get(consumer, [consumer]):
+            each.gaps += 1
+            each.back = each.channel.content.lengths()
+            each.absent |= self._users.absent(each.channel.root)
 
     def _give_up(self, error: ActiveBrokerError | None) -> None:
         """Leave behind what this node has, and what those before had."""

@@ -14,6 +14,10 @@ from activebroker.simulation import checkers, letters
 from activebroker.simulation.acknowledgements import Acknowledgements
 from activebroker.simulation.allowance import Allowance
 from activebroker.simulation.committed import STEPS, Committed
+from activebroker.simulation.durable.allowance import DurableAllowance
+from activebroker.simulation.durable.checkers import Durability
+from activebroker.simulation.durable.faults import DurableFaults
+from activebroker.simulation.durable.world import DurableWorld
 from activebroker.simulation.faults import Faults
 from activebroker.simulation.groups import Groups
 from activebroker.simulation.losses import losses
@@ -53,7 +57,7 @@ def run(scenario: Scenario, record: bool = True) -> Outcome:
         *SOURCE_NAMES[: options.sources],
         *SINK_NAMES[: options.sinks],
     )
-    world = World(
+    world = (DurableWorld if options.data else World)(
         random.Random(scenario.seed),
         names,
         brokers=BROKER_NAMES,
@@ -88,9 +92,8 @@ def _play(world: World, scenario: Scenario) -> None:
     acknowledgements = Acknowledgements(users)
     groups = Groups(users)
     failing = letters.Letters(users)
-    faults = Faults(world)
     world.rejoin = Rejoining(users).departed
-    allowance = Allowance(world, scenario)
+    faults, allowance, durability = _by_data(world, users, scenario)
     users.open_roots()
     world.inspect = checkers.forgotten
     if options.blob >= HEAVY:
@@ -124,7 +127,10 @@ def _play(world: World, scenario: Scenario) -> None:
     _calm(world, users)
     world.violations += checkers.endings(users, allowance)
     world.violations += committed.checked(allowance)
+    if durability is not None:
+        durability.read_logs()
     world.violations += checkers.deliveries(users, allowance)
+    world.violations += durability.checked(allowance) if durability else ()
     world.violations += losses(users)
     world.violations += acknowledgements.answered(allowance)
     world.violations += failing.checked(allowance)
@@ -144,6 +150,16 @@ def _play(world: World, scenario: Scenario) -> None:
     for host in (*world.alive(), *world.ended):
         world.violations += checkers.nothing_left(host)
         world.violations += checkers.membership(host)
+    world.violations += durability.nothing_left() if durability else ()
+
+
+def _by_data(
+    world: World, users: Users, scenario: Scenario
+) -> tuple[Faults, Allowance, Durability | None]:
+    """With data directories more can fail, and less is excused."""
+    if isinstance(world, DurableWorld):
+        return DurableFaults(world), DurableAllowance(world, scenario), Durability(world, users)
+    return Faults(world), Allowance(world, scenario), None
 
 
 def _calm(world: World, users: Users) -> None:

@@ -58,7 +58,18 @@ Do = Literal[
 ]
 
 FaultKind = Literal[
-    "crash", "pause", "cut", "slow", "claim", "garble", "fail", "leave", "disk", "outage"
+    "crash",
+    "pause",
+    "cut",
+    "slow",
+    "claim",
+    "garble",
+    "fail",
+    "leave",
+    "disk",
+    "outage",
+    "data",
+    "wipe",
 ]
 FRAME_FAULTS = ("drop", "repeat", "delay", "overtake")  # what happens to single frames
 HOST_FAULTS = ("crash", "restart", "pause", "cut", "slow")
@@ -97,6 +108,9 @@ class Options:
     replays: bool = False  # logs skip records, and filters that commit replay the logs they read
     zones: int = 1  # over which the hosts are spread, in turn
     replicated: bool = False  # brokers replicate the directory, and the hub is one like the others
+    data: int = 0  # brokers with a data directory, the hub first; needs `rejoining` and `restarts`
+    sync: float = 0.0  # the longest time of a write to a data directory
+    hasty: float = 0.0  # that a waiting broker founds the fabric, whatever the others have
 
     @property
     def brief(self) -> float:
@@ -151,7 +165,11 @@ class Fault:
     has crashed does.
 
     An "outage" ends all brokers, which start again after `seconds`: with `both` they are killed,
-    else stopped. `other` picks how far apart in time. It needs the option `restarts`.
+    else stopped. `other` picks how far apart in time. It needs the option `restarts`. With data
+    directories the bits of `host` are brokers that survive, and with `again` one may stay away.
+
+    A "data" makes a broker's data directory full or failing for those seconds; `other` picks. A
+    "wipe" crashes a broker, which is back with an empty one; unless that loses the majority.
 
     A "claim" is of another process for the host's name: for as long as that answers, in vain.
 

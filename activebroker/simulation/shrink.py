@@ -28,6 +28,7 @@ SIMPLEST: dict[type, Any] = {
     Fault: Fault(0.0, "pause"),
 }
 KEPT = ("at", "do", "when")  # what a step or fault is
+WITH_DATA = ("data", "rejoining", "restarts", "replicated", "brokers")  # they depend on each other
 
 
 class NotAScenario(ActiveBrokerError, ValueError):
@@ -127,7 +128,7 @@ def _with(scenario: Scenario, part: Part, items: tuple[Any, ...]) -> Scenario:
 
 def _simpler(item: Any, name: str) -> Iterator[Any]:
     """The item with one number simpler: at its simplest, else half-way there."""
-    if name in KEPT:
+    if name in KEPT or (isinstance(item, Options) and item.data and name in WITH_DATA):
         return
     value, goal = getattr(item, name), getattr(SIMPLEST[type(item)], name)
     if value != goal:

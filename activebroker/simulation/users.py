@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import chain
 from typing import Any, TypeVar
 
 from activebroker.balancing.splitting import split_moves
@@ -91,6 +92,9 @@ class Users:
         self.suppliers: list[Supplier] = []
         self.consumers: list[Consumer] = []
         self.requests: list[tuple[str, Host, Answered]] = []
+        # Subscriptions to filters that commit their output, each with a consumer for each parent.
+        self.bundled: dict[Consumer, list[Consumer]] = {}
+        self.on_answer: Callable[[CallBody, Any], None] = lambda body, result: None
         self.on_close: Callable[[Channel], None] = lambda channel: None
         self.on_publish: Callable[[Supplier, int], None] = lambda supplier, first_seq: None
         self.on_restored: Callable[[Host], None] = lambda host: None
@@ -136,7 +140,8 @@ class Users:
             case "move":
                 if (channel := pick(self._derived(), step.object)) is not None:
                     to = pick(["supplier", "consumer", *self.brokers], step.place)
-                    assert to is not None
+                    assert to is not None and channel.parent is not None
+                    to = self.lasting(to, channel.parent)
                     move = Move(channel.name, to, host.name, self.options.patience)
                     self.ask(f"moves {channel.name} to {to}", host, move)
             case "offload":
@@ -164,7 +169,7 @@ class Users:
             if supplier.host is before:
                 supplier.host = host
                 supplier.closed |= supplier.supply is None  # it was asked for, and never opened
-        for consumer in self.consumers:
+        for consumer in chain(self.consumers, self.bundled, *self.bundled.values()):
             if consumer.host is before:
                 consumer.host = host
         for channel in self.channels:
@@ -388,10 +393,11 @@ class Users:
         if any(filter is each and parent.made_by(each) for each in (Twice, Grouped)):
             filter = Some  # two of them make events that are equal, and nobody could tell apart
         places = ["consumer", *self.brokers] + ([] if filter.shared else ["supplier"] * 2)
-        at = places[step.place % len(places)]
+        at = self.lasting(places[step.place % len(places)], parent)
         if filter is All:
-            at = self.brokers[step.place % self.options.brokers]  # all but the hub
-            self.world.homes[at] = None
+            at = self.brokers[step.place % max(1, self.options.brokers)]  # the hub, if no other
+            if not self.world.make_home(at):
+                return
         if filter is Deadly and (at not in BROKER_NAMES or host.name == HUB):
             return
         name = f"{parent.name}.{filter.__name__}{self.new_inlet() % 1000}"
@@ -414,6 +420,11 @@ class Users:
             self.channels.append(child)
 
         self.ask(f"derives {name} at {at}", host, request, derived)
+
+    def lasting(self, place: str, parent: Channel) -> str:
+        """A place for a filter. With data directories it is none where a state begins anew."""
+        anew = place == "supplier" and parent.parent is None and not self.options.causal
+        return self.brokers[0] if anew and self.options.data else place
 
     def _reconfigure(self, host: Host, step: Step) -> None:
         """One at a time: of two, nobody here would know which is the later one."""
@@ -554,6 +565,8 @@ class Users:
 
         def answered(result: Any = None) -> None:
             host.program.answered(body, result, answer.error)
+            if answer.error is None:
+                self.on_answer(body, result)
             return on_error() if answer.error else on_result(result)
 
         answer = host.request(body, answered, answered)

@@ -284,6 +284,11 @@ class World(Surroundings):
         if self.options.supervised and host.member.is_broker:
             self.soon(self.options.supervised, lambda _: self.start(host.name))
 
+    def make_home(self, name: str) -> bool:
+        """A broker is to have a log, and so has to come back. Returns whether it will."""
+        self.homes[name] = None
+        return True
+
     def comes_back(self, name: str) -> float:
         """Seconds after which a process comes back in any case; 0 if nobody sees to it."""
         return AGAIN if name in self.homes else 0.0

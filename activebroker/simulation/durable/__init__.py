@@ -1,0 +1,1 @@
+"""Fabrics with data directories, which restart as a whole and forget nothing."""

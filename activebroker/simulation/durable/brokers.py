@@ -1,0 +1,201 @@
+"""How a broker gets into a fabric with data directories, and stays there.
+
+It is what `fabric/quorum.py` and `fabric/keeping.py` are with sockets and threads.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from activebroker.protocol.copies import EMPTY, Head, Holder, Roster, founds
+from activebroker.protocol.requests import AwaitResumed, Join
+from activebroker.simulation.data import DataThread
+from activebroker.simulation.host import Host
+from activebroker.simulation.machines import epoch_of, is_orphan
+from activebroker.simulation.world import World
+
+FABRIC = "fabric"  # the id of the one that there is
+PAUSE = 0.2  # seconds, at most, between two looks of a waiting broker at the others
+LOOK_UP = 0.5  # and between two looks of one that has a node
+FOUNDING = 5.0  # seconds for a majority to join a fabric that is founded again
+JOINING = 60.0  # seconds for a directory to answer a broker that joins
+
+
+class Site(World, ABC):
+    """What brokers need of their world."""
+
+    brokers: dict[str, Broker]
+    is_faulty: bool  # faults may still come
+
+    @abstractmethod
+    def new_node(self, name: str, contact: Host | None, head: Head | None = None) -> Host:
+        """A broker's next node: it joins by a contact, or founds a fabric with a head."""
+
+    @abstractmethod
+    def stop_node(self, host: Host) -> None:
+        """A broker stops its node, and its process continues."""
+
+    @abstractmethod
+    def claim_at(self, at: Host, name: str, again: bool, answered: Callable[[bool], None]) -> None:
+        """Claim a name through one broker; `answered` says whether it is granted."""
+
+    @abstractmethod
+    def reaches(self, name: str, other: str) -> bool:
+        """Whether a process gets an answer from another one, if that listens."""
+
+
+class Broker:
+    """A broker's process, with one node after the other. Without `disk` it has no data."""
+
+    def __init__(self, site: Site, name: str, disk: DataThread | None) -> None:
+        self.name, self.disk = name, disk
+        self.runs = False
+        self.waits = False  # it has no node, and tells others what data it has
+        self.epoch = 0  # of its node's fabric, as it tells others
+        self._site = site
+        self._turn = 0  # what was begun in an earlier one is over
+        self._tried = 0  # the last epoch in which it has founded the fabric
+        self._again = False  # it has had a node
+
+    @property
+    def head(self) -> Head:
+        return Head("") if self.disk is None else self.disk.data.head
+
+    @property
+    def host(self) -> Host:
+        return self._site.hosts[self.name]
+
+    def start(self) -> None:
+        if not self.runs:
+            self.runs, self._again, self._tried = True, False, 0
+            self._wait()
+
+    def end(self) -> None:
+        """The process is gone."""
+        self.runs = self.waits = False
+        self._turn += 1
+
+    def found_new(self) -> None:
+        """It is the first broker of a fabric that has never run."""
+        self.runs, own = True, self.head
+        self._found(replace(own, fabric=FABRIC, roster=Roster((Holder(own.id, self.name, ""),))))
+
+    # --- without a node -----------------------------------------------------------------------
+
+    def _wait(self) -> None:
+        self._turn += 1
+        self.waits = True
+        self._site.soon(self._pause(), self._in_turn(self._choose))
+
+    def _choose(self, _: object) -> None:
+        site, own, others = self._site, self.head, self._others()
+        heads = [each.head for each in others if each.waits]
+        running = [each for each in others if each.host.alive and each.epoch >= own.stamp[0]]
+        # The others answer a probe too late, or have changed since they did.
+        errs = site.options.hasty > 0.0 and site.random.random() < site.options.hasty
+        if errs and own.stamp != EMPTY and site.options.replicated and site.is_faulty:
+            site.counts["hasty foundings"] += 1
+            self._found_again(heads)
+        elif running:
+            self._join(max(running, key=lambda each: each.epoch))
+        elif own.stamp != EMPTY and founds(own, heads):
+            site.soon(self._pause(), self._in_turn(lambda _: self._found_again(heads)))
+        else:
+            self._wait()
+
+    def _found_again(self, heads: list[Head]) -> None:
+        self._tried = max(self._tried, *(each.promised for each in (self.head, *heads))) + 1
+        self._found(replace(self.head, promised=self._tried - 1))
+
+    def _found(self, head: Head) -> None:
+        self.waits, self.epoch = False, head.promised + 1
+        host = self._site.new_node(self.name, None, head)
+
+        def joined(_: object) -> None:
+            host.joined = True
+            resumed = host.request(AwaitResumed(), self._in_turn(self._watch))
+            self._unless(lambda: resumed.done and not resumed.error, FOUNDING)
+
+        host.request(Join(host.member), self._in_turn(joined), self._in_turn(self._leave))
+
+    def _join(self, other: Broker) -> None:
+        self.waits, contact, epoch = False, other.host, other.epoch
+
+        def answered(granted: bool) -> None:
+            if not granted:
+                self._wait()
+                return
+            host, self.epoch = self._site.new_node(self.name, contact), epoch
+
+            def joined(_: object) -> None:
+                host.joined = True
+                self._watch()
+
+            host.request(Join(host.member), self._in_turn(joined), self._in_turn(self._leave))
+            self._unless(lambda: host.joined, JOINING)
+
+        self._site.claim_at(contact, self.name, self._again, self._in_turn(answered))
+
+    # --- with a node --------------------------------------------------------------------------
+
+    def _watch(self, _: object = None) -> None:
+        self._again = True
+        self._site.later(LOOK_UP, self._in_turn(self._look))
+
+    def _look(self, _: object = None) -> None:
+        host = self.host
+        if host.paused:
+            self._watch()
+            return
+        self.epoch = epoch_of(host.node) or self.epoch
+        if is_orphan(host.node) or self._is_replaced():
+            self._leave()
+        else:
+            self._watch()
+
+    def _is_replaced(self) -> bool:
+        """Whether a later epoch has begun without this broker's fabric."""
+        if self.disk is None:
+            return False
+        members = self.host.node.peers.members
+        holders = [each.name for each in self.head.roster.holders.values()]
+        strangers = (each for each in self._others() if each.name in holders)
+        return self.head.stamp[0] > self.epoch or any(
+            each.head.stamp[0] > self.epoch
+            if each.waits
+            else each.host.joined and each.epoch > self.epoch and not is_orphan(each.host.node)
+            for each in strangers
+            if each.waits or members.get(each.name) != each.host.member
+        )
+
+    def _leave(self) -> None:
+        self._site.stop_node(self.host)
+        self._wait()
+
+    # --- inside -------------------------------------------------------------------------------
+
+    def _unless(self, succeeded: Callable[[], bool], within: float) -> None:
+        """Stop the node, unless something has succeeded after a time."""
+
+        def look(_: object = None) -> None:
+            if self.host.paused:
+                self._site.later(LOOK_UP, self._in_turn(look))
+            elif not succeeded():
+                self._leave()
+
+        self._site.later(within, self._in_turn(look))
+
+    def _others(self) -> list[Broker]:
+        others = (each for each in self._site.brokers.values() if each is not self and each.runs)
+        return [each for each in others if self._site.reaches(self.name, each.name)]
+
+    def _pause(self) -> float:
+        return self._site.random.uniform(PAUSE / 4, PAUSE)
+
+    def _in_turn(self, action: Callable[..., None]) -> Callable[..., None]:
+        """The action, unless the process has ended, or waits again, by then."""
+        turn = self._turn
+        return lambda *given: action(*given) if self._turn == turn else None

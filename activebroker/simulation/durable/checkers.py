@@ -1,0 +1,158 @@
+"""What a fabric with data directories promises beyond the contract of all fabrics.
+
+What was answered or acknowledged has to be, at that moment, in each data directory from which the
+fabric could resume. In the end logs have what their channels consist of, and no record is left.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
+
+from msgspec.msgpack import decode
+
+from activebroker.directory.stored import CHANNEL, OFFSETS, Progress
+from activebroker.filters import Envelope
+from activebroker.protocol.copies import CODE, EMPTY, Key
+from activebroker.protocol.messages import CallBody
+from activebroker.protocol.requests import CloseChannel, Derive, OpenChannel, Reconfigure
+from activebroker.protocol.specs import Since
+from activebroker.simulation.allowance import Allowance
+from activebroker.simulation.checkers import seen_by
+from activebroker.simulation.data import MemoryData
+from activebroker.simulation.durable.world import DurableWorld
+from activebroker.simulation.handles import Answered, Intake
+from activebroker.simulation.host import Host
+from activebroker.simulation.records import Channel, Consumer, Supplier
+from activebroker.simulation.reference import All, Count, CountAll, Faulty, HoldBack, Recent
+from activebroker.simulation.users import Users
+
+SEE_ALL = Count, CountAll, Faulty, HoldBack, Recent  # each event changes their state
+
+
+class Durability:
+    def __init__(self, world: DurableWorld, users: Users) -> None:
+        self._world, self._users = world, users
+        self._acknowledged: dict[Supplier, int] = {}  # the raw offset
+        self._asked: list[tuple[Supplier, Host, Answered]] = []
+        self._logs: list[Consumer] = []
+        self._others = users.on_publish
+        users.on_publish, users.on_answer = self._published, self._answered
+
+    def _founders(self) -> Iterator[MemoryData]:
+        """The data directories that a majority, of any that return, would let resume."""
+        all_ = self._world.data
+        for data in all_:
+            older = {each.head.id for each in all_ if each.head.stamp <= data.head.stamp}
+            if data.head.stamp != EMPTY and data.head.roster.is_majority(older):
+                yield data
+
+    def _stored(self, key: Key) -> list[bytes | None]:
+        records = (each.records.get(key) for each in self._founders())
+        return [None if each is None else each.value for each in records]
+
+    # --- requests -----------------------------------------------------------------------------
+
+    def _answered(self, body: CallBody, result: Any) -> None:
+        closed = {each.name for each in self._users.channels if each.closed}
+        match body:
+            case OpenChannel() | Derive() if closed.isdisjoint(_lineage(body)):
+                holds = None not in self._stored((result.name, CHANNEL, ""))
+            case CloseChannel(name):
+                holds = not any(self._stored((name, CHANNEL, "")))
+            case Reconfigure(name, envelope) if name not in closed:
+                stored = self._stored((name, CODE, ""))
+                holds = all(each and decode(each, type=Envelope) == envelope for each in stored)
+            case _:
+                return
+        self._world.counts["answers checked"] += 1
+        if not holds:
+            what = f"{type(body).__name__} of {getattr(body, 'name', None) or body.channel}"  # type: ignore[union-attr]
+            self._world.violated("undone", f"{what} is answered, and a restart could undo it")
+
+    # --- acknowledgements ---------------------------------------------------------------------
+
+    def _published(self, supplier: Supplier, first: int) -> None:
+        """Half of the batches are flushed: the others leave checkpoints to their timers."""
+        self._others(supplier, first)
+        supply, root = supplier.supply, supplier.channel
+        if supply is None or supply.waiting or self._world.random.random() < 0.5:
+            return
+        filters = [
+            each
+            for each in self._users.channels
+            if each.parent is root and each.content.filter in SEE_ALL and not root.relayed
+            if supplier.name not in each.absent
+        ]
+        raw = root.content.lengths()[supplier.name]
+        check = partial(self._check, supplier, filters, supplier.next_seq, raw)
+        self._asked.append((supplier, supplier.host, supplier.host.sync(supplier.outlet, check)))
+
+    def _check(
+        self, supplier: Supplier, filters: list[Channel], upto: int, raw: int, _: object
+    ) -> None:
+        if not supplier.channel.closed:
+            self._acknowledged[supplier] = max(raw, self._acknowledged.get(supplier, 0))
+        for channel in (each for each in filters if not each.closed):
+            self._world.counts["acknowledgements checked"] += 1
+            for value in self._stored((channel.name, OFFSETS, supplier.name)):
+                _, count = (value and decode(value, type=Progress).input) or (0, 0)
+                if count < upto:
+                    what = f"{supplier.name}'s events before {upto} are acknowledged"
+                    what += f", and a restart could take {channel.name} back to {count}"
+                    self._world.violated("acknowledged", what)
+
+    # --- in the end ---------------------------------------------------------------------------
+
+    def read_logs(self) -> None:
+        """Let the checker of deliveries take each log's disk for a consumer that got all."""
+        for channel in self._users.channels:
+            if channel.content.filter is not All or channel.closed_early:
+                continue
+            intake = Intake(None)
+            records = (each for disk in self._world.disks_of(channel.name) for each in disk.records)
+            intake.batches = [each.batch for each in records if each.batch is not None]
+            reader = self._world.asker
+            self._logs.append(Consumer(channel, reader, 0, intake, True, since=Since(position=0)))
+            self._logs[-1].absent = channel.absent
+            self._world.counts["logs checked"] += 1
+        self._users.consumers += self._logs
+
+    def checked(self, allowance: Allowance) -> Iterator[str]:
+        """To be called when the deliveries have settled what each channel consists of."""
+        for supplier, host, answer in self._asked:
+            if not answer.done and host.alive:
+                yield f"acknowledged: {supplier.name} has no answer"
+            elif answer.error is not None and not allowance.refusal(answer.error, host):
+                yield f"acknowledged: {supplier.name} is refused: {answer.error}"
+        for log in self._logs:
+            self._users.consumers.remove(log)
+            for supplier, raw in self._acknowledged.items():
+                if supplier.channel is log.channel.root and not _has(log, supplier.name, raw):
+                    what = f"{log.channel.name} lacks what came of {supplier.name}'s first {raw}"
+                    yield f"acknowledged: {what} events"
+
+    def nothing_left(self) -> Iterator[str]:
+        """When all channels are closed, their records are gone."""
+        for data in self._founders():
+            if left := [key for key in data.records if key[0]]:
+                yield f"left: records in {data.head.id}: {left}"
+
+
+def _has(log: Consumer, supplier: str, raw: int) -> bool:
+    """Whether a log has all that came of a supplier's events up to a raw offset, though the last
+    ones of that supplier may be missing."""
+    got = set(seen_by(log.intake).get(supplier, ()))
+    streams = log.channel.content.settled.get(supplier, [[]])
+    return supplier in log.absent or any(
+        all(e.seen in got for e in stream if e.event is not None and e.raw <= raw)
+        for stream in streams
+    )
+
+
+def _lineage(body: OpenChannel | Derive) -> list[str]:
+    """The channels with which a new one ends."""
+    if isinstance(body, OpenChannel):
+        return [body.name]
+    return [body.channel, *(parent for parent, _ in body.branches)]
