@@ -45,6 +45,7 @@ from activebroker.directory.resumption import Resumption
 from activebroker.directory.revival import Revival
 from activebroker.directory.routing import Routing
 from activebroker.directory.sharing import Sharing
+from activebroker.directory.stored import CHANNEL
 from activebroker.directory.stories import Stories
 from activebroker.directory.switching import switch
 from activebroker.directory.trees import Trees
@@ -222,7 +223,9 @@ class Directory:
             self._resumption.review()
         if isinstance(body, Join) and body.member.is_broker:
             self._resumption.broker_joined()
-        return result, records.changes != before
+        # An earlier request has made the channel, and waits still, or has waited in vain.
+        is_new = isinstance(body, OpenChannel) and not records.is_stored(CHANNEL, body.name, "")
+        return result, is_new or records.changes != before
 
     def _answer(
         self, body: ChangeRequest, done: Done, outcome: Any, error: ActiveBrokerError | None

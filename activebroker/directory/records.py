@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from activebroker.core.errors import ActiveBrokerError
-from activebroker.protocol.copies import Key, Record, Stamp, Stored
+from activebroker.protocol.copies import EMPTY, Key, Record, Stamp, Stored
 
 Done = Callable[[Any, ActiveBrokerError | None], None]
 
@@ -87,6 +87,11 @@ class Records:
             done(result, None)
         else:
             self._waits.append(_Wait(self._needed, done, result, insists))
+
+    def is_stored(self, kind: str, channel: str, name: str) -> bool:
+        """Whether no restart can undo the last change of a record that there is."""
+        key = channel, kind, name
+        return key not in self._changed and self.stamps.get(key, EMPTY)[1] <= self.stored
 
     @property
     def is_awaited(self) -> bool:
