@@ -45,6 +45,7 @@ class Context:
         self.recorder = Recorder(self.graph, self.records)
         self.members: dict[str, Member] = {me.name: me}
         self.registrars: tuple[Member, ...] = ()  # the brokers that replicate this node, if any do
+        self.unconfirmed = stored is not None  # by a majority of the data directories
         self.excused: dict[str, None] = {}  # from having a copy: they leave, or theirs has differed
 
     @property
@@ -53,8 +54,10 @@ class Context:
 
     def replicas(self, like: Member) -> list[Member]:
         """The brokers that may have a copy beside this one. Those of another release would not
-        keep it alike."""
-        staying = (each for each in self.members.values() if each.name not in self.excused)
+        keep it alike. A directory that has not resumed has to end with its founder: its data may
+        be too old to resume from."""
+        members = [e for e in self.members.values() if e == like or not self.unconfirmed]
+        staying = (each for each in members if each.name not in self.excused)
         return [each for each in staying if each.replica and each.replica == like.replica]
 
     def is_vital(self, node: str) -> bool:

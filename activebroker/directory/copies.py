@@ -65,8 +65,7 @@ class Copies:
         self._records = context.records
         self._announce = announce
         self.fabric, self.epoch, self.roster = head.fabric, head.promised + 1, head.roster
-        self.resumed = False  # a majority has confirmed an epoch
-        self._confirmed = False  # the present one
+        self._confirmed = False  # the present epoch, by a majority
         self._stamp = head.stamp  # of the last write
         self._copies: dict[str, _Copy] = {}  # by id
         self._has: dict[str, int] = {}  # by id, the last write of this epoch
@@ -77,6 +76,11 @@ class Copies:
         self._name_epoch()
         self.joined(context.members[context.me])
         context.set_timer("copies", "", REVIEW)
+
+    @property
+    def resumed(self) -> bool:
+        """Whether a majority has confirmed an epoch."""
+        return not self._context.unconfirmed
 
     # --- members ------------------------------------------------------------------------------
 
@@ -224,7 +228,7 @@ class Copies:
         if self.resumed:
             self._name_epoch()
             self._announce()
-        self.resumed = True
+        self._context.unconfirmed = False
         self._set(self.roster)  # it counts only when a majority has it in this epoch
 
     def _name_epoch(self) -> None:
