@@ -23,6 +23,7 @@ from activebroker.protocol.specs import (
     BY_SUPPLIER,
     CAUSAL,
     DIRECT,
+    UNPLACED,
     ChannelInfo,
     Checkpoint,
     FlowSpec,
@@ -331,6 +332,12 @@ class Derived(_Channel):
                 del self.away[oldest := next(iter(self.away))]
                 return oldest
         return None
+
+    def has_waited_for(self, inlet: int) -> bool:
+        """Whether the filter has not run since the fabric resumed, and this subscription is from
+        before. Then it misses nothing, not even what suppliers have published again meanwhile."""
+        unplaced = all(stage.node == UNPLACED for stage in self.stages.values())
+        return self.awaits and unplaced and inlet in self.away
 
     def had(self, inlet: int, told: Had | None) -> Offsets:
         """What a subscription that is made again has of the events that the filter makes once more

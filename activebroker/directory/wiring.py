@@ -76,6 +76,9 @@ class Wiring:
         if isinstance(channel, Derived) and not channel.outlets:  # all that will come is for these
             for inlet in inlets:
                 channel.subscribers.setdefault(inlet.subscriber, dict(inlet.had))
+        for _, inlet in missing:
+            if isinstance(channel, Derived) and channel.has_waited_for(inlet.id):
+                channel.subscribers.setdefault(inlet.subscriber, dict(inlet.had))
         new = {each.subscriber for _, each in missing if each.subscriber not in channel.subscribers}
         whole: Offsets = {}
         if isinstance(channel, Derived) and new:
