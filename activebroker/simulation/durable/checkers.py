@@ -121,6 +121,9 @@ class Durability:
 
     def checked(self, allowance: Allowance) -> Iterator[str]:
         """To be called when the deliveries have settled what each channel consists of."""
+        for what, host, answer in self._users.requests:  # also those from before a restart
+            if not host.alive and answer.error and not allowance.refusal(answer.error, host):
+                yield f"refused: {host.name} {what}: {answer.error!r} ({answer.error.cause})"
         for supplier, host, answer in self._asked:
             if not answer.done and host.alive:
                 yield f"acknowledged: {supplier.name} has no answer"
