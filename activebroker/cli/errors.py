@@ -1,0 +1,125 @@
+"""`activebroker errors`: a channel's dead letters."""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+import signal
+import time
+from typing import Annotated
+
+import typer
+
+from activebroker.cli.console import print_json
+from activebroker.cli.session import Address, Key, report_outcome, visit
+from activebroker.core.errors import Cause, Closed, DeadlineExceeded, InvalidOption
+from activebroker.core.escaping import visible
+from activebroker.fabric import Channel, Fabric, connect
+from activebroker.fabric.letters import DeadLetter
+
+LOOK_UP = 0.5  # seconds between two looks of --follow
+STILL_FAILING = 1  # exit code of a replay
+
+
+def errors(
+    address: Address,
+    channel: Annotated[str, typer.Argument(help="A derived channel.")],
+    follow: Annotated[
+        bool, typer.Option("--follow", "-f", help="Also show later failures, until Ctrl-C.")
+    ] = False,
+    traceback: Annotated[bool, typer.Option("--traceback", help="Show tracebacks.")] = False,
+    replay: Annotated[
+        bool,
+        typer.Option(
+            "--replay", help="Give the events to the filter again; exit code 1 if any fails again."
+        ),
+    ] = False,
+    discard: Annotated[bool, typer.Option("--discard", help="Delete the dead letters.")] = False,
+    numbers: Annotated[
+        list[int] | None,
+        typer.Option("--number", min=1, help="Only the letter with this number; may be repeated."),
+    ] = None,
+    key: Key = None,
+    as_json: Annotated[bool, typer.Option("--json", help="Print JSON, a line a letter.")] = False,
+) -> None:
+    """Show the events on which a channel's filter has raised; replay or discard them."""
+    if follow + replay + discard > 1 or (follow and numbers):
+        raise InvalidOption(
+            "Give only one of --follow, --replay and --discard; --follow takes no --number."
+        )
+    if follow:
+        signal.signal(signal.SIGTERM, signal.default_int_handler)
+        name = f"errors-{secrets.token_hex(4)}"
+        with (  # it joins again after a restart of the fabric
+            contextlib.suppress(KeyboardInterrupt),
+            connect(address, key, name=name, listen=False) as fabric,
+        ):
+            _follow(fabric, _derived(fabric, channel), traceback, as_json)
+        return
+    with visit("errors", address, key) as fabric:
+        letters = _derived(fabric, channel).errors
+        chosen = [each for each in letters if not numbers or each.number in numbers]
+        if unknown := sorted(set(numbers or ()) - {each.number for each in chosen}):
+            raise InvalidOption(f"Channel {channel!r} keeps no dead letter {unknown[0]}.")
+        if discard:
+            count = letters.discard(numbers)
+            text = f"Dead letters of {channel} that are discarded: {count:,}."
+            report_outcome(text, {"channel": channel, "discarded": count}, as_json)
+        elif replay:
+            count = letters.replay(numbers)
+            left = len({each.number for each in chosen} & {each.number for each in letters})
+            text = f"Dead letters of {channel} that have succeeded: {count:,}; left: {left:,}."
+            report_outcome(text, {"channel": channel, "replayed": count, "left": left}, as_json)
+            raise typer.Exit(STILL_FAILING if left else 0)
+        else:
+            for each in chosen:
+                _show(each, traceback, as_json)
+            counts = letters.counts()
+            typer.echo(visible(_totals(channel, counts["kept"], counts["dropped"])), err=True)
+
+
+def _derived(fabric: Fabric, name: str) -> Channel:
+    channel = fabric.channel(name)
+    if channel.parent is None:
+        raise InvalidOption(
+            f"Channel {name!r} has no filter, and so no dead letters: name a channel that is "
+            "derived from it.",
+            channel=name,
+        )
+    return channel
+
+
+def _follow(fabric: Fabric, channel: Channel, traceback: bool, as_json: bool) -> None:
+    last = 0
+    while True:
+        try:
+            for each in channel.errors.read(last):
+                if last and each.number > last + 1:
+                    typer.echo(f"Letters {last + 1} to {each.number - 1} are not kept.", err=True)
+                _show(each, traceback, as_json)
+                last = each.number
+            fabric.channel(channel.name)  # raises once it has ended
+        except DeadlineExceeded:
+            typer.echo("The fabric does not answer; still waiting.", err=True)
+        except Closed as ended:
+            if ended.cause != Cause.CLOSED:
+                raise
+            typer.echo(visible(str(ended)), err=True)
+            return
+        time.sleep(LOOK_UP)
+
+
+def _show(letter: DeadLetter, traceback: bool, as_json: bool) -> None:
+    if as_json:
+        print_json(letter.as_dict())
+        return
+    where = f"event {letter.seq} of {letter.supplier}" if letter.seq >= 0 else "a hook"
+    typer.echo(visible(f"{letter.number}: {letter.filter}, {where}: {letter.error}"))
+    for line in [letter.content, *(letter.traceback.split("\n") if traceback else ())]:
+        if line:
+            typer.echo(f"    {visible(line)}")
+
+
+def _totals(channel: str, kept: int, dropped: int) -> str:
+    more = f", and {dropped:,} more that are not kept" if dropped else ""
+    return f"Dead letters of {channel}: {kept:,}{more}."
