@@ -117,7 +117,8 @@ class Taken(NamedTuple):
 
 
 class States:
-    """Turns the snapshots of one stage into states, and back. Its blocks are named after it."""
+    """Turns the snapshots of one stage into states, and back. Its blocks are named after
+    `stage`, a number that no other stage has had, not even before a restart of the fabric."""
 
     def __init__(self, stage: int, size: int = BLOCK_BYTES) -> None:
         self._names = (f"{stage}.{number}" for number in count())

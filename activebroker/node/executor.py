@@ -103,7 +103,7 @@ class Executor:
         store: Store | None = None,
     ) -> None:
         self._store = store or Store()
-        self._states = States(spec.id, self._store.size)
+        self._states = States(spec.stream or spec.id, self._store.size)
         self.spec = spec
         self._unpack = unpack
         self._engines = engines
