@@ -183,7 +183,7 @@ class Node:
                 era=era,
             )
             self.directory = Directory(me, outside, budget, stored)
-            self.plane.blocks.here.update(stored.blocks if stored else {})
+            self.plane.blocks.adopt(stored.blocks if stored else {})
 
     def handle(self, input: Input, now: float) -> list[Effect]:
         """Take one input at `now` (seconds, of any monotonic clock); return effects in order.

@@ -56,6 +56,11 @@ class Blocks:
             self._coming[name], self._storing[name] = self._context.here, None
             self._context.effects.append(StoreBlock(name, data, packed=False))
 
+    def adopt(self, sizes: Mapping[str, int]) -> None:
+        """The driver has these blocks from a data directory."""
+        self.here.update(sizes)
+        self._sweep_soon()
+
     def hold(self, key: Key, names: Sequence[str]) -> None:
         """Keep those of these blocks that are here, or come, in place of what `key` has held."""
         self._fetches.pop(key, None)
