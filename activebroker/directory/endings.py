@@ -15,7 +15,7 @@ from activebroker.directory.reached import bequeath, unrepeated
 from activebroker.directory.recoveries import Recoveries
 from activebroker.directory.recovery import Stages
 from activebroker.directory.replays import remind_no_more
-from activebroker.directory.requests import Attempt, Calls, Change, RequestQueue
+from activebroker.directory.requests import Attempt, Calls, Change, RequestQueue, Storing
 from activebroker.directory.wiring import Wiring
 from activebroker.protocol.messages import CallBody, StateRefused
 from activebroker.protocol.orders import (
@@ -59,6 +59,11 @@ class Endings:
 
     def close(self, top: Channel) -> Change:
         """End a channel and all below it; its consumers get what was published before."""
+        # Its filters end without checkpoints: a restart must not bring them back from earlier ones.
+        if self._context.records.durable:
+            for each in self._graph.subtree(*self._graph.ending_with(top)):
+                self._context.recorder.forget(each)
+            yield Storing()
         if isinstance(top, Derived) and top.home:
             yield from self._wiring.tidy(log_notices([top], closed=True))
             if self._recoveries.waits(top.name):

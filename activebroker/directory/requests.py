@@ -43,7 +43,12 @@ class Together:
     changes: list[Change]
 
 
-Change = Generator[Calls | Attempt | Together | PlannedMove, Any, Any]
+@dataclass(frozen=True, slots=True)
+class Storing:
+    """Wait until the records are stored, unless they cannot be now."""
+
+
+Change = Generator[Calls | Attempt | Together | Storing | PlannedMove, Any, Any]
 Obstacle = Callable[[], str | None]
 
 
@@ -226,6 +231,9 @@ class RequestQueue:
                         partial(self._resume, each, value=None, error=None) for each in changes
                     ]
                     return _gather(begins, (), then)
+                case Storing():
+                    stored = partial(self._context.records.when_stored, insists=False)
+                    return _gather([stored], (), then)
                 case calls:
                     return self._ask(calls, PATIENCE, (), then)
         return None
