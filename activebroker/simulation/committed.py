@@ -24,7 +24,7 @@ from activebroker.simulation.contents import Content
 from activebroker.simulation.handles import Intake
 from activebroker.simulation.histories import Eventual, Join, Leased, Read, Sequential, Unmarked
 from activebroker.simulation.host import Host
-from activebroker.simulation.machines import holds_back, home_of, replicas_at
+from activebroker.simulation.machines import holds_back, home_of, replicas_at, served
 from activebroker.simulation.records import Channel, Consumer
 from activebroker.simulation.reference import ITEM, KEY, All, Grouped, Twice, envelope_of
 from activebroker.simulation.scenario import Step
@@ -166,7 +166,7 @@ class Committed:
                 lambda: world.quiet() and not any(holds_back(h.node) for h in world.alive())
             )
         for one in self._all:
-            if one.filter is not Join and one.names:
+            if one.filter is not Join and one.names and self._is_known(one):
                 final = self._final(one)
                 for host in self._users.world.alive():
                     for replicas in replicas_at(host.node, host.workers.executors, one.name):
@@ -185,7 +185,9 @@ class Committed:
                 yield f"unended: the consumer of {one.name} was not told of the end"
             elif first.there and not any(map(allowance.end, one.consumers)):
                 yield f"error: the consumer of {one.name} ended with {one.intake.error!r}"
-            if issubclass(one.filter, Eventual):
+            if not self._is_known(one) or allowance.gaps(first, ""):
+                pass  # no history has gaps, or lacks its final value
+            elif issubclass(one.filter, Eventual):
                 whole = first.there and not first.host.expelled and one.intake.error is None
                 root = one.channels[0]
                 lost = {s.name for s in users.suppliers if not whole or allowance.cut(s, root)}
@@ -226,6 +228,11 @@ class Committed:
                 event.content = replace(event.content, trace=trace)
             consumer.intake.batches.append(build_batch(ITEM, events))
         return marks
+
+    def _is_known(self, one: Committing) -> bool:
+        """A fabric that has resumed knows nothing of a channel that was closed before."""
+        was_closed = any(each.closed_early for each in one.channels)
+        return not was_closed or one.name in served(self._users.world.directory)
 
     def _final(self, one: Committing) -> tuple[histories.Update, ...]:
         home, replicas = home_of(self._users.world.directory, one.name), Replicas(one.filter)

@@ -179,6 +179,11 @@ def waits_for_a_place(hub: Node) -> bool:
     return hub.directory._recoveries.any_waits
 
 
+def awaits_subscribers(node: Node) -> bool:
+    """Whether an outlet holds its events for subscribers that its program had before."""
+    return any(each.awaited for each in node.plane.outlets.values())
+
+
 def leftovers(node: Node) -> dict[str, object]:
     """What is there once users have closed all they had opened: nothing, if all is well."""
     plane = node.plane

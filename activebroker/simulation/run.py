@@ -158,7 +158,11 @@ def _by_data(
 ) -> tuple[Faults, Allowance, Durability | None]:
     """With data directories more can fail, and less is excused."""
     if isinstance(world, DurableWorld):
-        return DurableFaults(world), DurableAllowance(world, scenario), Durability(world, users)
+        return (
+            DurableFaults(world),
+            DurableAllowance(world, users, scenario),
+            Durability(world, users),
+        )
     return Faults(world), Allowance(world, scenario), None
 
 

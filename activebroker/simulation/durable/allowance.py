@@ -4,25 +4,42 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from activebroker.core.errors import ActiveBrokerError, Cause
+from activebroker.core.errors import ActiveBrokerError, Cause, UnknownChannel
 from activebroker.simulation.allowance import Allowance, Excuse
 from activebroker.simulation.durable.world import DurableWorld
 from activebroker.simulation.host import Host
 from activebroker.simulation.records import Channel, Consumer, Supplier
+from activebroker.simulation.reference import All
 from activebroker.simulation.scenario import Scenario
+from activebroker.simulation.users import Users
 
 
 class DurableAllowance(Allowance):
     """No channel is lost or restored late, no log has holes, and no filter is given up."""
 
-    def __init__(self, world: DurableWorld, scenario: Scenario) -> None:
+    def __init__(self, world: DurableWorld, users: Users, scenario: Scenario) -> None:
         super().__init__(world, scenario)
-        self._durable = world
+        self._durable, self._users = world, users
 
     def _refusal(self, error: ActiveBrokerError, host: Host) -> Excuse | None:
         if error.cause == Cause.NO_MAJORITY:
             return Excuse.NOT_STORED if self._lacked_copies or self._slow else None
+        if isinstance(error, UnknownChannel) and self._was_closed(error):
+            return Excuse.MISTAKE
         return super()._refusal(error, host)
+
+    def _end(self, consumer: Consumer, error: ActiveBrokerError) -> Excuse | None:
+        if isinstance(error, UnknownChannel):
+            away = consumer.channel.closed_early and consumer.host.name in self._world.deaths
+            return Excuse.CLOSED_MEANWHILE if away else None
+        return super()._end(consumer, error)
+
+    def _was_closed(self, error: UnknownChannel) -> bool:
+        """A fabric that has resumed does not remember which channels were closed."""
+        users = self._users
+        bundled = (each.channel for parts in users.bundled.values() for each in parts)
+        name = str(error.details.get("channel")).removesuffix(".below")
+        return any(each.name == name and each.closed_early for each in (*users.channels, *bundled))
 
     @property
     def _lacked_copies(self) -> bool:
@@ -38,18 +55,22 @@ class DurableAllowance(Allowance):
 
     def gaps(self, consumer: Consumer, supplier: str) -> int:
         """A filter waits for the subscriptions that it had, unless their process was declared dead,
-        or is back too late; or the subscription could not be stored."""
+        or is back too late; or the subscription could not be stored. A log waits for none:
+        one that begins at a position continues from the disk."""
         channel, world = consumer.channel, self._durable
         if consumer.since is not None:
             return 0
         if channel.parent is None and not self._options.causal:
             return super().gaps(consumer, supplier)
-        if any(each.failures for each in world.data):
+        if channel.content.filter is All or any(each.failures for each in world.data):
             return consumer.gaps
         return min(consumer.gaps, world.absences[consumer.host.name])
 
     def cut(self, supplier: Supplier, channel: Channel) -> bool:
-        """A supplier that was closed does not publish again what was not acknowledged."""
+        """A supplier that was closed does not publish again what was not acknowledged, and a
+        channel that is closed does not wait for one that is away."""
         supply = supplier.supply
-        dropped = supply is not None and supply.again > 0 and supplier.channel is channel.root
-        return dropped or super().cut(supplier, channel)
+        dropped = supply is not None and supply.again > 0
+        missed = channel.closed_early and supplier.host.name in self._world.deaths
+        is_cut = (dropped or missed) and supplier.channel is channel.root
+        return is_cut or super().cut(supplier, channel)

@@ -22,7 +22,13 @@ from activebroker.simulation import registrars
 from activebroker.simulation.data import DataThread, MemoryData
 from activebroker.simulation.durable.brokers import Broker, Site
 from activebroker.simulation.host import NOTHING, Host
-from activebroker.simulation.machines import copies_of, is_member, is_orphan, waits_for_a_place
+from activebroker.simulation.machines import (
+    awaits_subscribers,
+    copies_of,
+    is_member,
+    is_orphan,
+    waits_for_a_place,
+)
 from activebroker.simulation.scenario import HUB
 from activebroker.simulation.world import AGAIN, STALLED, Stuck
 
@@ -165,7 +171,9 @@ class DurableWorld(Site):
             self.absences.update(each.name for each in late)
 
     def quiet(self) -> bool:
-        return super().quiet() and self.agreed() and not waits_for_a_place(self.directory)
+        if not super().quiet() or not self.agreed() or waits_for_a_place(self.directory):
+            return False
+        return not any(awaits_subscribers(each.node) for each in self.alive())
 
     def agreed(self) -> bool:
         hosts = [each.host for each in self.brokers.values() if each.runs]
