@@ -56,7 +56,7 @@ class _Unpickler(Finding, pickle._Unpickler):
         instance, state = self.stack[-2:]
         former = self._former.get(cls := type(instance))
         if former is None or has_own_state(cls) or not dataclasses.is_dataclass(cls):
-            pickle._Unpickler.dispatch[pickle.BUILD[0]](self)
+            pickle._Unpickler.dispatch[pickle.BUILD[0]](self)  # type: ignore[arg-type]
             return
         if isinstance(state, list):
             state = dict(zip(former, state, strict=True))

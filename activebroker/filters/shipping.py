@@ -58,9 +58,9 @@ def dumps(value: Any) -> bytes:
     return pickled_by(Pickler, value)
 
 
-def pickled_by(pickler: type[Pickler], value: Any) -> bytes:
-    """As `dumps`, with further rules."""
-    return _pickled(pickler, value)[0]
+def pickled_by(pickler: type[Pickler], value: Any, head: bytes = b"") -> bytes:
+    """As `dumps`, with further rules, after a `head`."""
+    return _pickled(pickler, value, head=head)[0]
 
 
 def classes_in(value: Any, module: str = "") -> dict[type, None]:
@@ -78,8 +78,11 @@ def functions_in(value: Any) -> list[FunctionType]:
     return _pickled(_Finder, value)[1].functions
 
 
-def _pickled(pickler: type[P], value: Any, also: Iterable[ModuleType] = ()) -> tuple[bytes, P]:
+def _pickled(
+    pickler: type[P], value: Any, also: Iterable[ModuleType] = (), head: bytes = b""
+) -> tuple[bytes, P]:
     file = io.BytesIO()
+    file.write(head)  # and not put before it afterwards, which would copy a large state
     with _lock, ExitStack() as afterwards:
         used = pickler(file, afterwards)
         for module in also:

@@ -32,13 +32,14 @@ MAGIC, OWN = b"\xabSTA", b"\xabOWN"
 _HEAD = len(MAGIC) + 3
 _PYTHON, _ANY_PYTHON = bytes(sys.version_info[:2]), bytes(2)
 # The two strings by which cloudpickle makes a code object, with their opcodes.
-_OF_CODE = (b"\x8c\x08CodeType", b"\x8c\x0d_builtin_type")
+_OF_CODE = (b"\x8c\x0d_builtin_type", b"\x8c\x08CodeType")
 
 
 def dumps(value: Any) -> bytes:
     """A state, with the names of the namespace in use. Raises whatever pickling raises."""
-    data = shipping.pickled_by(_Pickler, value)
-    return b"".join((MAGIC, bytes([FORMAT]), _PYTHON if _has_code(data) else _ANY_PYTHON, data))
+    head = MAGIC + bytes([FORMAT])
+    state = shipping.pickled_by(_Pickler, value, head + _ANY_PYTHON)
+    return head + _PYTHON + state[_HEAD:] if _has_code(state) else state
 
 
 def loads(state: bytes) -> Any:

@@ -297,7 +297,7 @@ class Executor:
     def _restore(self, runner: Runner, state: dict[str, State]) -> list[Answer]:
         store = self._store
         ahead = store.ahead.pop(self.spec.channel, Ahead())
-        read = [StateRestored(self.spec.id)] if blocks_of(state) else []
+        read: list[Answer] = [StateRestored(self.spec.id)] if blocks_of(state) else []
 
         def give() -> Failure | None:
             try:
