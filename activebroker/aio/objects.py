@@ -171,6 +171,10 @@ class Supplier(ClosingWrapper[blocking.Supplier]):
         """How many events were published."""
         return self.sync.published
 
+    async def close(self, *, keep: bool | None = None) -> None:
+        """End the stream, or leave it open with `keep`. See activebroker.Supplier.close."""
+        await self._closed_by(lambda: self.sync.close(keep=keep))
+
     async def publish(self, content: Any, timeout: float = PUBLISHING) -> None:
         """Publish one event; where this is cancelled, it was not published. Raises as that of
         activebroker.Supplier."""

@@ -53,6 +53,7 @@ from activebroker.directory.parts import (
     Root,
 )
 from activebroker.directory.placing import Placing
+from activebroker.directory.promises import ask_all, notices_for
 from activebroker.directory.redeployment import found_again, name_of_twin, remedy
 from activebroker.directory.replays import plan_replays, remind_later, start_replays
 from activebroker.directory.requests import Change
@@ -203,6 +204,7 @@ class Channels:
             self._context.recorder.absent(channel, body.supplier)
             for node, notice in log_notices(logs_of(self._graph, channel), [outlet]):
                 self._context.ask(node, notice)  # it arrives before the answer
+            ask_all(self._context, notices_for(self._context, channel, outlet, body.again))
         return outlet.id
 
     def close_supplier(self, body: CloseSupplier) -> Change:

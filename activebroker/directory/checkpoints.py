@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from activebroker.directory import letters
 from activebroker.directory.context import Context
 from activebroker.directory.parts import SUPPLIER, Derived, Next
+from activebroker.directory.promises import announce, saved
 from activebroker.directory.requests import Change, RequestQueue
 from activebroker.directory.wiring import Wiring
 from activebroker.protocol.blocks import blocks_of
@@ -90,6 +91,7 @@ class Checkpoints:
             ):
                 continue  # gone, leaving or replaced: the filter goes on from the checkpoint before
             if (taken := waiting.pop(stage, None)) is not None:
+                taken, notices = saved(self._context, made, taken)
                 # Each stage of a filter at its suppliers has a part of the checkpoint.
                 made.checkpoint = merged(made.checkpoint, taken.checkpoint, len(places) > 1)
                 stored = partial(self._tell, self._context.members[node], stage)
@@ -99,7 +101,8 @@ class Checkpoints:
                     if made.shared is not None:
                         made.shared.commit(stage, taken.updates)
                     self._context.recorder.checkpoint(made, taken.checkpoint)
-                    self._context.records.after_storing(stored)
+                    store = partial(self._context.records.after_storing, stored)
+                    announce(self._context, notices, store)
                 else:
                     stored()
         if moving is None:

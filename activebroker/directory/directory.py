@@ -16,6 +16,7 @@ from typing import Any
 from activebroker.core.errors import ActiveBrokerError, Cause, Unreachable
 from activebroker.directory import letters
 from activebroker.directory.attaching import Attaching
+from activebroker.directory.batches import begin_batch, end_batch
 from activebroker.directory.channels import Channels
 from activebroker.directory.checkpoints import Checkpoints
 from activebroker.directory.context import PATIENCE, Context, Done, Outside
@@ -66,6 +67,7 @@ from activebroker.protocol.messages import (
 from activebroker.protocol.requests import (
     Attach,
     AwaitResumed,
+    BeginBatch,
     ChangeRequest,
     ClaimName,
     CloseChannel,
@@ -74,6 +76,7 @@ from activebroker.protocol.requests import (
     DescribeFilter,
     Dismiss,
     Distribute,
+    EndBatch,
     FindLog,
     Join,
     Leave,
@@ -262,6 +265,10 @@ class Directory:
                 return self._channels.subscribe(body)
             case FindLog():
                 return self._channels.find_log(body)
+            case BeginBatch():
+                return begin_batch(self.context, body)
+            case EndBatch():
+                return end_batch(self.context, body)
             case Unsubscribe():
                 return self._channels.unsubscribe(body)
             case SwitchChannel():

@@ -11,6 +11,12 @@ from activebroker.directory.checkpoints import Checkpoints
 from activebroker.directory.context import Context
 from activebroker.directory.logs import log_notices, lost_logs
 from activebroker.directory.parts import SUPPLIER, Channel, Derived, Inlet, Relay, Root, Stage
+from activebroker.directory.promises import (
+    STOPPED,
+    closing_notices,
+    release_stopped,
+    trouble_notices,
+)
 from activebroker.directory.reached import bequeath, unrepeated
 from activebroker.directory.recoveries import Recoveries
 from activebroker.directory.recovery import Stages
@@ -64,6 +70,7 @@ class Endings:
             for each in self._graph.subtree(*self._graph.ending_with(top)):
                 self._context.recorder.forget(each)
             yield Storing()
+        yield from self._wiring.tidy(closing_notices(self._context, top, self._recoveries.waits))
         if isinstance(top, Derived) and top.home:
             yield from self._wiring.tidy(log_notices([top], closed=True))
             if self._recoveries.waits(top.name):
@@ -226,8 +233,9 @@ class Endings:
         self._context.recorder.update(channel)
         for node, notice in lost_logs(self._graph, channel, f"{channel.name!r} was stopped"):
             self._context.ask(node, notice)
-        for outlet in (*serving, *(each for each in before if alone or each.node == stage.node)):
-            self._context.ask(outlet.node, ForgetSubscriber(outlet.id, channel.name))
+        outlets = (*serving, *(each for each in before if alone or each.node == stage.node))
+        calls: Calls = [(each.node, ForgetSubscriber(each.id, channel.name)) for each in outlets]
+        release_stopped(self._context, channel, stage.id, calls)
 
     def _retire(self) -> None:
         """Remove the relays that have passed on all events of a supplier that has left.
@@ -357,6 +365,7 @@ class Endings:
         yield from self._wiring.tidy(
             lost_logs(self._graph, channel, f"{channel.name!r} was stopped")
         )
+        yield from self._wiring.tidy(trouble_notices(self._context, channel, STOPPED))
         inlets, stages = channel.wanting, tuple(stage for _, stage in channel.places)
         outlets = channel.parent.outlets.values()
         calls: Calls = [(each.node, ForgetSubscriber(each.id, channel.name)) for each in outlets]

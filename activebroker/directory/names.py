@@ -76,8 +76,8 @@ def log_of(graph: Graph, channel: Channel) -> Derived:
         if isinstance(each, Derived) and each.home and not each.closed:
             return each
     raise InvalidSubscription(
-        f"Channel {channel.known_as!r} has no log, which since=, name=, positions() and "
-        "publish_once() need: keep its events with channel.log(path, at=broker)."
+        f"Channel {channel.known_as!r} has no log, which since=, name= and positions() "
+        "need: keep its events with channel.log(path, at=broker)."
     )
 
 

@@ -296,6 +296,7 @@ class Derived(_Channel):
     # until then it can go on elsewhere.
     returning: bool = False
     stopped: bool = False  # by an error, so that it does not go on anywhere
+    trouble: str = ""  # why it keeps no events, as its suppliers were told; see `promises.py`
     log: LogSpec | None = None  # it is the log of its parent's events
     home: str = ""  # then: the broker on whose disk it is
     replay: Replay | None = None  # it starts in the past: its parent is a log

@@ -8,26 +8,22 @@ from typing import Any
 
 from activebroker.core import deprecated
 from activebroker.core.errors import (
-    EventRefused,
     InvalidFilter,
-    InvalidName,
     InvalidOption,
     InvalidSubscription,
-    LogUnavailable,
-    NameTaken,
-    check_text,
 )
 from activebroker.core.names import fitted
 from activebroker.events import Event, EventType
 from activebroker.events.match import match_type
 from activebroker.fabric import groups, parameters
+from activebroker.fabric.batches import NumberedBatch
 from activebroker.fabric.bound import Bound
 from activebroker.fabric.callbacks import check_callback
 from activebroker.fabric.letters import DeadLetters
 from activebroker.fabric.membership import PATIENCE, PUBLISHING, Described, Membership
 from activebroker.fabric.since import Since, place, starts, wanted
 from activebroker.fabric.subscription import NamedSubscription, Subscription
-from activebroker.fabric.supplier import Supplier
+from activebroker.fabric.supplier import Supplier, check_keep
 from activebroker.fabric.upgrading import Upgrades
 from activebroker.filters import FilterSpec, analyse, pack
 from activebroker.filters.analysis import analyse_next
@@ -48,8 +44,6 @@ from activebroker.protocol.specs import CAUSAL, LogSpec, Ordering
 from activebroker.runtime import EventQueue, Gap, PublishBuffer, SlowPolicy, WhenSlow
 from activebroker.spark import SparkPlace
 from predicate_extract import Extraction, Predicate
-
-BATCHES = (1 << 31) - 1  # of `publish_once`; streams that a fabric numbers itself are far higher
 
 
 class Channel(Bound):
@@ -97,11 +91,19 @@ class Channel(Bound):
         letters.own |= self._derived is not None or self.parent is None
         return letters
 
-    def supplier(self, name: str | None = None) -> Supplier:
-        """Open a supplier. Raises NameTaken, Closed, or, on a derived channel, InvalidFilter."""
-        return self._supply(
-            PublishBuffer(self.name, name or self._membership.new_name(), self.type)
-        )
+    def supplier(self, name: str | None = None, *, keep: bool = False) -> Supplier:
+        """Open a supplier. With `keep`, closing it does not end its stream, also at the end of a
+        `with` block or of the process: filters at brokers keep their state for the next supplier
+        of this name.
+
+        Raises NameTaken, Closed, InvalidOption, or, on a derived channel, InvalidFilter.
+        """
+        check_keep(keep)
+        if keep and not name:
+            raise InvalidOption("A supplier that is kept needs a name: supplier(name, keep=True).")
+        buffer = PublishBuffer(self.name, name or self._membership.new_name(), self.type)
+        buffer.keep = keep
+        return self._supply(buffer)
 
     def _supply(self, buffer: PublishBuffer) -> Supplier:
         membership, name = self._membership, buffer.supplier
@@ -114,16 +116,25 @@ class Channel(Bound):
         return membership.steadily(open_supplier)
 
     def publish_once(
-        self, rows: object, *, supplier: str, number: int, timeout: float = PUBLISHING
+        self,
+        rows: object,
+        *,
+        supplier: str,
+        number: int,
+        keep: bool = False,
+        timeout: float = PUBLISHING,
     ) -> int:
-        """Publish a numbered batch, unless the channel's log has it, or a later one of `supplier`.
+        """Publish a numbered batch, unless it, or a later one of `supplier`, is acknowledged.
 
-        For programs that repeat their work after a failure. The log gets all of `rows` or nothing,
-        whichever process dies. Returns how many events were published, once they are on disk.
+        For programs that repeat their work after a failure, with the same rows. Every log and
+        every filter at a broker gets the batch once, whichever process dies. The channel needs a
+        log, or a kept filter at a broker. Returns when the batch is acknowledged: the number of its
+        events, or 0 if it was acknowledged before, or the channel's log had it.
 
         `rows` are as for `Supplier.publish_batch`, 1 GiB at most. `number` grows from batch to
-        batch. Each batch is a stream of its own: a filter that is not `shared` begins with a new
-        instance. Its sequence numbers begin at `(number + 1) << 32`.
+        batch. The sequence numbers of a batch begin at `(number + 1) << 32`. Its stream ends with
+        it, so a filter that is not `shared` begins the next with a new instance; with `keep`, it
+        continues with its state.
 
         Raises InvalidName, EventRefused, NameTaken, InvalidOption on a channel with causal order,
         and as `positions` and `Supplier.flush` do; after an error, it is safe to call this again.
@@ -133,35 +144,8 @@ class Channel(Bound):
                 f"Channel {self.name!r} has causal order, and its log cannot tell which batches it "
                 "has: publish with a supplier, or create the channel without order=."
             )
-        check_text(supplier, "supplier")
-        if type(number) is not int or not 0 <= number < BATCHES:
-            raise InvalidName(f"A batch has a number from 0 to {BATCHES - 1:,}, got {number!r}.")
-        # An attempt that published nothing has left its end at count 1: events come after that.
-        stream, first_seq = begin = number + 1, (number + 1) << 32
-        buffer = PublishBuffer(self.name, supplier, self.type, stream, first_seq)
-        batches = buffer.batches_of(rows)
-        if len(batches) > 1:
-            raise EventRefused(
-                f"channel {self.name!r}: expected 1 GiB at most in a batch that is published once, "
-                f"got {sum(each.nbytes for each in batches):,} bytes. Make smaller batches."
-            )
-        logged = self._membership.find_log(self.name, timeout, supplier).offset
-        if logged[0] > BATCHES:
-            raise NameTaken(
-                f"The log of channel {self.name!r} has events of an ordinary supplier "
-                f"{supplier!r}: choose another name for batches that are published once."
-            )
-        if logged > begin or not any(batches):
-            return 0
-        with self._supply(buffer) as source:
-            count = buffer.put_batches(batches, timeout)
-            source.flush(timeout, acknowledged=True)
-        if self._membership.find_log(self.name, timeout, supplier).offset <= begin:
-            raise LogUnavailable(
-                f"The log of channel {self.name!r} ended before it had batch {number} of "
-                f"{supplier!r}. Publish the batch again."
-            )
-        return count
+        batch = NumberedBatch(self._membership, self.name, self.type, supplier, number)
+        return batch.publish(rows, keep, timeout, self._supply)
 
     def subscribe(
         self,

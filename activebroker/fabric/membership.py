@@ -302,6 +302,7 @@ class Membership:
             if not buffer.empty:  # another node has to take some of it once more
                 return False
             self._runtime.sync(buffer, left())
+            buffer.check()  # a node knows nothing of a supplier that has not come back with it
             return True
 
         try:

@@ -15,7 +15,7 @@ from activebroker.core.errors import (
     check_text,
 )
 from activebroker.fabric.bound import Bound
-from activebroker.fabric.closing import CLOSING, Publishing
+from activebroker.fabric.closing import CLOSING, Publishing, time_left
 from activebroker.fabric.membership import PUBLISHING, Membership
 from activebroker.protocol.requests import CloseSupplier, Distribute, Offload
 from activebroker.runtime import PublishBuffer
@@ -134,26 +134,35 @@ class Supplier(Publishing, Bound):
     def flush(self, timeout: float = PUBLISHING, *, acknowledged: bool = False) -> None:
         """Wait until what was published is on its way; if it is to be `acknowledged`, until it
         cannot be lost by the death of any process: it is on disk in the channel's logs, and filters
-        at brokers have a checkpoint after it.
+        at brokers have a checkpoint after it. With a data directory, no restart loses it either.
 
         Raises DeadlineExceeded once nothing was taken for `timeout` seconds, or not all was
-        acknowledged within them; EventRefused or Unreachable if events were lost; and
-        LogUnavailable if some may have passed without a log that this supplier knew of.
+        acknowledged within them; EventRefused or Unreachable if events were lost; LogUnavailable if
+        some may have passed a log by; and, with a data directory, FilterStopped if a kept filter
+        was stopped or cannot save its state.
         """
         if acknowledged:
             self._membership.sync(self._buffer, timeout)
         else:
             self._membership.flush(self._buffer, timeout)
 
-    def close(self) -> None:
-        """End this supplier's stream after what it has published.
+    def close(self, *, keep: bool | None = None) -> None:
+        """End this supplier's stream after what it has published: filters run `on_end`, and drop
+        their state for it.
+
+        With `keep`, by default that of `Channel.supplier`, the stream does not end: the next
+        supplier of this name continues with that state. This waits for the acknowledgement.
 
         Waits until its events are taken. Raises as `flush` does: DeadlineExceeded once nothing was
         taken for 10 seconds; the events are still delivered then, as long as the fabric is open.
         """
+        if keep is not None:
+            check_keep(keep)
         if self._closed:
             return
         self._closed = True
+        if keep is not None:
+            self._buffer.keep = keep
         self.end()
         try:
             self._close(CloseSupplier(self.channel, self.name))
@@ -164,6 +173,8 @@ class Supplier(Publishing, Bound):
     def _close(self, end: CloseSupplier) -> None:
         try:
             self.flush(CLOSING)
+            if self._buffer.keep and self._buffer.stream is None:  # `publish_once` waits later
+                self.flush(time_left(CLOSING), acknowledged=True)
         except ActiveBrokerError:
             self._membership.tell(end)
             raise
@@ -183,3 +194,8 @@ class Supplier(Publishing, Bound):
 
     def __repr__(self) -> str:
         return f"<supplier {self.name!r} of channel {self.channel!r}>"
+
+
+def check_keep(keep: object) -> None:
+    if not isinstance(keep, bool):
+        raise InvalidOption(f"keep is True or False, got {keep!r}.")

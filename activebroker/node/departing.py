@@ -109,6 +109,7 @@ class Departing:
         Flows get no end from here: for the nodes that they lead to, this node is lost.
         """
         lost = partial(Unreachable, reason, cause=Cause.FABRIC_LOST)
+        self._outlets.fail_syncs(lost)
         for stage_id in list(self._plane.stages):
             self._stages.discard(stage_id)
         for inlet_id in list(self._plane.inlets):
@@ -118,7 +119,7 @@ class Departing:
                 upto = acknowledged.get(outlet.id)
                 end = EndSupplier(outlet.id, False, lost(), upto)
                 self._context.effects.append(end)
-            self._outlets.abandon(outlet, lost())
+            self._outlets.abandon(outlet)
         self.forget_peers()
 
     def forget_peers(self) -> None:

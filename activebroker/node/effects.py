@@ -117,6 +117,7 @@ class RequiredLog(Struct, frozen=True):
     lacks: int | None = None  # from this sequence number on, it may not have all events
     why: str = ""
     unacknowledged: int | None = None  # the first such event when the fabric was lost
+    is_filter: bool = False  # no log, but a kept filter that may lack events
 
 
 class Legacy(Struct, frozen=True):

@@ -76,6 +76,7 @@ class SupplierDrained(Struct, frozen=True):
 
     outlet: int
     finished: bool
+    keep: bool = False  # its stream gets no end, unless its channel is `finished`
 
 
 class BatchConsumed(Struct, frozen=True):

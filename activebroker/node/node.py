@@ -232,8 +232,8 @@ class Node:
                 self.inlets.close(inlet)
             case BacklogTaken(number):
                 self.orders.backlogs.taken(number)
-            case SupplierDrained(outlet, finished):
-                self.outlets.close(outlet, finished)
+            case SupplierDrained(outlet, finished, keep):
+                self.outlets.close(outlet, finished, keep)
             case TimerFired(key, cpu_seconds):
                 self._context.cpu_seconds = cpu_seconds
                 self._timer_fired(key)

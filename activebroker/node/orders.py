@@ -41,12 +41,15 @@ from activebroker.protocol.messages import FailuresReported, StateRefused
 from activebroker.protocol.orders import (
     AbandonInlet,
     AwaitBacklog,
+    AwaitLogEnd,
     ChangeStage,
     CloseFlow,
     CloseInlet,
     CloseOutlet,
+    ClosingNotice,
     CopyAhead,
     Deploy,
+    FilterNotice,
     FinishFlow,
     ForgetSaved,
     ForgetSubscriber,
@@ -117,6 +120,8 @@ class Orders:
                 self.backlogs.wait(order, done)
             case LocateInLog():
                 self._lookups.locate(order, done)
+            case AwaitLogEnd(stage_id):
+                self._stages.await_end(stage_id, lambda failure: done(failure, None))
             case _:
                 done(self._answer(order), None)
 
@@ -180,7 +185,7 @@ class Orders:
         """Carry out an order at once; return the answer."""
         assert not isinstance(order, FeedLetters)
         assert not isinstance(order, Deploy | CopyAhead | ChangeStage | AwaitBacklog | SwitchOrder)
-        assert not isinstance(order, LocateInLog)
+        assert not isinstance(order, LocateInLog | AwaitLogEnd)
         match order:
             case OpenOutlet(outlet, channel, supplier, stream, again):
                 self._outlets.open(outlet, channel, supplier, stream, again)
@@ -234,7 +239,7 @@ class Orders:
             case ReportLog(stage_id, supplier):
                 stage = self._plane.stages.get(stage_id)
                 return stage.info(supplier) if isinstance(stage, LogStage) else None
-            case LogNotice():
+            case LogNotice() | FilterNotice() | ClosingNotice():
                 self._outlets.syncs.note(order)
             case ReportNode():
                 used = self._stages.cpu_seconds, self._context.cpu_seconds

@@ -117,6 +117,7 @@ class CheckpointTaken(Message, frozen=True):
     change: int = 0  # the last `ChangeStage` before the checkpoint; 0: none
     updates: tuple[Update, ...] = ()  # of shared objects: they count if the checkpoint does
     replayed: Replayed | None = None  # so do the dead letters whose effects it has
+    unsaved: bool = False  # the filter's snapshot fails, so the checkpoint has no state
 
 
 class CheckpointStored(Message, frozen=True):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from activebroker.filters import Envelope
 from activebroker.matching import Interest
 from activebroker.protocol.letters import FeedLetters
@@ -117,6 +119,41 @@ class LogNotice(Request, frozen=True):
     direct: bool  # no sequencer is between the supplier and the log
     closed: bool = False
     lost: str = ""  # why
+
+
+class FilterNotice(Request, frozen=True):
+    """What has become of a filter that a supplier's acknowledgements require: it has `lost` events,
+    was closed on purpose, or runs."""
+
+    outlet: int
+    filter: str
+    lost: str = ""  # why
+    closed: bool = False
+
+
+class ClosingNotice(Request, frozen=True):
+    """A log or a required filter is being closed, with the `whole` channel of the supplier or
+    alone. Flushes wait for a second notice, whose `failure` is empty if it has all events."""
+
+    outlet: int
+    name: str
+    is_log: bool
+    whole: bool
+    failure: str | None = None
+
+    def to(self, outlet: int) -> ClosingNotice:
+        return replace(self, outlet=outlet)
+
+    def ended(self, failure: str) -> ClosingNotice:
+        return replace(self, failure=failure)
+
+
+class AwaitLogEnd(Request, frozen=True):
+    """Answer when a log's stage has ended: why it lacks events that it was sent, if it does."""
+
+    stage: int
+
+    answer = str
 
 
 class ReportSent(Request, frozen=True):
@@ -332,6 +369,9 @@ Order = (
     | ReportLog
     | LocateInLog
     | LogNotice
+    | FilterNotice
+    | ClosingNotice
+    | AwaitLogEnd
     | ReportStory
     | StepDown
     | OpenOutlet

@@ -100,6 +100,26 @@ class FindLog(Request, frozen=True):
     answer = LogInfo
 
 
+class BeginBatch(Request, frozen=True):
+    """Answer with whether a numbered batch has to be published."""
+
+    channel: str
+    supplier: str
+    number: int
+    logged: int | None  # the number of the last batch in the channel's log; None without a log
+
+    answer = bool
+
+
+class EndBatch(Request, frozen=True):
+    """A numbered batch is acknowledged."""
+
+    channel: str
+    supplier: str
+    number: int
+    logged: int | None
+
+
 class Unsubscribe(Request, frozen=True):
     channel: str
     inlet: int
@@ -251,6 +271,8 @@ ChangeRequest = (
     | CloseSupplier
     | Subscribe
     | FindLog
+    | BeginBatch
+    | EndBatch
     | Unsubscribe
     | SwitchChannel
     | Derive

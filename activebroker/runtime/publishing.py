@@ -69,6 +69,7 @@ class PublishBuffer:
         first_seq: int = 0,
     ) -> None:
         self.stream = stream
+        self.keep = False  # its stream gets no end when it is closed
         self.channel = channel
         self.supplier = supplier
         self.last_sync: Future[Any] | None = None  # once its outlet has ended: of all its events
@@ -291,9 +292,17 @@ class PublishBuffer:
                     f"Nobody has taken the last {self._rows} events that supplier "
                     f"{self.supplier!r} of channel {self.channel!r} has published: {self._cause()}"
                 )
-            self._raise_refused()
-            if self._closed is not None and self._lost:
-                raise _anew(self._closed)
+            self._raise_lost()
+
+    def check(self) -> None:
+        """Raise EventRefused or Unreachable if events were lost."""
+        with self._lock:
+            self._raise_lost()
+
+    def _raise_lost(self) -> None:
+        self._raise_refused()
+        if self._closed is not None and self._lost:
+            raise _anew(self._closed)
 
     def _encoded(self, rows: _Rows) -> Batch | None:
         """A batch of single events. None if they cannot be encoded together; then their halves are

@@ -69,7 +69,8 @@ class Supplies:
             else:
                 self._backlogs.setdefault(id, []).append((number, upto))
         if id in self._draining and (buffer is None or buffer.empty):
-            yield SupplierDrained(id, self._draining.pop(id))
+            # A supplier that has failed to open must not end the stream of an earlier one.
+            yield SupplierDrained(id, self._draining.pop(id), buffer is None or buffer.keep)
 
     def take_backlog(self, effect: TakeBacklog) -> None:
         buffer = self.buffers.get(effect.outlet)

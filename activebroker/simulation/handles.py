@@ -32,6 +32,7 @@ class Supply:
         self.handed = handed
         self.again = 0  # batches, first of those that wait, that were handed over before
         self.taken = 0  # batches
+        self.keep = False  # its stream gets no end when it is closed
         # The number of each `TakeBacklog`, and how many batches have been taken when it is done.
         self.backlogs: dict[int, int] = {}
         self.closed: bool | None = None  # then: whether its channel was finished
@@ -60,7 +61,8 @@ class Supply:
     def close(self, finished: bool) -> None:
         if self.closed is None:
             self.closed = finished
-            self.handed(None)
+            if finished or not self.keep:
+                self.handed(None)
 
 
 class Intake:

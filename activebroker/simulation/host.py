@@ -29,6 +29,7 @@ from activebroker.node.registrar.node import ReplicatedNode
 from activebroker.node.store import Store
 from activebroker.protocol.copies import Stored
 from activebroker.protocol.messages import CallBody, FailuresReported
+from activebroker.protocol.numbered import BATCHES
 from activebroker.protocol.requests import Join
 from activebroker.protocol.specs import Member
 from activebroker.simulation import edge
@@ -104,11 +105,13 @@ class Host:
         if world.options.replicated:
             contact, store = world.contact(), Store(dict(blocks))
             self.node = ReplicatedNode(
-                member, contact, self.registry, Budget(), before, world.era, store, stored
+                member, contact, self.registry, Budget(), before, BATCHES + world.era, store, stored
             )
             self.node.replica.compacts_from = 0  # so that even short runs have snapshots
         else:
-            self.node = Node(member, HUB, self.registry, Budget(), before, world.era, stored)
+            self.node = Node(
+                member, HUB, self.registry, Budget(), before, BATCHES + world.era, stored
+            )
             self.workers.store.blocks.update(blocks)
             self.node.peers.members.setdefault(HUB, Member(HUB, HUB, True, 0))
         self.program: Program[Any, Any] = Program()  # what its users have asked for
@@ -357,7 +360,7 @@ class Host:
             if supply.waiting and self.alive:
                 self.world.soon(0.01, lambda _: self._drain(effect))
                 return
-        self.give(SupplierDrained(effect.outlet, effect.finished))
+        self.give(SupplierDrained(effect.outlet, effect.finished, supply is None or supply.keep))
 
     def _end_supplier(self, effect: fx.EndSupplier) -> None:
         if (supply := self.supplies.get(effect.outlet)) is not None:

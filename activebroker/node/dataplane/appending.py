@@ -22,6 +22,7 @@ from activebroker.node.dataplane.states import StageState
 from activebroker.node.effects import AppendLog, Effect, OpenLog
 from activebroker.node.inputs import LogState
 from activebroker.protocol.flows import Mark
+from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import NOWHERE, LogInfo, Offset, Offsets, StageSpec
 from derivation.protocol import Error
 
@@ -171,9 +172,10 @@ class LogStage(Stage):
 
     def _shift(self, on_disk: Offsets) -> None:
         """A filter that begins anew counts from 0 in streams that the log may have. So a new log
-        stage counts on from what is on disk, and says so in a checkpoint before it writes."""
+        stage counts on from what is on disk, and says so in a checkpoint before it writes.
+        What a filter makes of a numbered batch is a repetition instead."""
         if (checkpoint := self.spec.checkpoint) is None:
-            self._shifts = dict(on_disk)
+            self._shifts = {name: at for name, at in on_disk.items() if not is_numbered(at)}
             self.saving.commit()
             return
         for name, (stream, count) in checkpoint.outputs.items():
@@ -220,7 +222,7 @@ class LogStage(Stage):
             if not (found and self.spec.derived_input and _first_count(self.inbox.items[0][1])):
                 return found
         # A filter repeats only what was written before this stage began.
-        elif not self.inbox.skip(self.inbox.had.get, counts=True):
+        elif not self.inbox.skip(self._had, counts=True):
             return False
         if not self._counts_anew(item := self.inbox.items[0][1]):
             return True
@@ -243,6 +245,11 @@ class LogStage(Stage):
         return item.upto[0] == stream and (
             item.upto[1] - rows < count or count < _first_count(item)
         )
+
+    def _had(self, supplier: str) -> Offset | None:
+        """How far a filter may repeat a supplier's events."""
+        has = self._has(supplier)
+        return has if has is not None and is_numbered(has) else self.inbox.had.get(supplier)
 
     def _has(self, supplier: str) -> Offset | None:
         """How far it has a supplier's events, with those in hand."""

@@ -12,6 +12,7 @@ from activebroker.core.streams import supplier_in
 from activebroker.matching import Chunk, split
 from activebroker.node.dataplane.inlet import InFlow, supplier_of
 from activebroker.protocol.flows import Mark, StreamEnded
+from activebroker.protocol.numbered import is_batch
 from activebroker.protocol.specs import Offset, Offsets
 
 Item = Chunk | StreamEnded
@@ -66,9 +67,12 @@ class Inbox:
     def cut(self, flow: InFlow | None, chunk: Chunk, most: float) -> Chunk:
         """The first events of a supplier's chunk; the others go back to the front.
 
-        A chunk from a filter is taken whole: the offsets of its rows are not known here.
+        A chunk from a filter is taken whole: the offsets of its rows are not known here. So is
+        a numbered batch: a checkpoint has all of it or nothing, and a repetition is known again.
         """
         if flow is None or flow.supplier is None or chunk.batch.num_rows <= most:
+            return chunk
+        if is_batch(chunk.upto):
             return chunk
         since = chunk.upto[0], int(chunk.batch.seqs[int(most)])
         first, rest = split(chunk, since, by_seq=True)

@@ -17,6 +17,7 @@ from activebroker.core.errors import Cause, Unreachable, flatten
 from activebroker.matching import Chunk, split
 from activebroker.node.dataplane.switch import Switch
 from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
+from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets, later, of_suppliers
 from derivation.protocol import Error
 
@@ -307,6 +308,9 @@ class Inlet:
                 # It may come after a gap, and the inlet ends. Its flow needs credit to end, too.
                 self.dropped.append((flow, item.nbytes if isinstance(item, Chunk) else 0))
                 continue
+            if isinstance(item, _COUNTED) and is_numbered(item.upto) and self._has(flow, item):
+                self.dropped.append((flow, item.nbytes if isinstance(item, Chunk) else 0))
+                continue
             if flow.repeats and isinstance(item, Chunk):
                 known, new = split(item, self.received[item.batch.supplier], by_seq=True)
                 if known is not None:
@@ -336,6 +340,13 @@ class Inlet:
                 else:
                     free += self._release(flow.id)
         return free
+
+    def _has(self, flow: InFlow, item: Chunk | StreamEnded) -> bool:
+        """Whether an item of a numbered batch has come with an earlier attempt. A filter that
+        recovers, or a log, has dropped those itself."""
+        had = self.received.get(supplier_of(item), NOWHERE)
+        may_repeat = flow.supplier is not None or not flow.recovers
+        return may_repeat and is_numbered(had) and item.upto <= had
 
     def _lose(self, flow_id: int) -> None:
         self._lost.add(flow_id)

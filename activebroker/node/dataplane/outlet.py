@@ -71,6 +71,7 @@ class Outlet:
         self.spread = 0, 0  # of the last batch: how many got some of it, and the most rows of one
         self.begun = True  # False at a move's destination while the origin serves the subscribers
         self.ended = False
+        self.has_end = False  # its supplier's stream has ended
         self.error: Error | None = None  # why it ended, if its filter was stopped
         # Whether offsets are counted here, from the begin of each supplier's stream, as at a
         # filter. Otherwise items have their offsets already.
@@ -81,6 +82,8 @@ class Outlet:
         self.tracks = supplier is None  # a stage acknowledges its inputs after its subscribers do
         self.awaited: dict[str, None] = {}  # subscribers of before, which will come back
         self.spared: dict[int, None] = {}  # flows whose inlets went before they were opened
+        self.beside: dict[str, Outlet] = {}  # by subscriber, the outlets of stages at this node
+        self.has_retained = False  # it has had a subscriber for which events are retained
         self._finishing: dict[int, Offsets] = {}  # flows that end when the outlet has come so far
         self._carry = carry
         # Only these flows may wait for credit, and only these subscribers have too much retained.
@@ -164,6 +167,7 @@ class Outlet:
             stores=spec.stores,
         )
         self.before.pop(spec.subscriber, None)
+        self.has_retained |= retains or spec.recovers
         if spec.resumes:
             for supplier, _, item in retained:
                 self._give(subscriber, supplier, item)
@@ -222,6 +226,7 @@ class Outlet:
 
     def drop(self, subscriber: str) -> None:
         """The subscriber is gone for good."""
+        self.beside.pop(subscriber, None)
         if (gone := self.subscribers.pop(subscriber, None)) is not None and gone.flow is not None:
             self.flows.pop(gone.flow.spec.id, None)
 
@@ -254,6 +259,7 @@ class Outlet:
 
     def let_go(self) -> None:
         """The channel is being closed: no subscriber will resume any more, so retain nothing."""
+        self.beside.clear()
         for name in list(self.subscribers):
             self.forget(name)
 
@@ -266,6 +272,8 @@ class Outlet:
     def forget(self, subscriber: str) -> None:
         """Retain nothing any more for a subscriber: it gets what its flow brings, and will not
         resume."""
+        if subscriber in self.beside and self.beside[subscriber].ended:
+            del self.beside[subscriber]
         if (known := self.subscribers.get(subscriber)) is None:
             return
         known.retains = known.tracks = False
@@ -277,6 +285,20 @@ class Outlet:
     def all_acknowledged(self, upto: Offsets) -> bool:
         """Whether every subscriber has acknowledged what it was given up to these offsets."""
         return all(subscriber.has_acknowledged(upto) for subscriber in self.subscribers.values())
+
+    def is_past(self, supplier: str, upto: Offset) -> bool:
+        """Whether nothing of a supplier up to an offset is retained."""
+        retaining = (each for each in self.subscribers.values() if each.retains)
+        return all(each.has_acknowledged({supplier: upto}) for each in retaining)
+
+    def holds_back(self, subscriber: str, supplier: str, upto: Offset) -> bool:
+        """Whether events of a supplier up to an offset wait for the credit of a subscriber."""
+        return any(
+            isinstance(item, Chunk) and item.batch.supplier == supplier and item.upto <= upto
+            for id in self._stalled
+            if (flow := self.flows.get(id)) is not None and flow.spec.subscriber == subscriber
+            for item in flow.waiting
+        )
 
     def is_stored(self, upto: Offsets) -> bool:
         """Whether the logs among the subscribers have all events up to these offsets."""
@@ -312,6 +334,7 @@ class Outlet:
         """Tell all subscribers that a supplier's stream is complete. `upto`: the offset of that
         end in the input, at a stage."""
         if upto is None:
+            self.has_end = True
             upto = advanced(self.offsets, supplier, self.stream, 1)
         elif self.counts(upto):
             upto = self.counted(self.offsets, supplier, upto[0], 1)
@@ -349,6 +372,8 @@ class Outlet:
         """
         for subscriber in self.subscribers.served_last_by(flow_id):  # even if it was lost before
             subscriber.flow, subscriber.closed = None, True
+            if finished:
+                self.beside.pop(subscriber.name, None)
             if (finished and not retains) or not subscriber.unacknowledged:
                 del self.subscribers[subscriber.name]
         if (flow := self.flows.get(flow_id)) is None or flow.ending:

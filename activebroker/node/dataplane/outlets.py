@@ -6,7 +6,7 @@ put on a link.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from msgspec import structs
@@ -30,8 +30,10 @@ from activebroker.protocol.flows import (
     FlowOpened,
     FlowRewound,
 )
+from activebroker.protocol.numbered import is_batch
 from activebroker.protocol.specs import (
     LOG,
+    NOWHERE,
     UNPLACED,
     FlowSpec,
     Offset,
@@ -102,8 +104,8 @@ class Outlets:
         self._wait_if_blocked(outlet)
         return outlet
 
-    def close(self, id: int, finished: bool) -> None:
-        """End a supplier's outlet after all that it has published."""
+    def close(self, id: int, finished: bool, keep: bool = False) -> None:
+        """End a supplier's outlet after all that it has published; see `SupplierDrained`."""
         outlet = self._plane.outlets.get(id)
         if outlet is None:
             return
@@ -112,7 +114,10 @@ class Outlets:
                 self.let_go(outlet)
             return
         if outlet.supplier is not None:
-            outlet.end_stream(outlet.supplier)
+            if finished or not keep:
+                outlet.end_stream(outlet.supplier)
+            if is_batch(outlet.offsets.get(outlet.supplier, NOWHERE)):
+                outlet.hurry()  # its publisher waits, and after their end flows carry nothing
         outlet.end(finished)
         self._context.effects.append(EndSupplier(id, finished))
         self._plane.touch(id)
@@ -156,6 +161,8 @@ class Outlets:
         self._plane.tell(spec.target, opened)
         if outlet is not None:
             outlet.open(spec, retains, self._only_looks(spec))
+            if spec.target == self._context.here and spec.inlet in self._plane.stages:
+                outlet.beside[spec.subscriber] = self._plane.stages[spec.inlet].outlet
             if spec.target == UNPLACED:  # it is retained until the filter has a place
                 outlet.lost(UNPLACED)
             self._wait_if_blocked(outlet)  # too much may be retained now
@@ -284,9 +291,13 @@ class Outlets:
         outlet.emit(chunk)
         self._wait_if_blocked(outlet)
 
-    def abandon(self, outlet: Outlet, error: ActiveBrokerError) -> None:
+    def fail_syncs(self, error: Callable[[], ActiveBrokerError]) -> None:
+        """Nothing more will be acknowledged."""
+        for outlet in (*self._plane.outlets.values(), *self.syncs.ended.values()):
+            self.syncs.fail(outlet, error())
+
+    def abandon(self, outlet: Outlet) -> None:
         """End an outlet at once: what it was given may be lost."""
-        self.syncs.fail(outlet, error)
         outlet.abandon()
         self._plane.touch(outlet.id)
 
@@ -323,7 +334,7 @@ class Outlets:
         if (outlet := plane.outlets.get(id)) is None:
             return
         # A stage that rests, and could go on, waits for no acknowledgement.
-        if id in plane.awake or id not in plane.stages or not outlet.ready:
+        if id in plane.awake or id not in plane.stages or not outlet.ready or self.syncs.following:
             plane.touch(id)
         outlet.acknowledge(body.subscriber, body.upto, body.ended)
 

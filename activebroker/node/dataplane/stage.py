@@ -41,7 +41,7 @@ from activebroker.node.effects import (
 )
 from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
 from activebroker.protocol.letters import Replayed
-from activebroker.protocol.specs import NOWHERE, Offsets, StageSpec, later
+from activebroker.protocol.specs import NOWHERE, Offset, Offsets, StageSpec, later
 from derivation.protocol import Error, State
 
 WORK_BYTES = 1 << 20  # that one piece of work may hold
@@ -139,6 +139,14 @@ class Stage:
     def intercepted(self) -> bool:
         """Whether intercept hooks run, or what they did is being saved."""
         return self.state is StageState.INTERCEPTING or self.saving.holds
+
+    def works_on(self, supplier: str, upto: Offset) -> bool:
+        """Whether events of a supplier up to an offset are here, or their output has not left."""
+        items = (item for _, item in self.inbox.items if not isinstance(item, Mark))
+        first = next((item for item in items if supplier_of(item) == supplier), None)
+        begun = supplier in self._in_hand or (first is not None and first.upto <= upto)
+        behind = self.saving.inputs.get(supplier, NOWHERE) < upto
+        return not self.outlet.ended and ((begun and behind) or not self.settled)
 
     def waiting(self) -> list[Chunk]:
         """The batches that have arrived and wait: for the filter, or for flows that come first."""

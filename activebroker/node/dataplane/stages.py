@@ -5,7 +5,7 @@ A stage goes on only when all other consequences of an input are known: see `go_
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -31,6 +31,8 @@ from activebroker.protocol.sharing import FromHome, JoinHome, ToHome
 from activebroker.protocol.specs import Offsets, StageSpec
 from derivation.protocol import State, Ties
 
+TAKEN_DOWN = "it was taken down"
+
 
 class Stages:
     """The stages of a node, each between an inlet and an outlet."""
@@ -41,6 +43,7 @@ class Stages:
         self._outlets = outlets
         self._inlets = inlets
         self.keeping = Keeping(plane)
+        self._ends: dict[int, list[Callable[[str], None]]] = {}  # by stage: who waits for its end
         self.cpu_seconds = 0.0  # used by filters, also by those that are gone
         self.filtered: Mapping[str, Offsets] = {}  # how far filters had come at the node before
         self.made: Mapping[str, Offsets] = {}  # and how far they had counted their output
@@ -86,6 +89,17 @@ class Stages:
             self._tell_home(JoinHome(stage.spec.id, stage.spec.channel))
             stage.replica.start()
 
+    def await_end(self, id: int, ended: Callable[[str], None]) -> None:
+        """Call `ended` when a stage has ended, with the reason if it has not taken all events."""
+        self._ends.setdefault(id, []).append(ended)
+        if id not in self._plane.stages:
+            self._tell_end(id, TAKEN_DOWN)
+        self._plane.touch(id)
+
+    def _tell_end(self, id: int, failure: str) -> None:
+        for ended in self._ends.pop(id, ()):
+            ended(failure)
+
     def discard(self, id: int) -> None:
         """Drop a stage with all that its outlet still has: another place makes that again."""
         if (outlet := self._plane.outlets.pop(id, None)) is not None:
@@ -100,6 +114,7 @@ class Stages:
             return
         self._plane.awake.pop(id, None)
         self._post(stage, gone=True)
+        self._tell_end(id, TAKEN_DOWN)
         if stage.replica is not None:
             self._tell_home(stage.replica.farewell(saves=stage.saving.in_use))
         self.keeping.forget(id)
@@ -224,6 +239,8 @@ class Stages:
             if (outlet := self._plane.outlets.get(id)) is not None:
                 self._outlets.go_on(outlet)
                 self._sweep(outlet)
+        if self._outlets.syncs.following:
+            self._outlets.syncs.follow()
 
     # --- inside -------------------------------------------------------------------------------
 
@@ -239,7 +256,13 @@ class Stages:
         if (checkpoint := stage.saving.to_send()) is not None:
             change = stage.saving.change
             taken = CheckpointTaken(
-                stage.spec.makes, stage.spec.id, checkpoint, change, stage.updates, stage.replayed
+                stage.spec.makes,
+                stage.spec.id,
+                checkpoint,
+                change,
+                stage.updates,
+                stage.replayed,
+                stage.saving.fails,
             )
             self._context.send(self._context.directory, taken, ())
         self._acknowledge(stage.saving.acknowledgements())
@@ -256,6 +279,8 @@ class Stages:
         if stage.outlet.ended and stage.saving.wanted:  # nothing is left to save
             stage.saving.recover_no_more()
             self._plane.facts.append(FilterSaved(stage.spec.id, stage.outlet.error))
+        if self._ends and stage.outlet.ended:
+            self._tell_end(stage.spec.id, stage.outlet.error[1] if stage.outlet.error else "")
         if stage.rests:
             self._plane.awake.pop(stage.spec.id, None)
         else:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from scene_for_tests import FOUND_LOST, Scene
 
+from activebroker.protocol.numbered import BATCHES
 from activebroker.protocol.requests import OpenSupplier
 from activebroker.simulation.reference import Adapting, Count
 
@@ -21,13 +22,13 @@ def test_each_supplier_has_its_own_also_one_that_was_away() -> None:
     def passed(supplier: str, stream: int, seq: int) -> bool:
         (stage,) = scene.derived(adapting).stages.values()
         there = scene.host(stage.node).node.plane.stages[stage.id]
-        return there.intercepting.horizon.passed(supplier, (stream, seq))
+        return there.intercepting.horizon.passed(supplier, (BATCHES + stream, seq))
 
     assert not passed("busy", busy.outlet, 2) and passed("busy", busy.outlet, 3)
     assert passed("idle", idle.outlet, 0)
     assert passed("new", scene.supplier("east", "new").outlet, 0)
     assert not passed("away", 1, 0)
-    scene.ask("east", OpenSupplier("x", "away", "east", stream=1, again=True))
+    scene.ask("east", OpenSupplier("x", "away", "east", stream=BATCHES + 1, again=True))
     scene.settle()
     assert passed("away", 1, 0)
     scene.move(adapting, "consumer")

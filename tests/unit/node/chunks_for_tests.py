@@ -26,6 +26,14 @@ def chunk(*groups: int, supplier: str = "A", first: int = 0, size: int = 0) -> C
     return Chunk(encode(NOTE, contents, supplier, first, 0), upto=upto)
 
 
+STREAM = 1 << 40  # as a fabric numbers it; low ones are those of numbered batches
+
+
+def ordinary(*groups: int, first: int = 0) -> Chunk:
+    """As `chunk`, of `STREAM`."""
+    return Chunk(chunk(*groups, first=first).batch, upto=(STREAM, first + len(groups)))
+
+
 def groups(item: Chunk | StreamEnded | FlowEnded) -> list[int] | str:
     """The groups of a chunk's events, or the name of what else it is."""
     if isinstance(item, Chunk):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from chunks_for_tests import chunk, groups
+from chunks_for_tests import chunk, groups, ordinary
 
 from activebroker.node.dataplane.inlet import LOST, InFlow, Inlet
 from activebroker.protocol.flows import FlowEnded, StreamEnded
@@ -39,11 +39,11 @@ def test_a_follower_is_held_until_all_that_it_follows_have_ended() -> None:
     for flow in (10, 11):
         opened(inlet, flow)
     opened(inlet, 12, 10, 11)
-    assert inlet.arrived(12, chunk(7)) == []
+    assert inlet.arrived(12, ordinary(7)) == []
     assert shown(inlet.arrived(10, end(10))) == [(10, "FlowEnded")]
-    assert shown(inlet.arrived(11, chunk(1))) == [(11, [1])]
+    assert shown(inlet.arrived(11, ordinary(1))) == [(11, [1])]
     assert shown(inlet.arrived(11, end(11))) == [(11, "FlowEnded"), (12, [7])]
-    assert shown(inlet.arrived(12, chunk(8))) == [(12, [8])]
+    assert shown(inlet.arrived(12, ordinary(8))) == [(12, [8])]
 
 
 def test_nothing_passes_after_a_flow_that_ended_with_an_error() -> None:
@@ -64,15 +64,15 @@ def test_a_follower_that_opens_after_the_end_does_not_wait() -> None:
     inlet.arrived(10, end(10))
     for flow in (11, 12):
         opened(inlet, flow, 10)
-        assert shown(inlet.arrived(flow, chunk(flow))) == [(flow, [flow])]
+        assert shown(inlet.arrived(flow, ordinary(flow))) == [(flow, [flow])]
 
 
 def test_a_follower_may_open_before_what_it_follows() -> None:
     inlet = Inlet(1)
     opened(inlet, 11, 10)
-    assert inlet.arrived(11, chunk(2)) == []
+    assert inlet.arrived(11, ordinary(2)) == []
     opened(inlet, 10)
-    assert shown(inlet.arrived(10, chunk(1))) == [(10, [1])]
+    assert shown(inlet.arrived(10, ordinary(1))) == [(10, [1])]
     assert shown(inlet.arrived(10, end(10))) == [(10, "FlowEnded"), (11, [2])]
 
 
@@ -81,8 +81,8 @@ def test_a_chain_is_set_free_in_order() -> None:
     opened(inlet, 10)
     opened(inlet, 11, 10)
     opened(inlet, 12, 11)
-    inlet.arrived(12, chunk(3))
-    inlet.arrived(11, chunk(2))
+    inlet.arrived(12, ordinary(3))
+    inlet.arrived(11, ordinary(2))
     inlet.arrived(11, end(11))
     free = inlet.arrived(10, end(10))
     assert shown(free) == [(10, "FlowEnded"), (11, [2]), (11, "FlowEnded"), (12, [3])]
@@ -211,11 +211,11 @@ def test_a_held_flow_that_was_all_here_survives_its_source() -> None:
     inlet = Inlet(1)
     opened(inlet, 10)
     opened(inlet, 11, 10, source="dead")
-    inlet.arrived(11, chunk(1))
+    inlet.arrived(11, ordinary(1))
     inlet.arrived(11, end(11))
     assert inlet.lost("dead") == []
     opened(inlet, 12, 11)
-    inlet.arrived(12, chunk(2))
+    inlet.arrived(12, ordinary(2))
     free = inlet.arrived(10, end(10))
     assert shown(free) == [(10, "FlowEnded"), (11, [1]), (11, "FlowEnded"), (12, [2])]
     assert inlet.take_broken() == []

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from chunks_for_tests import Note, chunk, envelope, groups
+from chunks_for_tests import STREAM, Note, chunk, envelope, groups, ordinary
 from msgspec import structs
 
 from activebroker.core.errors import LogUnavailable, flatten
@@ -461,21 +461,21 @@ def test_a_failed_log_that_is_closed_tries_once_more_and_ends_with_the_reason(lo
 
 def test_the_log_of_a_filter_saves_where_it_counts_on_before_it_writes() -> None:
     def opened(on_disk: int, checkpoint: Checkpoint | None = None) -> Bench:
-        how: Any = {"stream": 9, "derived_input": True}
+        how: Any = {"stream": STREAM + 1, "derived_input": True}
         spec = StageSpec(1, "late", LOG, envelope(exact=True), "owner", True, checkpoint, **how)
         bench = Bench(spec, started=False)
-        bench.stage.begin_log(LogState(0, on_disk, {"A": (1, on_disk)}))
+        bench.stage.begin_log(LogState(0, on_disk, {"A": (STREAM, on_disk)}))
         bench.stage.start()
-        bench.put(chunk(1), chunk(2, first=1))
+        bench.put(ordinary(1), ordinary(2, first=1))
         return bench
 
     first = opened(6)
     assert first.stage.pump() is None
     checkpoint = first.stage.saving.to_send()
     first.stage.saving.kept()
-    assert [item.upto for item in first.stage.pump().items] == [(1, 7), (1, 8)]
+    assert [item.upto for item in first.stage.pump().items] == [(STREAM, 7), (STREAM, 8)]
     recovered = opened(7, checkpoint).stage.pump()
-    assert [(groups(item), item.upto) for item in recovered.items] == [([2], (1, 8))]
+    assert [(groups(item), item.upto) for item in recovered.items] == [([2], (STREAM, 8))]
 
 
 def committing(recovers: bool) -> Bench:
