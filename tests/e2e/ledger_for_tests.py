@@ -90,7 +90,7 @@ def notes(folder):
 
 
 def read_log(fabric):
-    with fabric.channel("totals").subscribe(since=0, follow=False, timeout=60) as events:
+    with fabric.channel("totals", Order).subscribe(since=0, follow=False, timeout=60) as events:
         return [event.content for event in events]
 
 
