@@ -78,6 +78,7 @@ class Span(msgspec.Struct):
     count: int
     letters: list[tuple[str, str, int, int]]  # filter, supplier, sequence number, number
     doubted: bool = False
+    passed: bool = False  # by a checkpoint, after the recovery
 
 
 class Ledger:
@@ -100,6 +101,7 @@ class Ledger:
         return Page(
             *(tally.failed, len(kept), self._dropped, tally.replayed, tally.discarded),
             *(tally.last, newest, letters, self.types(letters)),
+            doubted=tuple(sorted(self.doubted() & {each.number for each in letters})),
         )
 
     def letters(self, after: int) -> Iterator[Letter]:
@@ -113,7 +115,7 @@ class Ledger:
         return {name: msgspec.msgpack.decode(known[name], type=TypeDescription) for name in names}
 
     def doubted(self) -> set[int]:
-        """The letters whose events their suppliers may still send again."""
+        """The letters whose events may still be sent again, or have succeeded the second time."""
         return {each[3] for span in self._doubted().values() for each in span.letters}
 
     # --- failures -----------------------------------------------------------------------------
@@ -145,18 +147,32 @@ class Ledger:
             self.tally.doubts = True
             self._save()
 
+    def forget_spans(self) -> None:
+        """No failure so far will be repeated."""
+        for name, span in self._spans().items():
+            if not span.passed:
+                self._delete(SPAN, name)
+
     def cover(self, inputs: Offsets, exactly: bool) -> None:
-        """A checkpoint covers these inputs. `exactly`: the filter's output is saved before it
-        leaves, so an event that has not failed again has had its effect, and is no dead letter."""
+        """A checkpoint covers these inputs. An event that recovery has repeated, and that has not
+        failed again, has had its effect. That is certain only if the filter's output is saved
+        before it leaves, `exactly`; otherwise its letter stays in doubt."""
         tally, doubts = self.tally, False
         for name, span in self._spans().items():
-            if (at := inputs.get(span.stream, NOWHERE)) < span.upto:
+            at = inputs.get(span.stream, NOWHERE)
+            repeated = span.doubted and at >= span.upto and (span.passed or at[0] == span.upto[0])
+            withdraws = repeated and exactly and not span.passed
+            numbers = [each[3] for each in span.letters]
+            if at < span.upto:
                 doubts |= span.doubted
-                continue
-            self._delete(SPAN, name)
-            if span.doubted and exactly and at[0] == span.upto[0]:
-                tally.failed -= span.count
-                self._remove(each[3] for each in span.letters)
+            elif repeated and not withdraws and any(str(n) in self._of(LETTER) for n in numbers):
+                self._put(SPAN, name, replace(span, passed=True))
+                doubts = True
+            else:
+                self._delete(SPAN, name)
+                if withdraws:
+                    tally.failed -= span.count
+                    self._remove(numbers)
         if tally.doubts:
             tally.doubts = doubts
             self._save()
@@ -207,7 +223,7 @@ class Ledger:
                 if unmatched[each[:3]]:
                     unmatched[each[:3]] -= 1
                     numbers.setdefault(each[:3], []).append(each[3])
-                else:
+                elif span.count or len(failed.letters) == failed.count:  # else it may be unsent
                     span.letters.append(each)
             self._put(SPAN, name, span)
         return count, numbers

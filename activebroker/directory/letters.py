@@ -52,6 +52,11 @@ def recovered(context: Context, channel: Derived) -> None:
     Ledger(context.records, channel.name).doubt()
 
 
+def begun_anew(context: Context, channel: Derived) -> None:
+    """A filter that was stopped is not given its last events again: only a replay does that."""
+    Ledger(context.records, channel.name).forget_spans()
+
+
 def closed(context: Context, channel: Derived) -> None:
     """A channel's records are about to be dropped."""
     channel.remains = channel.remains or Remains(context.records, channel.name)
@@ -81,7 +86,7 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change:
         return ReplayFailed(text, cause=cause, channel=channel.name)
 
     if channel.stopped:
-        raise failure("an error has stopped its filter", Cause.FILTER_FAILED)
+        raise failure("an error has stopped its filter. Upgrade it first", Cause.FILTER_FAILED)
     # A filter that was recovered first makes again what it had made, of the same states.
     if not (yield from wiring.pushdown.flush(channel, until)):
         raise failure(

@@ -12,6 +12,7 @@ from functools import reduce
 from msgspec import structs
 
 from activebroker.core.errors import ActiveBrokerError, Cause
+from activebroker.directory import letters
 from activebroker.directory.context import Context
 from activebroker.directory.endings import Endings
 from activebroker.directory.parts import CONSUMER, SPARK, Derived, Next, Stage
@@ -124,6 +125,7 @@ class Revival:
         )
         yield from self._wiring.remove_stages(channel)
         channel.parent.forget_filter(channel.name)
+        letters.begun_anew(self._context, channel)
         before = channel.checkpoint or Checkpoint({}, {}, {})
         outputs = reduce(later, [*filter(None, had), channel.delivered], before.outputs)
         channel.checkpoint, channel.stopped = (

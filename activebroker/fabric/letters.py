@@ -22,7 +22,6 @@ from activebroker.protocol.letters import (
     ReadLetters,
     ReplayLetters,
     Round,
-    Types,
 )
 from activebroker.protocol.messages import CallBody
 
@@ -41,10 +40,12 @@ class Member(Protocol):
 
 class DeadLetter(Failure, frozen=True, dict=True):
     """A failure that a channel keeps. `number` rises with each, from 1; it is 0 for one that this
-    process knows only from the filter. `replayable`: its event is kept."""
+    process knows only from the filter. `replayable`: its event is kept. `in_doubt`: it failed just
+    before a crash, and may have succeeded since, or may still; it is replayed only if named."""
 
     number: int = 0
     replayable: bool = False
+    in_doubt: bool = False
 
     @cached_property
     def event(self) -> Event | None:
@@ -54,7 +55,7 @@ class DeadLetter(Failure, frozen=True, dict=True):
         return None if make is None else make()
 
     def as_dict(self) -> dict[str, Any]:
-        """Its fields, which are strings, integers and a boolean."""
+        """Its fields, which are strings, integers and booleans."""
         return structs.asdict(self)
 
 
@@ -102,7 +103,7 @@ class DeadLetters(FailureLog):
         letters: list[DeadLetter] = []
         at, last = after, None
         while (page := self._ask(at)) is not None:
-            letters += (self._letter(each, page.types) for each in page.letters)
+            letters += (self._letter(each, page) for each in page.letters)
             last = page.last if last is None else last  # more may come all the time
             if not page.letters or (at := page.letters[-1].number) >= last:
                 if not after:
@@ -189,12 +190,14 @@ class DeadLetters(FailureLog):
             self._page, self._told = structs.replace(page, letters=(), types={}), told
         return page
 
-    def _letter(self, each: Letter, types: Types) -> DeadLetter:
+    def _letter(self, each: Letter, page: Page) -> DeadLetter:
         about = self._channel, each.filter, each.supplier, each.seq
         texts = each.error, each.traceback, each.content
-        letter = DeadLetter(*about, *texts, each.number, bool(each.type))
+        letter = DeadLetter(
+            *about, *texts, each.number, bool(each.type), each.number in page.doubted
+        )
         if each.type:
-            vars(letter)["_make"] = partial(self._event, each, types[each.type])
+            vars(letter)["_make"] = partial(self._event, each, page.types[each.type])
         return letter
 
     def _event(self, letter: Letter, type: TypeDescription) -> Event:

@@ -19,6 +19,7 @@ from activebroker.filters.runner import Failure, FilterRunner, RunResult
 from activebroker.filters.state import state_of
 
 SAMPLES = 10_000  # late events of a run that become dead letters; others are only counted
+DESCRIBED = 10  # of them in full, once so many have come in all
 
 
 class KeyedRunner(FilterRunner):
@@ -37,6 +38,7 @@ class KeyedRunner(FilterRunner):
         self._keys = Keys(self._cls, payload.input, self._make)
         self._streams: dict[str, KeyedStream] = {}
         self._result = RunResult()  # of the run under way
+        self._late = 0  # events so far
 
     @classmethod
     def of(cls, payload: Payload, envelope: Envelope, channel: str) -> Self:
@@ -194,13 +196,21 @@ class KeyedRunner(FilterRunner):
     def _lose_late(self, stream: KeyedStream, event: Event) -> None:
         result = self._result
         result.late += 1
-        if len(result.late_samples) < SAMPLES:
-            error = LateEvent(
-                f"It came after an event of {stream.newest!r}, and lateness is "
-                f"{self._cls.lateness!r}. Define on_late to take such events, or allow more."
-            )
-            where = event.supplier, event.seq, sketch(event.content)
-            result.late_samples.append(Failure.of(error, self._channel, self._name, *where))
+        samples = result.late_samples
+        if len(samples) >= SAMPLES:
+            return
+        self._late += 1
+        if self._late > SAMPLES and len(samples) >= DESCRIBED:  # a flood: to describe it is slow
+            last = samples[-1]
+            about = self._channel, self._name, event.supplier, event.seq
+            samples.append(Failure(*about, last.error, last.traceback))
+            return
+        error = LateEvent(
+            f"It came after an event of {stream.newest!r}, and lateness is "
+            f"{self._cls.lateness!r}. Define on_late to take such events, or allow more."
+        )
+        where = event.supplier, event.seq, sketch(event.content)
+        samples.append(Failure.of(error, self._channel, self._name, *where))
 
 
 def make_runner(payload: Payload, envelope: Envelope, channel: str) -> FilterRunner:

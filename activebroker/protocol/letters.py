@@ -97,6 +97,7 @@ class Page(msgspec.Struct, frozen=True):
     newest: str = ""  # the error of the last one that is kept
     letters: tuple[Letter, ...] = ()
     types: Types = {}
+    doubted: Numbers = ()  # of these letters, those that are replayed only by their numbers
 
 
 class ReadLetters(Request, frozen=True):

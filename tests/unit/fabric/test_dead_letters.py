@@ -13,7 +13,7 @@ from trading_for_tests import PATIENCE
 
 import activebroker as ab
 from activebroker import aio
-from activebroker.core.errors import Closed, InvalidOption, ReplayFailed
+from activebroker.core.errors import Closed, FilterStopped, InvalidOption, ReplayFailed
 from activebroker.protocol.letters import LARGEST_EVENT, MOST_LETTERS
 
 
@@ -192,7 +192,10 @@ def test_instances_for_a_supplier_that_has_ended_end_after_the_replay(orders):
                 publish(x, 1, 200)
             assert next(iter(sums)).content.cents == 1
         small.reconfigure(limit=500)
-        small.errors.replay([])  # after it the checkpoints lack the instances
+        with orders.supplier("y") as y:  # the checkpoints that this waits for lack x's instances
+            publish(y, 5)
+            y.flush(acknowledged=True)
+        assert next(iter(sums)).content.cents == 5
         assert small.errors.replay() == 2
         assert next(iter(sums)).content.cents == 400
 
@@ -270,6 +273,18 @@ def test_late_events_are_kept_and_stay_if_they_are_late_again(orders):
     assert [each.event.content.cents for each in totals.errors] == list(range(30))
 
 
+@pytest.mark.slow
+def test_a_flood_of_late_events_is_kept_and_none_is_taken_for_replayed(orders):
+    class Punctual(ByCard):
+        time, lateness = "cents", 0
+
+    totals = orders.derive(Punctual, at="atlanta")
+    with orders.supplier("x") as x:
+        publish(x, 90, *[1] * 12_000)
+        assert totals.errors.wait(12_000, 60) and totals.errors.replay(timeout=60) == 0
+    assert [each.replayable for each in totals.errors] == [True] * MOST_LETTERS
+
+
 def test_some_letters_are_replayed_or_discarded(orders):
     small = orders.derive(Picky, at="atlanta")
     with small.subscribe(timeout=PATIENCE) as events, orders.supplier("x") as x:
@@ -320,6 +335,29 @@ def test_a_stopped_filter_replays_nothing(orders):
         with pytest.raises(ReplayFailed):
             stops.errors.replay()
     assert len(stops.errors) == 1
+
+
+def test_after_an_upgrade_a_stopped_filter_gets_the_event_that_stopped_it_once(orders):
+    class Stops(Total):
+        on_error = "stop"
+
+    class Mended(Total):
+        def enqueue(self, event):
+            self.limit = 1000
+            super().enqueue(event)
+
+    totals = orders.derive(Stops, at="atlanta", keep=True)
+    with totals.subscribe(timeout=PATIENCE) as before, orders.supplier("x") as x:
+        publish(x, 1)
+        x.flush(acknowledged=True)
+        publish(x, 200)
+        with pytest.raises(FilterStopped):
+            list(before)
+        totals.upgrade(Mended)
+        with totals.subscribe(timeout=PATIENCE) as events:
+            assert totals.errors.replay() == 1
+            publish(x, 2)
+            assert take(events, 2) == [("x", 1, 201), ("x", 2, 203)]
 
 
 def test_letters_outlive_their_channel_and_fabric_but_not_their_name():

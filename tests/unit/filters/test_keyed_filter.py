@@ -256,7 +256,7 @@ def test_late_events_are_counted_and_stop_nothing() -> None:
     assert (sample.supplier, sample.seq) == ("JFK", 1) and "LateEvent" in sample.error
     assert "seconds=90.0" in sample.content
     many = keyed(Strict, Reading).run([batch([rows[0], *rows[1:2] * 100])])
-    assert (many.late, len(many.late_samples)) == (100, 10)
+    assert (many.late, len(many.late_samples)) == (100, 100)
     silent = keyed(Silent, Reading).run([batch(rows)])
     assert (silent.late, silent.late_samples, len(told(silent))) == (0, [], 5)
     lenient = keyed(Lenient, Reading).run([batch(rows)])

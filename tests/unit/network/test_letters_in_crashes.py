@@ -71,6 +71,8 @@ def test_an_event_that_succeeds_the_second_time(monkeypatch, deterministic, left
     scene.net.run_for(FOUND_LOST)
     assert sink.traces == ["0"]
     assert (page(scene, derived).failed, page(scene, derived).kept) == (left, left)
+    assert len(page(scene, derived).doubted) == left
+    assert scene.ask("west", ReplayLetters(derived, 20.0)).succeeded == 0
 
 
 def test_a_letter_whose_event_may_come_again_is_replayed_only_by_its_number():
