@@ -51,7 +51,8 @@ def describe_filter(context: Context, revival: Revival, name: str, done: Done) -
     except ActiveBrokerError as error:
         done(None, error)
         return
-    parents = tuple(each.parent.info for each in channel.branches or [channel])
+    fed = channel.branches or [channel]
+    parents = tuple(structs.replace(each.parent.info, name=each.parent_name) for each in fed)
     branches = tuple(each.envelope for each in channel.branches)
     info = FilterInfo(channel.envelope, parents, branches, revival.is_dormant(channel))
     context.records.when_stored(done, info)
