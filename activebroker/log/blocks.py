@@ -93,6 +93,7 @@ class BlockWriter:
         self._path, self._size, self._salt = file.path, file.size, header.salt
         with suppress(OSError):  # entries of records that recovery has cut off
             os.truncate(self._path, self._size)
+        self._finished: list[tuple[Block, dict[int, list[Batch]]]] = []  # without their parts
         self._entries: list[bytes] = []  # that wait until their records are committed
         self._warned = False
         self._last: Frame | None = None  # the block's last record with events
@@ -117,18 +118,30 @@ class BlockWriter:
         """End the block with the last events. Nothing may be added if other records follow them."""
         if (last := self._last) is None:
             return
-        parts = tuple(
-            Part(at, tuple(dict.fromkeys(each.supplier for each in some)), statistics_of(some))
-            for at, some in self._batches.items()
-        )
         ends = tuple(each for each in self._ends if each[0] <= last.position)
-        block = Block(self._at, self._position, last.at, last.check, self._offsets, ends, parts)
-        data = msgspec.msgpack.encode(block)
-        self._entries.append(_PREFIX.pack(len(data), checksum(data, self._salt)) + data)
+        block = Block(self._at, self._position, last.at, last.check, self._offsets, ends, ())
+        self._finished.append((block, self._batches))
         self._begin(last.end, last.position + last.events)
+
+    @property
+    def has_finished(self) -> bool:
+        """Whether `compute` has something to do."""
+        return bool(self._finished)
+
+    def compute(self) -> None:
+        """Compute the statistics of the finished blocks: best while the disk is writing."""
+        for block, batches in self._finished:
+            parts = tuple(
+                Part(at, tuple(dict.fromkeys(each.supplier for each in some)), statistics_of(some))
+                for at, some in batches.items()
+            )
+            data = msgspec.msgpack.encode(msgspec.structs.replace(block, parts=parts))
+            self._entries.append(_PREFIX.pack(len(data), checksum(data, self._salt)) + data)
+        self._finished.clear()
 
     def write(self) -> None:
         """Write the entries of the finished blocks, whose records are committed by now."""
+        self.compute()
         if not self._entries:
             return
         data = b"".join(self._entries if self._size else [_MAGIC, *self._entries])

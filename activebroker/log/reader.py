@@ -156,8 +156,7 @@ class Reader:
         def select(end: int, last: int, _: int) -> list[Record | Skip]:
             found = self._skip(where, undecided, end, last if upto is None else upto)
             if not found:
-                following = self._block_from(self._at + 1, end)
-                size = min(most_bytes, (following.at if following else end) - self._at)
+                size = min(most_bytes, self._wanted(where, undecided, end, most_bytes) - self._at)
                 found += (each.record for each in self._read(end, last, last, size))
             return found
 
@@ -200,6 +199,15 @@ class Reader:
             offsets |= block.offsets
             self._at, self._position = last.end, last.position + last.events
         return [*found, Skip(self._position - told, offsets)] if offsets else []
+
+    def _wanted(self, where: Predicate, undecided: Undecided, end: int, most_bytes: int) -> int:
+        """The byte where the next block begins that may be skipped, as far as that is near."""
+        at = self._at
+        while (block := self._block_from(at + 1, end)) is not None:
+            at = block.at
+            if at - self._at >= most_bytes or not self._may_match(where, undecided, block):
+                return at
+        return end
 
     def _may_match(self, where: Predicate, undecided: Undecided, block: Block) -> bool:
         try:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from itertools import chain, islice
+from itertools import islice
 from typing import Any
 
 import msgspec
@@ -15,6 +15,7 @@ import pyarrow.compute as pc
 
 from activebroker.events import ANY, Batch
 from activebroker.events.small_batch import SmallBatch
+from activebroker.log.runs import joined
 from predicate_extract import Field
 from predicate_extract.algebra.constants import Member
 from predicate_extract.algebra.schema import Slot
@@ -75,12 +76,10 @@ def value_of(stored: Any, slot: Slot) -> object:
 
 
 def _joined(batches: Sequence[Batch]) -> pa.RecordBatch:
-    """All rows, in any order. Small batches are joined as lists: Arrow is slow for each of them."""
-    tables = [each.columns for each in batches if not isinstance(each, SmallBatch)]
-    if small := [each.lists for each in batches if isinstance(each, SmallBatch)]:
-        lists = [list(chain.from_iterable(parts)) for parts in zip(*small, strict=True)]
-        tables.append(SmallBatch("", batches[0].type, lists).columns)
-    return tables[0] if len(tables) == 1 else pa.concat_batches(tables)
+    """All rows, in any order."""
+    large = [each for each in batches if not isinstance(each, SmallBatch)]
+    small = [each for each in batches if isinstance(each, SmallBatch)]
+    return joined([*large, joined(small)] if small else large).columns
 
 
 def _paths(fields: Iterable[pa.Field]) -> Iterator[tuple[str, ...]]:

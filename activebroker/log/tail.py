@@ -53,12 +53,12 @@ class Tail:
         self._blocks.add(record, frame)
         self.position += record.events
         if self._pending_bytes >= _WRITE_BYTES:
-            size = self._pending_bytes
-            self._write()
-            start_writeback(self._file.fileno(), size)
+            self._write_early()
 
     def commit(self) -> None:
         """Make durable what was appended."""
+        if self._blocks.has_finished:
+            self._write_early()
         self._write()
         sync_file(self._file.fileno())
         self.committed = self.size
@@ -100,6 +100,13 @@ class Tail:
         self._pending_bytes += length
         self.size += length
         return frame
+
+    def _write_early(self) -> None:
+        """Let the disk begin, and compute statistics meanwhile."""
+        size = self._pending_bytes
+        self._write()
+        start_writeback(self._file.fileno(), size)
+        self._blocks.compute()
 
     def _write(self) -> None:
         write(self._file.fileno(), self._pending)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -11,6 +11,7 @@ from activebroker.core.errors import LogInUse, LogUnavailable
 from activebroker.events import EventType
 from activebroker.log import Log, Reader, Record, Skip
 from activebroker.log.records import Streams
+from activebroker.log.runs import in_runs
 from activebroker.matching import EVERYTHING, Chunk, Interest
 from activebroker.matching.assumptions import undecided
 from activebroker.node.inputs import Unread
@@ -104,7 +105,7 @@ class _Disk:
             self._keep(reader)
         else:  # it may be past ends of streams that the next read at its position needs
             reader.close()
-        return list(_before(found, upto - position))
+        return list(_before(in_runs(found, where == EVERYTHING), upto - position))
 
     def position_of(self, time: int) -> int:
         return self._search.position_of(time)
@@ -164,7 +165,7 @@ def _next(reader: Reader, upto: int, nbytes: int, where: Interest) -> Sequence[R
     return reader.select(predicate, upto, nbytes, lambda type: undecided(type, where.assumes))
 
 
-def _before(found: Sequence[Record | Skip], events: int) -> Iterator[Record | Unread]:
+def _before(found: Iterable[Record | Skip], events: int) -> Iterator[Record | Unread]:
     """The first so many events, with the ends of streams up to the next one."""
     for each in found:
         if isinstance(each, Skip):

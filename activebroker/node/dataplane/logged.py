@@ -26,6 +26,7 @@ from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets, Sinc
 from derivation.protocol import Error
 
 READ = 1 << 20  # bytes to read at a time
+PIECE = 1024  # events; a filter cannot divide a log's batch, and moves and checkpoints wait for it
 
 
 @dataclass(slots=True)
@@ -307,7 +308,9 @@ class LogOutlet(Outlet):
             cursor.skipped[supplier] = item.upto
         else:
             cursor.skipped.pop(supplier, None)
-            self._give(subscriber, supplier, part)
+            is_filter = subscriber.flow is not None and subscriber.flow.spec.recovers
+            for piece in _pieces(part) if is_filter else (part,):
+                self._give(subscriber, supplier, piece)
         subscriber.since.pop(supplier, None)
 
     def _put(self, subscriber: Subscriber, supplier: str, item: Chunk | StreamEnded) -> None:
@@ -341,6 +344,16 @@ class LogOutlet(Outlet):
             if subscriber is not None and cursor.untold:
                 self._tell_skipped(subscriber, cursor)
             super().end_flow(flow.spec.id, True, *(cursor.end or (None, False)))
+
+
+def _pieces(item: Chunk | StreamEnded) -> Iterator[Chunk | StreamEnded]:
+    if not isinstance(item, Chunk) or item.batch.num_rows <= PIECE:
+        yield item
+        return
+    for first in range(0, len(rows := item.rows), PIECE):
+        after = first + PIECE
+        upto = (item.upto[0], int(rows[after])) if after < len(rows) else item.upto
+        yield Chunk(item.batch.slice(first, PIECE), item.certain, upto, None, rows[first:after])
 
 
 def _pass_over(subscriber: Subscriber, cursor: Cursor, item: Unread) -> None:

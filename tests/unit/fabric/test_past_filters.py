@@ -13,7 +13,7 @@ from rich.console import Console
 
 import activebroker as ab
 from activebroker import aio
-from activebroker.core.errors import InvalidSubscription, NotInLog
+from activebroker.core.errors import InvalidSubscription, NameTaken, NotInLog
 from activebroker.log import Reader, blocks
 from activebroker.observe.report import report
 from activebroker.observe.tables import tables
@@ -285,3 +285,44 @@ def test_asyncio(tmp_path):
             return [[event.content.n async for event in each] for each in subscriptions]
 
     assert asyncio.run(main()) == [[1, 3], [0, 1, 3, 6]]
+
+
+def test_a_large_batch_is_filtered_in_pieces_and_keeps_its_positions(orders):
+    desk = orders.supplier()
+    publish(desk, range(3000))
+    for n in range(3000, 3020):
+        publish(desk, [n])
+    totals = orders.derive(Totals, since=5, at="other").subscribe(timeout=PATIENCE)
+    assert taken(totals, 3015) == list(accumulate(range(5, 3020)))
+    events = orders.subscribe(since=0, follow=False, where="n % 2 = 0", timeout=PATIENCE)
+    assert [(e.position, e.content.n) for e in events] == [(n, n) for n in range(0, 3020, 2)]
+
+
+def test_a_named_subscription_commits_past_what_is_skipped(orders, monkeypatch):
+    monkeypatch.setattr(blocks, "BLOCK_RECORDS", 1)
+    desk = orders.supplier()
+    for first in range(0, 100, 20):
+        publish(desk, range(first, first + 20))
+    with orders.subscribe(name="n", since=0, follow=False, where="n = 45", timeout=PATIENCE) as one:
+        assert [event.position for event in one] == [45]
+    publish(desk, [100])
+    with orders.subscribe(name="n", timeout=PATIENCE) as events:
+        assert next(iter(events)).position == 100
+
+
+def test_it_is_upgraded_and_deployed_twice(fabric, orders):
+    class Even(ab.FIFOFilter):
+        def enqueue(self, event):
+            if event.channel == "orders" and event.content.n % 2 == 0:
+                super().enqueue(event)
+
+    desk, parents = orders.supplier(), [orders, fabric.channel("limits", Order)]
+    publish(desk, range(4))
+    both = fabric.derive(parents, Both, since={"orders": 0}, name="both", keep=True)
+    events = iter(both.subscribe(timeout=PATIENCE))
+    fabric.derive(parents, Both, since={"orders": 2}, name="both", keep=True)
+    with pytest.raises(NameTaken, match="derived with since"):
+        fabric.derive(parents, Both, name="both", keep=True)
+    both.upgrade(Even)
+    publish(desk, range(4, 8))
+    assert taken(events, 4) == [1, 3, 4, 6]

@@ -22,6 +22,7 @@ import activebroker as ab
 from activebroker.events import ANY, EventType, encode
 from activebroker.log import Log, Reader, Record, Skip, blocks, copy_log, statistics
 from activebroker.log.pruning import may_match
+from activebroker.log.runs import in_runs
 from activebroker.matching.judging import Objects
 from predicate_extract import (
     And,
@@ -365,3 +366,42 @@ def test_retention_deletes_them_with_their_segment(written):
     with Log.open(written, TICK, keep_bytes=1) as log:
         assert log.retain() > 0
     assert [each.with_suffix(".log") for each in written.glob("*.stats")] == segments_of(written)
+
+
+STORED = Path(__file__).with_name("stored") / "statistics_1"
+
+
+def stored_event(n):
+    """Of the stored log: two blocks of 100 events, the first with the end of a stream."""
+    later = n >= 100
+    return Wide(
+        n,
+        math.nan if n == 3 else n / 2,
+        None if n == 4 else "ab"[later],
+        later,
+        bytes([later]),
+        date(2020, 1, 1 + later),
+        datetime(2020, 1, 1) + timedelta(hours=n),
+        (FALL_BACK + timedelta(days=1 + n)).astimezone(BERLIN),
+        Decimal(n) / 4,
+        Side.SELL if later else Side.BUY,
+        Leg(n),
+    )
+
+
+@pytest.mark.parametrize("name", [name for name in VALUES if name not in ("leg", "extra")])
+def test_stored_statistics_of_version_1_are_understood(name):
+    for n in (0, 199):
+        value = getattr(stored_event(n), name)
+        const = Const(Member("Side", value.name) if name == "side" else value)
+        where = Compare("==", Field((name,)), const)
+        assert same_as_a_full_read(STORED, where, type=type_of(Wide)) == 100
+
+
+def test_neighbours_are_joined_only_within_a_stream():
+    records = [ticks("A", n, 5) for n in range(0, 20, 5)]
+    records += [ticks("A", 20, 20), ticks("A", 40, 20), ticks("A", 61, 20), ticks("B", 81, 20)]
+    records += [ticks("B", 101, 20, stream=2), ended("B", 122, 2), Skip(3, {})]
+    runs = list(in_runs(records, only_small=False))
+    assert runs == [ticks("A", 0, 20), ticks("A", 20, 40), *records[6:]]
+    assert list(in_runs(records, only_small=True)) == [runs[0], *records[4:]]

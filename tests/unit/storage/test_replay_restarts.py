@@ -7,6 +7,8 @@ import pytest
 from durable_for_tests import Brokers, Order, Sum, cents, channel_status, until
 
 import activebroker as ab
+from activebroker.fabric.hosting import serve
+from activebroker.fabric.keeping import patiently
 
 
 class Slow(Sum):
@@ -79,3 +81,24 @@ def test_brokers_are_killed_in_the_middle_of_a_replay(tmp_path, killed):
             fill(fabric.channel("orders", Order), [-1, 7])
             events = fabric.channel("sums").subscribe(since=0, timeout=60)
             assert cents(events, 2001) == list(accumulate([*numbers, 7]))
+
+
+@pytest.mark.slow
+def test_without_a_data_directory_its_program_derives_it_again_and_it_replays_again(tmp_path):
+    with Brokers(tmp_path, "a") as brokers:
+        address = brokers.addresses["a"]
+        broker = serve("a", address, brokers.key)
+        try:
+            with brokers.connect() as fabric:
+                orders = fabric.channel("orders", Order)
+                orders.log(tmp_path / "orders", at="a")
+                fill(orders, [1, 2])
+                events = iter(orders.derive(Sum, since=0).subscribe(timeout=60))
+                assert cents(events, 2) == [1, 3]
+                broker.stop()
+                broker = patiently(lambda: serve("a", address, brokers.key))
+                assert cents(events, 2) == [1, 3]
+                fill(orders, [4])
+                assert cents(events, 1) == [7]
+        finally:
+            broker.stop()
