@@ -21,7 +21,7 @@ from activebroker.directory.requests import Change
 from activebroker.directory.wiring import Wiring
 from activebroker.protocol.orders import LocateInLog
 from activebroker.protocol.requests import StartReplay
-from activebroker.protocol.specs import Replay, Since
+from activebroker.protocol.specs import Offsets, Replay, Since, later
 
 log = logging.getLogger(__name__)
 WAITS = "its replay begins with its first subscription or log, or with start_replay()"
@@ -42,9 +42,9 @@ def plan_replays(logs: Mapping[str, Derived], since: Mapping[str, Since], waits:
     replays = {}
     for name, start in since.items():
         # "All that is left" is looked up when the replay begins: retention goes on until then.
-        later = waits and start == Since()
+        deferred = waits and start == Since()
         replays[name] = Replay(
-            name, start if later else (yield from _find(logs[name], start)), waits
+            name, start if deferred else (yield from _find(logs[name], start)), waits
         )
     return replays
 
@@ -73,6 +73,13 @@ def start_replays(context: Context, wiring: Wiring, channel: Channel) -> Change:
             each.replay = replay
             context.recorder.update(each)
             raise
+
+
+def read_on(channel: Derived, inputs: Offsets) -> None:
+    """A filter subscribes anew, and its state has seen these inputs: its log has the others."""
+    if (replay := channel.replay) is not None:
+        start = replace(replay.start, had=later(replay.start.had, inputs))
+        channel.replay = replace(replay, start=start)
 
 
 def waits_for_consumer(channel: Derived) -> bool:

@@ -17,6 +17,7 @@ from activebroker.directory.context import Context
 from activebroker.directory.endings import Endings
 from activebroker.directory.parts import CONSUMER, SPARK, Derived, Next, Stage
 from activebroker.directory.recoveries import Recoveries
+from activebroker.directory.replays import read_on
 from activebroker.directory.requests import Attempt, Change
 from activebroker.directory.upgrades import STAYS, Failure, accept, refusal, will_count
 from activebroker.directory.wiring import Wiring
@@ -132,5 +133,6 @@ class Revival:
             Checkpoint(before.state, before.inputs, outputs),
             False,
         )
+        read_on(channel, before.inputs)
         self._graph.place(channel, UNPLACED, engine)
         self._context.recorder.checkpoint(channel)

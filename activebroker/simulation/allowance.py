@@ -192,6 +192,8 @@ class Allowance:
                 return Excuse.LOG_CLOSED
             case Cause.FABRIC_LOST if consumer.host.expelled:
                 return Excuse.FABRIC_LOST
+            case Cause.LOST_WHEN_STOPPED if self._read_damage(consumer.channel.name):
+                return Excuse.DAMAGED
             case Cause.LOST_WHILE_CLOSING if consumer.channel.closed_early or world.killers:
                 return Excuse.CLOSING
             case Cause.LOST_WHILE_CLOSING if self._lost_with_relay(consumer.channel.root):

@@ -145,6 +145,8 @@ class Committed:
     def _closing(self, closed: Channel) -> None:
         """A channel is being closed: a filter with several parents ends with it."""
         for one in self._all:
+            for each in one.channels:
+                each.closed |= each.parent is closed
             if any(each.parent is closed for each in one.channels):
                 self._may_end([each for each in one.channels if each.parent is not closed])
 

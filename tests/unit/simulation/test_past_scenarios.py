@@ -55,7 +55,13 @@ def _(original):
     )
 
 
-FOUND = dict.fromkeys(PLANTS, 0)
+FOUND = {
+    "a replay does not wait for its consumer": 0,
+    "a replay begins at the front of the log": 2,
+    "a recovered filter reads on at the end of the log": 2,
+    "statistics are of the first event of a batch": 2,
+    "one event too many is skipped": 9,
+}
 
 
 def test_seeds_are_clean():

@@ -1,12 +1,15 @@
 """A filter that starts in the past continues after any restart, also during its replay."""
 
+import sqlite3
 import time
+from contextlib import closing
 from itertools import accumulate
 
 import pytest
 from durable_for_tests import Brokers, Order, Sum, cents, channel_status, until
 
 import activebroker as ab
+from activebroker.core.errors import FilterStopped
 from activebroker.fabric.hosting import serve
 from activebroker.fabric.keeping import patiently
 
@@ -102,3 +105,36 @@ def test_without_a_data_directory_its_program_derives_it_again_and_it_replays_ag
                 assert cents(events, 1) == [7]
         finally:
             broker.stop()
+
+
+def test_one_that_was_stopped_reads_on_from_its_checkpoint_after_an_upgrade(tmp_path):
+    class Stopping(Sum):
+        on_error = "stop"
+
+        def enqueue(self, event):
+            assert event.content.cents
+            super().enqueue(event)
+
+    with ab.Fabric(["disk"], data=tmp_path / "data") as fabric:
+        orders = fabric.channel("orders", Order)
+        orders.log(tmp_path / "orders", at="disk")
+        sums = orders.derive(Stopping, since=0, name="sums", keep=True)
+        events, desk = iter(sums.subscribe(timeout=30)), orders.supplier()
+        desk.publish_batch([Order("", 1), Order("", 2)])
+        assert cents(events, 2) == [1, 3]
+        until(lambda: has_state(tmp_path / "data"))
+        desk.publish_batch([Order("", 0), Order("", 4)])
+        with pytest.raises(FilterStopped):
+            next(events)
+        desk.publish(Order("", 8))
+        desk.flush(30, acknowledged=True)
+        sums.upgrade(Slow)
+        events = sums.subscribe(timeout=30)
+        desk.publish(Order("", 1000))
+        assert next(each.content.cents for each in events if each.content.cents >= 1000) == 1015
+
+
+def has_state(data):
+    with closing(sqlite3.connect(data / "fabric.db")) as database:
+        query = "SELECT 1 FROM records WHERE channel = 'sums' AND kind = 'offsets' AND name != ''"
+        return database.execute(query).fetchone()
