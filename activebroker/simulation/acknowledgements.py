@@ -1,7 +1,8 @@
 """The checker of "acknowledged means stored".
 
 A supplier whose channel has a log asks for an acknowledgement after each batch. At the moment of
-the answer, the log's disk must have all that the supplier has published since it knew of that log.
+the answer, the log's disk must have all that the supplier has published since it knew of that log,
+also if the log was closed while the supplier waited.
 """
 
 from __future__ import annotations
@@ -34,14 +35,13 @@ class Acknowledgements:
             if is_log and each.name in known and supplier.name not in each.absent:
                 logs.setdefault(each, first)
         if logs and supplier.supply is not None and not supplier.supply.waiting:
-            check = partial(self._check, supplier, dict(logs), supplier.next_seq)
+            required = {log: first for log, first in logs.items() if not log.closed}
+            check = partial(self._check, supplier, required, supplier.next_seq)
             answer = supplier.host.sync(supplier.outlet, check)
             self._asked.append((supplier, supplier.host, answer))
 
     def _check(self, supplier: Supplier, logs: dict[Channel, int], upto: int, _: object) -> None:
         for log, first in logs.items():
-            if log.closed or supplier.channel.closed:
-                continue  # on purpose
             self._world.counts["acknowledgements checked"] += 1
             stored = {
                 int(seq)
@@ -60,8 +60,15 @@ class Acknowledgements:
             if not answer.done and host.alive:
                 yield f"acknowledged: {supplier.name} has no answer"
             elif (error := answer.error) is not None and not (
-                allowance.unlogged(supplier, self._first[supplier])
+                self._was_given_up(error) or allowance.unlogged(supplier, self._first[supplier])
                 if isinstance(error, LogUnavailable)
                 else allowance.refusal(error, host)
             ):
                 yield f"acknowledged: {supplier.name} is refused: {error}"
+
+    def _was_given_up(self, error: LogUnavailable) -> bool:
+        """Whether the log that an error names was closed, and had a reason to lack events."""
+        named = (each for each in self._users.channels if each.name == error.details.get("log"))
+        world = self._world
+        failed = world.deaths or world.costly or world.counts["fault disk"]
+        return bool(failed) and any(each.closed for each in named)

@@ -16,6 +16,7 @@ from activebroker.simulation.logs import DAMAGED, DISK_FAULTS
 from activebroker.simulation.outages import restarting
 from activebroker.simulation.pasts import REPLAYING, replaying
 from activebroker.simulation.registrars import replicated
+from activebroker.simulation.return_scenarios import RETURNING, returning
 from activebroker.simulation.scenario import (
     ADAPTING,
     DEADLY,
@@ -54,6 +55,8 @@ def vary(scenario: Scenario) -> Scenario:
     """The scenario, or one of a rare kind that is made of it."""
     if scenario.seed // AIMED == GROUPS:
         return with_groups(random.Random(f"groups {scenario.seed}"), scenario)
+    if scenario.seed // AIMED == RETURNING:
+        return returning(scenario)
     if scenario.seed // AIMED == REPLAYING:
         return replaying(scenario)
     if scenario.seed // AIMED == LETTERS:

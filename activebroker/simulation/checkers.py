@@ -85,6 +85,9 @@ def deliveries(users: Users, allowance: Allowance) -> Iterator[str]:
     for supplier in users.suppliers:
         if supplier.supply is not None and supplier.supply.closed is None:
             supplier.supply.close(finished=False)  # the streams of the dead end with their channel
+    for supply in {(e.channel, e.name): e.supply for e in users.suppliers if e.supply}.values():
+        if supply.keep and not supply.closed:
+            supply.handed(None)  # and so do those that were kept
     for channel in users.channels:
         mine = [each for each in users.consumers if each.channel is channel and each.subscribed]
         if not mine and not any(each.parent is channel for each in users.channels):

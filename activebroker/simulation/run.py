@@ -24,6 +24,7 @@ from activebroker.simulation.losses import losses
 from activebroker.simulation.outcome import Outcome
 from activebroker.simulation.rejoining import Rejoining
 from activebroker.simulation.replays import Replaying
+from activebroker.simulation.returns import Returns
 from activebroker.simulation.scenario import (
     BROKER_NAMES,
     HEAVY,
@@ -106,6 +107,7 @@ def _play(world: World, scenario: Scenario) -> None:
     for step in scenario.steps:
         who = Switches(users) if step.do == "switch" else committed if step.do in STEPS else users
         do = Replaying(users).do if step.do == "derive past" else who.do
+        do = Returns(users).do if step.do == "return" else do
         do = failing.do if step.do in letters.STEPS else do
         world.soon(step.at, partial(groups.do if step.do in groups.STEPS else do, step))
     faults.plan(scenario.faults)

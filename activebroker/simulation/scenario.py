@@ -51,6 +51,7 @@ Do = Literal[
     "commit",
     "reset group",
     "derive past",
+    "return",
     "derive failing",
     "mend",
     "replay",

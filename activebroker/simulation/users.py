@@ -205,6 +205,9 @@ class Users:
             host, name, next_seq = last.host, last.name, last.next_seq
         elif len(mine) >= MOST_SUPPLIERS:
             return
+        self.supply(host, channel, name, next_seq)
+
+    def supply(self, host: Host, channel: Channel, name: str, next_seq: int) -> None:
         supplier = Supplier(channel, name, host, next_seq=next_seq)
         self.suppliers.append(supplier)
         channel.supplied_at.add(host.name)
