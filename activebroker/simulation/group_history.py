@@ -78,7 +78,8 @@ class GroupHistory:
                 self._violated("order", f"{row} is handed out before {first} is finished")
             if (before := self._last.get(row)) is not None and not self._was_reset:
                 self._course.counts["events repeated in groups"] += 1
-                failed = row in self._abandoned or self._was_lost(before) or self._restarts
+                restarted = self._course.counts["fabric restarts"]
+                failed = row in self._abandoned or self._was_lost(before) or restarted
                 if stale:
                     continue
                 if self._committed.get(row) == self._restarts:
@@ -114,7 +115,7 @@ class GroupHistory:
     @property
     def _restarts(self) -> int:
         """Without a data directory, commits may be lost with the fabric."""
-        return self._course.counts["fabric restarts"]
+        return 0 if self._course.options.data else self._course.counts["fabric restarts"]
 
     def _log(self) -> list[Row]:
         records = self._disk().records

@@ -21,8 +21,10 @@ from activebroker.protocol.letters import Page, ReadLetters, ReplayLetters
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.requests import Derive, Move, Reconfigure, Subscribe, Unsubscribe
 from activebroker.simulation.allowance import Allowance
+from activebroker.simulation.contents import Content
 from activebroker.simulation.handles import Answered, Intake
 from activebroker.simulation.host import Host
+from activebroker.simulation.records import Channel, Consumer
 from activebroker.simulation.reference import GROUPS, ITEM, Count, envelope_of
 from activebroker.simulation.registrars import replicated
 from activebroker.simulation.scenario import Fault, Scenario, Step
@@ -88,13 +90,17 @@ class Failing:
     filter: type[FIFOFilter]
     names: list[str] = field(default_factory=list)  # of the two channels, once they are made
     at_suppliers: bool = False  # one of them is, or was asked to be
-    host: Host | None = None  # of the consumer, once it has subscribed
+    consumer: Consumer | None = None  # once it has subscribed
     inlet: int = 0
     intake: Intake = field(default_factory=lambda: Intake(None))
     first: dict[str, int] = field(default_factory=dict)  # by supplier: from here on it has all
     absent: set[str] = field(default_factory=set)
     page: Page | None = None  # in the end
     mended: bool = False  # in the end it has failed on nothing, and was given its letters
+
+    @property
+    def host(self) -> Host | None:
+        return None if self.consumer is None else self.consumer.host
 
 
 def _ignore(_: object) -> None:
@@ -128,6 +134,7 @@ class Letters:
     def _place(self, one: Failing, number: int) -> str:
         place = pick([*self._users.brokers, *self._users.brokers, "consumer", "supplier"], number)
         assert place is not None
+        place = self._users.lasting(place, self._users.channels[0])
         one.at_suppliers |= place == "supplier"
         return place
 
@@ -162,7 +169,9 @@ class Letters:
 
         def subscribed(_: object) -> None:
             root = users.channels[0]
-            one.host, one.absent = host, set(users.absent(root))
+            channel = Channel(one.names[-1], Content(), root)
+            one.consumer = Consumer(channel, host, one.inlet, one.intake, subscribed=True)
+            one.absent, users.bundled[one.consumer] = set(users.absent(root)), [one.consumer]
             one.first = {
                 each.name: each.next_seq for each in users.suppliers if each.channel is root
             }
@@ -252,6 +261,8 @@ class Letters:
         if strange := {name for name, _ in came} - {each.name for each in mine}:
             yield f"events of {strange}"
         if not host.alive or host.expelled or one.intake.error is not None:
+            return
+        if one.consumer is not None and allowance.gaps(one.consumer, ""):
             return
         for name, upto in {each.name: each.next_seq for each in mine}.items():
             if name in cut or name in one.absent:

@@ -92,7 +92,7 @@ class Users:
         self.suppliers: list[Supplier] = []
         self.consumers: list[Consumer] = []
         self.requests: list[tuple[str, Host, Answered]] = []
-        # Subscriptions to filters that commit their output, each with a consumer for each parent.
+        # Subscriptions with checkers of their own, each with the consumers that these judge.
         self.bundled: dict[Consumer, list[Consumer]] = {}
         self.on_answer: Callable[[CallBody, Any], None] = lambda body, result: None
         self.on_close: Callable[[Channel], None] = lambda channel: None

@@ -29,6 +29,13 @@ CHANGES: tuple[Do, ...] = (
     *("subscribe", "derive", "reconfigure") * 2,
     *("unsubscribe", "open supplier", "close supplier", "close derived"),
 )
+# In how many scenarios a feature is used, and its steps around a restart.
+FEATURES = {"groups": 0.3, "letters": 0.08, "pasts": 0.08}
+STEPS: dict[str, tuple[Do, ...]] = {
+    "groups": ("join group", "join group", "leave group", "commit", "commit"),
+    "letters": ("mend", "replay", "replay", "move failing"),
+    "pasts": ("derive past",),
+}
 
 
 def durable(rng: random.Random, scenario: Scenario) -> Scenario:
@@ -62,6 +69,8 @@ class _Drawing:
         self._turn = 15 * options.slowest + options.sync + 0.02  # about what a request takes
         self._steps: list[Step] = []
         self._faults: list[Fault] = []
+        self._features = [name for name, share in FEATURES.items() if rng.random() < share]
+        self._group = rng.randrange(12)
 
     def draw(self, seed: int) -> Scenario:
         rng, pick, turn = self._rng, self._rng.choice, self._turn
@@ -92,10 +101,11 @@ class _Drawing:
         """Suppliers, filters, logs and their consumers. Returns when they are all there."""
         rng, pick, number, steps = self._rng, self._rng.choice, self._number, self._steps
         steps += [Step(0.0, "open supplier", number()) for _ in range(pick((1, 1, 2)))]
+        logged = rng.random() < 0.5 or not {"groups", "pasts"}.isdisjoint(self._features)
         count = pick((1, 2, 2, 3))
         for made in range(count):
             at = 2 * made * self._turn
-            choice = LOGGED if made == count - 1 and rng.random() < 0.6 else self._filter()
+            choice = LOGGED if made == count - 1 and logged else self._filter()
             steps.append(Step(at, "derive", number(), pick((0, made, made)), choice, number()))
         at = 2 * count * self._turn
         if rng.random() < 0.25:
@@ -104,6 +114,11 @@ class _Drawing:
                 Step(at, "derive committing", number(), number(), number(), number(), times)
             )
             steps.append(Step(at + rng.uniform(1.0, 4.0), "move committing", place=number()))
+        if "letters" in self._features:
+            below = pick((1, 2 + number()))
+            steps.append(Step(0.0, "derive failing", number(), number(), number(), number(), below))
+        for _ in range(pick((1, 2, 2)) * ("groups" in self._features)):
+            steps.append(self._step(at, "join group"))
         for made in range(count):
             if rng.random() < 0.8:
                 choice = pick((0, 0, 1, FROM_ITS_BEGIN))
@@ -121,12 +136,28 @@ class _Drawing:
 
     def _changes(self, first: float, last: float) -> None:
         """Half of them are under way at the end of that time."""
-        rng, number = self._rng, self._number
-        for _ in range(rng.choice((0, 1, 1, 2, 3))):
-            do = rng.choice(CHANGES)
-            at = rng.uniform(rng.choice((first, last - self._turn)), last)
-            choice = self._filter() if do == "derive" else 0 if do == "open supplier" else number()
-            self._steps.append(Step(at, do, number(), number(), choice, number()))
+        rng, pick = self._rng, self._rng.choice
+        changes = rng.choices(CHANGES, k=pick((0, 1, 1, 2, 3)))
+        for feature in self._features:
+            changes += rng.choices(STEPS[feature], k=pick((0, 1, 1, 2)))
+        for do in changes:
+            at = rng.uniform(pick((first, last - self._turn)), last)
+            self._steps.append(self._step(at, do))
+
+    def _step(self, at: float, do: Do) -> Step:
+        step = Step(at, do, self._number(), self._number(), self._number(), self._number())
+        match do:
+            case "derive":
+                return replace(step, choice=self._filter())
+            case "open supplier":  # not one that has ended: its last events may be missing
+                return replace(step, choice=0)
+            case "join group":
+                return replace(step, choice=step.choice % 16, place=self._group)
+            case "leave group":
+                return replace(step, choice=step.choice % 2)
+            case "derive past":
+                return replace(step, times=self._rng.randrange(32))
+        return step
 
     # --- faults -------------------------------------------------------------------------------
 
