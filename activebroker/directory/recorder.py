@@ -46,13 +46,13 @@ class Recorder:
         self._graph = graph
         self._records = records
         # The channels that have records, each with what these say.
-        self._known: dict[Channel, tuple[Declaration, Envelope | None] | None] = {}
+        self._known: dict[Channel, tuple[Declaration | None, Envelope | None] | None] = {}
         self._shared: dict[Channel, int] = {}  # the version of shared objects that is stored
         self._reserved = 0
 
     def adopt(self, channel: Channel) -> None:
         """A channel has been restored from its records."""
-        self._known[channel] = None
+        self._known[channel] = None, channel.envelope if isinstance(channel, Derived) else None
         if isinstance(channel, Derived) and channel.shared is not None:
             self._shared[channel] = channel.shared.version
 

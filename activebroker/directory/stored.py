@@ -1,6 +1,8 @@
 """The stored form of channels and checkpoints: see docs/data-directory.md.
 
 Fields may be added, with defaults. Their names and those of the kinds must not change.
+`omit_defaults` is only for defaults that are None, False, 0 or empty: it compares others by
+identity, and a copy of the registrar that comes from a snapshot would write other bytes.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ BASE = "base"  # the name of the record of shared objects that the numbered ones
 STREAMS = "fabric", "", "streams"  # kind, channel and name: a number above those of all streams
 
 
-class Derivation(msgspec.Struct, frozen=True, omit_defaults=True):
+class Derivation(msgspec.Struct, frozen=True):
     parents: tuple[str, ...]  # of a filter with several parents: its branches
     at: str
     asked: str
@@ -42,7 +44,7 @@ class Derivation(msgspec.Struct, frozen=True, omit_defaults=True):
     replay: Replay | None = None
 
 
-class Declaration(msgspec.Struct, frozen=True, omit_defaults=True):
+class Declaration(msgspec.Struct, frozen=True):
     """A channel."""
 
     type: TypeDescription
