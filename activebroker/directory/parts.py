@@ -345,7 +345,7 @@ class Derived(_Channel):
         when it is recovered. What its process has `told` may be of an earlier filter's offsets."""
         if (known := self.away.get(inlet)) is None:
             return {}
-        if told is None or told.incarnation != known.incarnation:
+        if told is None or told.incarnation < known.incarnation:
             return known.offsets
         return later(known.offsets, told.offsets)
 
