@@ -153,6 +153,8 @@ class Resumption:
         return [each for each in children if each.at == SUPPLIER or channel.junction]
 
     def _place(self, channel: Derived) -> str:
+        if channel.home:  # its files are there, wherever the filters beside it have gone
+            return channel.home
         for child in self._beside(channel):
             for stage in child.stages.values():
                 if stage.node != UNPLACED:
