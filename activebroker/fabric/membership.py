@@ -97,6 +97,8 @@ class Membership:
 
     def __init__(self, host: Host, lease: float, reconnect: bool) -> None:
         self.lease = lease
+        # By channel: the version of its type with which it was last opened, unless the first.
+        self.opened: dict[str, EventType] = {}
         self._host = host
         self._failures: dict[str, DeadLetters] = {}
         self._program: Program[EventQueue, PublishBuffer] = Program()
@@ -200,6 +202,10 @@ class Membership:
     def open_channel(self, body: OpenChannel) -> Described:
         info: ChannelInfo = self.request(body)
         described = self._described(info)
+        if body.type is not None and body.type.fingerprint == info.type.fingerprint:
+            self.opened.pop(info.name, None)
+        elif body.type is not None:
+            self.opened[info.name] = self.resolve(body.type)
         if body.type is None and info.parent is None:
             causal = info.order == CAUSAL
             sequencer = pack_sequencer(described.type, key=self.signing_key) if causal else None

@@ -8,6 +8,7 @@ import time
 
 from activebroker.core.errors import Cause, InvalidOption, UpgradeFailed
 from activebroker.events import EventType
+from activebroker.fabric.input_versions import input_of, reads_more
 from activebroker.fabric.membership import Membership
 from activebroker.filters.lineage import Version
 from activebroker.filters.succession import (
@@ -59,15 +60,23 @@ class Upgrades:
         membership, key = self._membership, self._membership.signing_key
         info = membership.describe_filter(self._name)
         running = info.envelope
-        parents = [(each.name, membership.type_of(each)) for each in info.parents]
-        if input is not None and len(parents) == 1:
-            parents = [(parents[0][0], input)]
+        derived_with = None if info.branches else input
+        parents = [
+            (each.name, input_of(membership, each, reader, filter, derived_with))
+            for each, reader in zip(info.parents, info.branches or [running], strict=True)
+        ]
         new = pack_successor(running, filter, migrate, parents, key=key)
         envelope = new.envelope
         membership.register(new.output)
+        readers = zip(
+            [each for _, each in new.branches] or [envelope],
+            info.branches or [running],
+            strict=True,
+        )
+        grows = any(reads_more(*each) for each in readers)
         if has_code_of(running, envelope, key):
             self._later = ()
-            if running.python == envelope.python and not info.dormant:
+            if running.python == envelope.python and not info.dormant and not grows:
                 return None, False
             envelope = without_migration(envelope, key)  # its state is of this version already
         elif self._has_had(version_of(envelope)):

@@ -49,6 +49,13 @@ def meant(name: str, classes: Collection[type], input_type: EventType) -> EventT
     return input_type
 
 
+def version_in(classes: Collection[type], known: EventType) -> EventType | None:
+    """The class of this name to which code refers; None if it is this one, or there is none."""
+    if known.cls in classes:
+        return None
+    return next((each for each in reversed(_event_types(classes)) if each.name == known.name), None)
+
+
 def subtypes(classes: Iterable[type], input_type: EventType) -> list[type]:
     """Those of the classes that are of more special events."""
     found = _event_types(classes)

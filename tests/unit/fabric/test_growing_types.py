@@ -286,3 +286,53 @@ def test_an_incompatible_change_is_shown_field_by_field(fabric):
         "has 'lines' as list[Item], not list[Line]",
         "lacks 'stock', which has no default there",
     ]
+
+
+def holding(order):
+    class Previous(ab.FIFOFilter):
+        """Forwards the event before, which is in its state."""
+
+        shared, keeps = True, order
+
+        def __init__(self):
+            self.last = None
+
+        def enqueue(self, event):
+            if self.last is not None:
+                super().enqueue(event.replace(self.last))
+            self.last = event.content
+
+    return Previous
+
+
+def test_the_same_filter_is_upgraded_to_the_version_that_its_process_has_opened(fabric):
+    thirds = fabric.channel("orders", Old).derive(Third, name="thirds", at="atlanta")
+    orders = fabric.channel("orders", New)
+    events, supplier = fabric.channel("thirds", New).subscribe(timeout=PATIENCE), orders.supplier()
+    whole, half = (New(each, 1, NewState.NEW, None, []) for each in (1.0, 0.5))
+    supplier.publish_batch([whole, whole, half])
+    assert thirds.errors.wait(1, PATIENCE)
+    assert thirds.upgrade(Third) and not fabric.channel("thirds").upgrade(Third)
+    assert thirds.errors.replay() == 1
+    assert next(iter(events)).content == half
+
+
+@pytest.mark.slow
+def test_a_stored_filter_is_upgraded_to_the_grown_type_with_old_events_in_its_state(tmp_path):
+    first = Old(7, 1, OldState.PAID, OldPlace("Rome"), [])
+    with ab.Fabric(["a"], data=tmp_path) as fabric:
+        orders = fabric.channel("orders", Old)
+        orders.derive(holding(Old), name="previous", at="a", keep=True)
+        with orders.supplier() as supplier:
+            supplier.publish(first)
+            supplier.flush(PATIENCE, acknowledged=True)
+    with ab.Fabric(["a"], data=tmp_path) as fabric:
+        previous = fabric.channel("previous")
+        previous.upgrade(holding(New))
+        orders = fabric.channel("orders", New)
+        events = previous.subscribe(timeout=PATIENCE)
+        later = [New(0.5, None, NewState.REFUNDED, None, [])] * 2
+        orders.supplier().publish_batch(later)
+        taken = iter(events)
+        assert [next(taken).content for _ in later] == [seen_by(New, first), later[0]]
+        assert not previous.errors
