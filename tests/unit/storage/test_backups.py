@@ -8,7 +8,7 @@ import threading
 from pathlib import Path
 
 import pytest
-from durable_for_tests import Brokers, Order, Sum, copies, pay, until
+from durable_for_tests import Brokers, Order, Sum, cents, copies, pay, until
 from shell_for_tests import ODD, SHOWN, answer, run
 
 import activebroker as ab
@@ -244,3 +244,31 @@ def test_a_backup_waits_for_a_copy_that_lags(tmp_path, monkeypatch):
             assert "name them with --log" in run(*spare, code=2)
             assert answer(*spare, "--log", tmp_path / "log")["channels"] is None
             assert "--logs-only" in run("restore", tmp_path / "spare", tmp_path / "new", code=2)
+
+
+def test_a_filter_that_is_fed_from_a_newer_log_catches_up(tmp_path):
+    with embedded(tmp_path / "data") as fabric:
+        orders = fabric.channel("orders", Order)
+        orders.log(tmp_path / "orders", at="atlanta")
+        sums = orders.derive(Sum, name="sums", keep=True, since=0)
+        sums.log(tmp_path / "sums", at="atlanta")
+        pay(fabric, 1, 2)
+        until(lambda: logged(fabric) == [1, 3])
+        run("backup", tmp_path / "data", tmp_path / "backup")
+        pay(fabric, 4, 8)
+        until(lambda: logged(fabric) == [1, 3, 7, 15])
+    run("restore", tmp_path / "backup", tmp_path / "new", "--keep-logs")
+    with embedded(tmp_path / "new") as fabric:
+        with fabric.channel("orders").supplier() as shop:
+            shop.publish({"card": "a", "cents": 16})
+        with fabric.channel("sums").subscribe(since=0, timeout=30) as events:
+            assert cents(events, 5) == [1, 3, 7, 15, 31]
+
+
+def test_a_backup_of_format_1_is_restored(tmp_path):
+    stored = Path(__file__).parent / "backup_1"
+    run("restore", stored, tmp_path / "data", "--logs", tmp_path / "logs")
+    with embedded(tmp_path / "data") as fabric:
+        with fabric.channel("orders").subscribe(name="books", follow=False, timeout=30) as events:
+            assert cents(events, 9) == [3]
+        assert fabric.channel("orders").positions() == range(3)
