@@ -141,7 +141,10 @@ def _outcome(restored: Restored, data: Path | None) -> Iterator[str]:
         yield f"  the files that were in the way are in {folder}"
     yield from _lacks(manifest)
     if data is not None and manifest.omitted:
-        yield "Restore those logs at their brokers, with --logs-only, before these are started."
+        yield (
+            "If those logs are lost, restore them with --logs-only before their brokers start. "
+            "Otherwise they begin empty: then reset their groups to 0."
+        )
     if data is not None and manifest.broker == LOCAL:
         yield f"Open it with Fabric(data={str(data)!r}), and the brokers that it had."
     elif data is not None:

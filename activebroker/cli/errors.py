@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import contextlib
-import secrets
 import signal
 import time
+from collections.abc import Generator
 from typing import Annotated
 
 import typer
 
 from activebroker.cli.console import print_json
 from activebroker.cli.session import Address, Key, report_outcome, visit
-from activebroker.core.errors import Cause, Closed, DeadlineExceeded, InvalidOption
+from activebroker.core.errors import Cause, Closed, DeadlineExceeded, InvalidOption, Unreachable
 from activebroker.core.escaping import visible
-from activebroker.fabric import Channel, Fabric, connect
+from activebroker.fabric import Channel, Fabric
 from activebroker.fabric.letters import DeadLetter
 
 LOOK_UP = 0.5  # seconds between two looks of --follow
@@ -49,12 +49,10 @@ def errors(
         )
     if follow:
         signal.signal(signal.SIGTERM, signal.default_int_handler)
-        name = f"errors-{secrets.token_hex(4)}"
-        with (  # it joins again after a restart of the fabric
-            contextlib.suppress(KeyboardInterrupt),
-            connect(address, key, name=name, listen=False) as fabric,
-        ):
-            _follow(fabric, _derived(fabric, channel), traceback, as_json)
+        following = contextlib.closing(_follow(address, key, channel))
+        with contextlib.suppress(KeyboardInterrupt), following as coming:
+            for each in coming:
+                _show(each, traceback, as_json)
         return
     with visit("errors", address, key) as fabric:
         letters = _derived(fabric, channel).errors
@@ -75,7 +73,7 @@ def errors(
             for each in chosen:
                 _show(each, traceback, as_json)
             counts = letters.counts()
-            typer.echo(visible(_totals(channel, counts["kept"], counts["dropped"])), err=True)
+            _note(_totals(channel, counts["kept"], counts["dropped"]))
 
 
 def _derived(fabric: Fabric, name: str) -> Channel:
@@ -89,24 +87,39 @@ def _derived(fabric: Fabric, name: str) -> Channel:
     return channel
 
 
-def _follow(fabric: Fabric, channel: Channel, traceback: bool, as_json: bool) -> None:
-    last = 0
+def _follow(address: str, key: str | None, name: str) -> Generator[DeadLetter, None, None]:
+    """Until the channel is closed. Once it has reached the fabric, it waits for it however long."""
+    last, has_begun, is_away = 0, False, False
     while True:
         try:
-            for each in channel.errors.read(last):
-                if last and each.number > last + 1:
-                    typer.echo(f"Letters {last + 1} to {each.number - 1} are not kept.", err=True)
-                _show(each, traceback, as_json)
-                last = each.number
-            fabric.channel(channel.name)  # raises once it has ended
-        except DeadlineExceeded:
-            typer.echo("The fabric does not answer; still waiting.", err=True)
-        except Closed as ended:
-            if ended.cause != Cause.CLOSED:
+            with visit("errors", address, key) as fabric:
+                letters, has_begun, is_away = _derived(fabric, name).errors, True, False
+                if letters.counts()["last"] < last:  # the fabric is restored from a backup
+                    last = 0
+                while True:
+                    for each in letters.read(last):
+                        if last and each.number > last + 1:
+                            _note(f"Letters {last + 1} to {each.number - 1} are not kept.")
+                        last = each.number
+                        yield each
+                    fabric.channel(name)  # raises once it has ended
+                    time.sleep(LOOK_UP)
+        except (Unreachable, DeadlineExceeded) as error:
+            if not has_begun:
                 raise
-            typer.echo(visible(str(ended)), err=True)
+            if not is_away:
+                _note(f"Waiting for the fabric. {error}")
+            is_away = True
+            time.sleep(LOOK_UP)
+        except Closed as ended:
+            if not has_begun or ended.cause != Cause.CLOSED:
+                raise
+            _note(str(ended))
             return
-        time.sleep(LOOK_UP)
+
+
+def _note(text: str) -> None:
+    typer.echo(visible(text), err=True)
 
 
 def _show(letter: DeadLetter, traceback: bool, as_json: bool) -> None:

@@ -3,11 +3,15 @@
 import json
 import subprocess
 import sys
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 from shell_for_tests import FILTERS, ODD, SHOWN, answer, run, shell
+
+from activebroker.cli.errors import _follow
+from activebroker.protocol.requests import ClaimName
 
 
 @dataclass(frozen=True)
@@ -74,3 +78,15 @@ def test_following(fabric, end):
         finally:
             follower.kill()
     assert (follower.returncode, rest) == (0, b""), said
+
+
+@pytest.mark.slow
+def test_following_continues_after_it_has_lost_the_fabric(fabric, monkeypatch):
+    monkeypatch.setattr("activebroker.cli.errors.LOOK_UP", 0.01)
+    fail(fabric, Order(0))
+    with closing(_follow(fabric.address, None, "totals")) as letters:
+        assert next(letters).number == 1
+        (follower,) = (e["name"] for e in fabric.status()["members"] if "errors" in e["name"])
+        fabric._membership.request(ClaimName(follower, replace=True))  # it is declared dead
+        fail(fabric, Order(0))
+        assert next(letters).number == 2
