@@ -236,7 +236,7 @@ class Recovery:
         for node in places:
             if (member := self._members.get(node)) is None:
                 continue
-            (heard,) = yield Attempt([(node, ReportNode())], PROOF)
+            (heard,) = yield Attempt([(node, ReportNode(counters=False))], PROOF)
             if heard is None:  # the node may be dead already, and that is not the filter's fault
                 refusals.errors[member] = Unreachable(
                     f"{node!r} did not answer", cause=Cause.NO_ANSWER, node=node

@@ -74,6 +74,7 @@ from activebroker.protocol.orders import (
     Undeploy,
 )
 from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.status import NodeStatus
 
 SAMPLES = 10  # failures reported in full for each piece of work
 
@@ -241,6 +242,8 @@ class Orders:
                 return stage.info(supplier) if isinstance(stage, LogStage) else None
             case LogNotice() | FilterNotice() | ClosingNotice():
                 self._outlets.syncs.note(order)
+            case ReportNode(counters=False):
+                return NodeStatus()
             case ReportNode():
                 used = self._stages.cpu_seconds, self._context.cpu_seconds
                 return counters(self._plane, self._moves, self._peers, *used)

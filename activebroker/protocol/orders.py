@@ -268,6 +268,8 @@ class ReleaseInlet(Request, frozen=True):
 class ReportNode(Request, frozen=True):
     """Answer with the node's own counters."""
 
+    counters: bool = True  # False: only show that it lives; it may have thousands of filters
+
     answer = NodeStatus
 
 

@@ -52,7 +52,7 @@ def test_subscribers_are_connected_before_the_filter_is_fed_again(bench: Bench) 
     assert bench.asked == [
         ("b1", Undeploy(old, discard=True)),
         ("c", ReleaseInlet(901, (old,))),
-        ("b2", ReportNode()),
+        ("b2", ReportNode(counters=False)),
         ("b2", Deploy(spec)),
         ("b2", OpenFlow(out.spec(since=HAD))),
         ("a", OpenFlow(into.spec(since=SAVED.inputs, resumes=True))),
