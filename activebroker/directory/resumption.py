@@ -20,7 +20,7 @@ from activebroker.directory.requests import Change, RequestQueue, Together
 from activebroker.directory.restoration import restore
 from activebroker.directory.routing import Routing
 from activebroker.directory.wiring import Wiring
-from activebroker.protocol.specs import UNPLACED
+from activebroker.protocol.specs import NOWHERE, UNPLACED
 
 log = logging.getLogger(__name__)
 BROKERS = 3.0  # seconds that a filter waits for its broker
@@ -98,6 +98,21 @@ class Resumption:
 
     def holds(self, channel: Derived) -> bool:
         return channel in self._waiting
+
+    def lacks_supplier(self, channel: Derived) -> bool:
+        """Whether a subscriber has output that this filter, or one below it, has yet to make again
+        from the events of a supplier that may still come back. Until then it must not change."""
+        if self.began is None or self._context.now - self.began + 1e-6 >= PROGRAMS:
+            return False
+        for each in (channel, *self._graph.below(channel)):
+            roots = self._graph.family(each)
+            back = {own.supplier for root in roots for own in root.outlets.values()}
+            made = {} if each.checkpoint is None else each.checkpoint.outputs
+            ahead = (name for name, at in each.delivered.items() if at > made.get(name, NOWHERE))
+            # Below a filter with several parents, names have a prefix.
+            if any(name and back.isdisjoint((name, name.rpartition("/")[2])) for name in ahead):
+                return True
+        return False
 
     def _end_unnamed(self) -> Change:
         """The program of an embedded fabric begins anew, and cannot ask for a filter again that has
