@@ -231,7 +231,7 @@ class Channels:
         if (member := self._members.get(body.node)) is not None:
             inlet.incarnation = member.incarnation
         if isinstance(channel, Derived) and body.since is None:
-            inlet.had = channel.had(inlet.id, body.had)
+            inlet.had = channel.had(inlet.id, body.had, self._context.records.durable)
         channel.inlets[inlet.id] = inlet
         try:
             yield from self._wiring.connect(channel, [inlet])

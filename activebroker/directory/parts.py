@@ -340,12 +340,15 @@ class Derived(_Channel):
         unplaced = all(stage.node == UNPLACED for stage in self.stages.values())
         return self.awaits and unplaced and inlet in self.away
 
-    def had(self, inlet: int, told: Had | None) -> Offsets:
+    def had(self, inlet: int, told: Had | None, durable: bool) -> Offsets:
         """What a subscription that is made again has of the events that the filter makes once more
-        when it is recovered. What its process has `told` may be of an earlier filter's offsets."""
+        when it is recovered. What its process has `told` may be of another filter's offsets. Not so
+        that of a later process in a `durable` fabric, which joins no other."""
         if (known := self.away.get(inlet)) is None:
             return {}
         if told is None or told.incarnation < known.incarnation:
+            return known.offsets
+        if told.incarnation > known.incarnation and not durable:
             return known.offsets
         return later(known.offsets, told.offsets)
 
