@@ -3,6 +3,7 @@ ask that."""
 
 from __future__ import annotations
 
+from activebroker.node.dataplane.passage import Passage
 from activebroker.node.node import Node
 from activebroker.runtime.supplies import Supplies
 
@@ -24,6 +25,11 @@ def drained(node: Node, supplies: Supplies) -> bool:
         and all(
             outlet.ready and not (outlet.supplier and outlet.unacknowledged)
             for outlet in node.plane.outlets.values()
+        )
+        and not any(  # a supplier that will be back waits for what filters beside it have made
+            Passage(node.plane, node.plane.outlets[id]).pending()
+            for id, buffer in list(supplies.buffers.items())
+            if buffer.keep and id in node.plane.outlets
         )
         and all(link.unacknowledged == 0 for link in node.peers.links.values())
     )

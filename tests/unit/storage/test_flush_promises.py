@@ -89,6 +89,19 @@ def test_a_filter_that_is_stopped_is_required_after_a_restart(tmp_path):
             assert refused.value.details == {"channel": "totals", "first": 0}
 
 
+def test_after_an_upgrade_only_suppliers_whose_events_were_lost_are_refused(durable):
+    orders = durable.channel("orders", Order)
+    totals = kept(orders, Stops)
+    with orders.supplier("desk") as desk:
+        with pytest.raises(FilterStopped):
+            publish(desk, 0)
+        totals.upgrade(Totals)
+        with pytest.raises(FilterStopped):
+            publish(desk, 1)
+    with orders.supplier("desk") as desk:
+        publish(desk, 1)
+
+
 def test_a_filter_that_is_not_promised_does_not_fail_a_flush(fabric, durable):
     for each, keep in ((fabric, True), (durable, False)):
         orders = each.channel("orders", Order)

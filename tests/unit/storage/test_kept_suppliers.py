@@ -104,6 +104,16 @@ def test_leaving_raises_if_the_events_are_not_acknowledged(fabric, tmp_path, mon
     assert logged(fabric) == [1]
 
 
+def test_so_does_closing_the_fabric_with_a_filter_at_the_supplier(tmp_path, monkeypatch):
+    monkeypatch.setattr("activebroker.fabric.membership.CLOSING", 0.5)
+    with ab.Fabric(["atlanta"]) as fabric:
+        orders = fabric.channel("orders", Order)
+        orders.derive(lambda order: order.cents > 0).log(tmp_path, at="atlanta")
+        with full_disk(), pytest.raises(DeadlineExceeded):
+            orders.supplier("desk", keep=True).publish(Order("a", 1))
+            fabric.close()
+
+
 def test_keep_is_checked(fabric):
     orders = fabric.channel("orders", Order)
     with pytest.raises(InvalidOption, match="needs a name"):

@@ -139,6 +139,34 @@ def test_a_stopped_filter_fails_its_batch_and_the_next(tmp_path, durable):
         assert once(fabric, 0, 1) == 0
 
 
+def repair(fabric, folder):
+    """The log of a filter's output is stopped with it."""
+    fabric.channel("totals.log").close()
+    fabric.channel("totals").upgrade(Totals)
+    fabric.channel("totals").log(folder / "totals", at="atlanta")
+
+
+def test_a_filter_that_is_upgraded_gets_the_batch_that_has_stopped_it(tmp_path):
+    with start(tmp_path) as fabric:
+        deploy(fabric, tmp_path, own_log=True)
+        once(fabric, 0, 1, keep=True)
+        with pytest.raises(FilterStopped):
+            once(fabric, 1, 0, 2, keep=True)
+        repair(fabric, tmp_path)
+        assert [once(fabric, 1, 0, 2, keep=True), once(fabric, 2, 4, keep=True)] == [0, 1]
+        assert (logged(fabric, "orders"), logged(fabric)) == ([1, 0, 2, 4], [1, 1, 3, 7])
+
+
+def test_a_filter_that_is_upgraded_gets_it_also_if_it_had_forwarded_a_part(tmp_path):
+    with start(tmp_path) as fabric:
+        deploy(fabric, tmp_path)
+        with pytest.raises(FilterStopped):
+            once(fabric, 0, 1, 0, 2, keep=True)
+        repair(fabric, tmp_path)
+        once(fabric, 0, 1, 0, 2, keep=True)
+        assert logged(fabric) == [1, 1, 3]
+
+
 JOB = """
 import sys
 from pathlib import Path
