@@ -377,6 +377,13 @@ class Directory:
             other = replaced_by(self.graph, body) if isinstance(body, Derive) else None
             if other is not None and self._resumption.holds(other):  # its code may not load
                 return f"The filter of channel {other.name!r} has not resumed yet"
+            upgraded = channel if isinstance(body, Reconfigure) and body.upgrades else None
+            if (
+                isinstance(upgraded, Derived)
+                and self._resumption.expects_suppliers(upgraded)
+                and not self._revival.is_dormant(upgraded)
+            ):
+                return f"Suppliers of channel {name!r} may be on their way back"
             root, family = channel.root, self.graph.family(channel)
             if isinstance(body, Derive):  # with several parents
                 others = (self.graph.channels.get(each) for each, _ in body.branches)

@@ -96,6 +96,14 @@ class Resumption:
                 yield from self._queue.catch_up()
                 yield from self._endings.go_on(name)
 
+    def expects_suppliers(self, channel: Derived) -> bool:
+        """Whether suppliers that a filter had may yet come back, with events that it has to take
+        again. Those of an embedded fabric have ended with it."""
+        early = self.began is not None and self._context.now + 1e-6 < self.began + PROGRAMS
+        if not (early and channel.recovers and channel.name in channel.root.before_restart):
+            return False
+        return any(each.address for each in self._context.members.values())
+
     def holds(self, channel: Derived) -> bool:
         return channel in self._waiting
 

@@ -98,7 +98,8 @@ class Revival:
         change.apart = id = self._graph.new_id()
         change.node = node
         state = {} if channel.checkpoint is None else channel.checkpoint.state
-        spec = channel.stage_spec(Stage(id, node), True, Checkpoint(state, {}, {}))
+        stage = Stage(id, node, stream=self._graph.stream(id))
+        spec = channel.stage_spec(stage, True, Checkpoint(state, {}, {}))
         order = ChangeStage(id, change.id, change.envelope, {}, {})
         try:
             yield [(node, Deploy(structs.replace(spec, successor=change.envelope)))]

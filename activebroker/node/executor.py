@@ -229,6 +229,7 @@ class Executor:
         runner, before, after = self._runner, old.spec.envelope, self.spec.envelope
         assert runner is not None and not isinstance(runner, LogWriter)
         assert old._payload and before and self._payload and after
+        self._payload.make()  # even if no instance is needed yet
         migration = Migration(old._payload, before, self._payload, after, old._stands_in)
         if self._replicas is not None and old._replicas is not None:
             self._replicas.take_over(old._replicas, migration.copied)

@@ -191,11 +191,23 @@ def test_after_a_failure_the_old_filter_continues(fabric, at, filter, migrate, s
     assert rig.came()[2:] == [Total(1, 7), Total(2, 2015)]
 
 
+def test_a_filter_that_cannot_be_made_fails_though_no_instance_is_needed_yet(fabric):
+    class Broken(EveryOther):
+        def __init__(self):
+            self.seen = int("many")
+
+    rig = Rig(fabric, Above)
+    with pytest.raises(UpgradeFailed, match="ValueError"):
+        rig.upgrade(Broken)
+    rig.publish(1, 20)
+    assert rig.cents() == [20]
+
+
 def test_a_migrated_state_that_cannot_be_saved_is_a_failure(fabric):
     rig = Rig(fabric, First)
     rig.publish(1)
     with pytest.raises(UpgradeFailed, match="locks"):
-        rig.upgrade(Second, migrate=lambda old: {"locks": [__import__("threading").Lock()]})
+        rig.upgrade(Second, migrate=lambda old: {"locks": [threading.Lock()]})
     rig.publish(2)
     assert rig.came()[-1] == Total(1, 3)
 

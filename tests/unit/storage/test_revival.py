@@ -3,7 +3,7 @@
 import sys
 
 import pytest
-from durable_for_tests import Order, Sum, Totals, cents, channel_status, pay, until
+from durable_for_tests import Brokers, Order, Sum, Totals, cents, channel_status, pay, until
 
 import activebroker as ab
 from activebroker.core import errors
@@ -53,6 +53,7 @@ def summed(fabric):
     assert pay(fabric, 1, 2) == [1, 3]
 
 
+@pytest.mark.slow
 def test_code_and_state_are_stored_together_and_a_script_runs_again(tmp_path):
     for first, total in ((True, 34), (False, 38)):
         with fabric_in(tmp_path) as fabric:
@@ -61,6 +62,26 @@ def test_code_and_state_are_stored_together_and_a_script_runs_again(tmp_path):
                 pay(fabric, 3)
             assert sums.upgrade(Doubling, migrate=tenfold) is first
             assert pay(fabric, 2) == [total]
+
+
+@pytest.mark.slow
+def test_after_a_restart_an_upgrade_waits_for_the_events_of_suppliers_that_come_back(
+    tmp_path, caplog
+):
+    with Brokers(tmp_path, "atlanta") as brokers:
+        brokers.start()
+        with brokers.connect() as fabric:
+            deploy(fabric, Sum).log(tmp_path / "log", at="atlanta")
+            shop = fabric.channel("orders").supplier()
+            brokers.kill()
+            shop.publish(Order("a", 3))
+            until(lambda: "joins again" in caplog.text)
+            brokers.start()
+            with brokers.connect() as operator:
+                sums = operator.channel("sums")
+                sums.upgrade(Doubling, migrate=tenfold)
+                shop.publish(Order("a", 2))
+                assert cents(sums.subscribe(since=0, timeout=30), 2) == [3, 34]
 
 
 def test_a_filter_that_cannot_be_loaded_continues_when_it_is_derived_again(tmp_path):
@@ -110,6 +131,7 @@ def test_an_exact_filter_decides_anew_about_the_events_that_have_waited(tmp_path
             assert cents(events, 2) == [50, 60]
 
 
+@pytest.mark.slow
 def test_a_chain_with_keys_and_a_large_state_is_deployed_from_the_top(tmp_path):
     class Keyed(Totals):
         shared = True
@@ -137,6 +159,7 @@ def test_a_chain_with_keys_and_a_large_state_is_deployed_from_the_top(tmp_path):
             assert pay(fabric, 1) == [count]
 
 
+@pytest.mark.slow(sample=2)
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_stopped_filter_starts_again_from_its_checkpoint(tmp_path, restarts):
     class Stopping(Sum):
