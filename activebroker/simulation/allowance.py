@@ -73,6 +73,7 @@ class Excuse(StrEnum):
     UNLOGGED = "acknowledgement: events could not reach the log"
     CUT = "events: the last of a supplier that has died"
     GAP = "events: missed by a process that reconnects"
+    AWAY_AT_UPGRADE = "events: their supplier was reconnecting during an upgrade"
     AHEAD = "events: a lost consumer was ahead of a keyed state"
 
 

@@ -37,6 +37,12 @@ from activebroker.simulation.scenario import (
     Step,
 )
 from activebroker.simulation.trees import with_a_tree
+from activebroker.simulation.upgrade_scenarios import (
+    UPGRADING,
+    around_outages,
+    upgrading,
+    with_versions,
+)
 
 # Seeds from 1, 2, 3 and 4 times this on all have one kind of filter: with several parents, and with
 # an eventual, a sequential and a leased object.
@@ -63,6 +69,12 @@ def vary(scenario: Scenario) -> Scenario:
         return with_letters(random.Random(f"letters {scenario.seed}"), scenario)
     if scenario.seed // AIMED == DURABLE:
         return durable(random.Random(f"durable {scenario.seed}"), scenario)
+    if scenario.seed // AIMED == UPGRADING:
+        rng = random.Random(f"upgrading {scenario.seed}")
+        if scenario.seed % 4 == 3:
+            return around_outages(rng, durable(rng, scenario))
+        base = with_versions(rng, scenario) if rng.random() < 0.65 else _of_any_kind(scenario)
+        return replicated(rng, upgrading(rng, base)) if rng.random() < 0.1 else upgrading(rng, base)
     if 0 <= (kind := scenario.seed // AIMED) - SWITCHING <= 4:
         rng = random.Random(f"all switching {scenario.seed}")
         return switching(rng, _of_kind(kind - SWITCHING, scenario))

@@ -71,6 +71,10 @@ class Committed:
             self._may_end(one.channels)
             users.ask(f"closes {one.name}", host, CloseChannel(one.name))
 
+    def names(self) -> list[str]:
+        """Of the channels whose filters commit."""
+        return [name for each in self._all for name in each.names[:1]]
+
     def _place(self, one: Committing, number: int) -> str:
         places = ["consumer", *self._users.brokers] + ["supplier"] * 4 * (one.filter is not Join)
         parent = one.channels[0].parent

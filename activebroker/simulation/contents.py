@@ -26,6 +26,7 @@ from activebroker.simulation.reference import (
     Seen,
     envelope_of,
 )
+from activebroker.simulation.versions import Upgrade
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,10 +74,11 @@ class Span:
 
 @dataclass(frozen=True, slots=True)
 class Changed:
-    """Other parameters of a filter from somewhere on."""
+    """Other parameters of a filter, or other code, from somewhere on."""
 
     span: Span
     groups: tuple[int, ...]
+    upgrade: Upgrade | None = None
 
 
 class Path:
@@ -117,6 +119,7 @@ class Way:
     begun: bool = False
     instance: FIFOFilter | None = None
     fits: bool = True
+    version: type[FIFOFilter] | None = None  # after an upgrade
 
     def fork(self) -> Way:
         # What filters keep is never changed in place.
@@ -133,8 +136,12 @@ class Way:
 
     def change(self) -> Way:
         forked = self.fork()
-        forked.groups = self.ahead[0].groups
         forked.ahead = self.ahead[1:]
+        if (upgrade := self.ahead[0].upgrade) is not None:
+            forked.version = upgrade.filter
+            forked.instance = forked.instance and upgrade.of(forked.instance)
+            return forked
+        forked.groups = self.ahead[0].groups
         if forked.instance is not None:
             forked.instance.groups = forked.groups  # type: ignore[attr-defined]
         return forked
@@ -243,7 +250,7 @@ class Ways:
         if not (element.readable or envelope_of(self._filter).exact):
             return False  # lost here
         if instance is None:
-            instance = way.instance = BY_HAND.get(self._filter, self._filter)()
+            instance = way.instance = (way.version or BY_HAND.get(self._filter, self._filter))()
             if way.groups is not None:
                 instance.groups = way.groups  # type: ignore[attr-defined]
         try:
@@ -273,6 +280,7 @@ class Change:
     since: dict[str, int]
     until: dict[str, int] | None = None
     may_fail: bool = True
+    upgrade: Upgrade | None = None
 
 
 @dataclass(slots=True)
@@ -293,6 +301,7 @@ class Content:
     closed_until: dict[str, int] | None = None
     settled: dict[str, list[Stream]] = field(default_factory=dict)
     changes: list[Change] = field(default_factory=list)
+    unforeseen: set[str] = field(default_factory=set)  # suppliers that were away at an upgrade
     ends_early: bool = False  # see `shortened`
 
     @property
@@ -306,6 +315,11 @@ class Content:
         if self.parent is None or self.filter is None:
             return True
         return self.parent.sure and self.filter not in (*RAISING, *RECONFIGURED)
+
+    def foresees(self, supplier: str) -> bool:
+        """Whether it is known what it may have of a supplier."""
+        above = self.parent is None or self.parent.foresees(supplier)
+        return above and supplier not in self.unforeseen
 
     def unsettled(self) -> Content:
         """The same without what the consumers of it, and of the channels above, have settled."""
@@ -377,4 +391,6 @@ class Content:
             last = itertools.accumulate((each.get(supplier, 0) for each in untils[::-1]), min)
             spans = list(map(Span, first, list(last)[::-1]))
             if all(span.first <= span.last for span in spans):
-                yield tuple(map(Changed, spans, (each.groups for each in changes)))
+                yield tuple(
+                    Changed(s, c.groups, c.upgrade) for s, c in zip(spans, changes, strict=True)
+                )

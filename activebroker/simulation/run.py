@@ -34,6 +34,7 @@ from activebroker.simulation.scenario import (
     Scenario,
 )
 from activebroker.simulation.switches import Switches
+from activebroker.simulation.upgrades import Upgrades
 from activebroker.simulation.users import Users
 from activebroker.simulation.world import Over, Stuck, World
 
@@ -93,6 +94,7 @@ def _play(world: World, scenario: Scenario) -> None:
     acknowledgements = Acknowledgements(users)
     groups = Groups(users)
     failing = letters.Letters(users)
+    upgrades = Upgrades(users, committed.names)
     world.rejoin = Rejoining(users).departed
     faults, allowance, durability = _by_data(world, users, scenario)
     users.open_roots()
@@ -109,6 +111,7 @@ def _play(world: World, scenario: Scenario) -> None:
         do = Replaying(users).do if step.do == "derive past" else who.do
         do = Returns(users).do if step.do == "return" else do
         do = failing.do if step.do in letters.STEPS else do
+        do = upgrades.do if step.do == "upgrade" else do
         world.soon(step.at, partial(groups.do if step.do in groups.STEPS else do, step))
     faults.plan(scenario.faults)
     world.run_for(scenario.length)

@@ -40,6 +40,7 @@ Do = Literal[
     "attach",
     "split",
     "reconfigure",
+    "upgrade",
     "close supplier",
     "close derived",
     "close root",
@@ -199,6 +200,7 @@ KEYED = 5000
 CHAINED = 6000
 ADAPTING = 9000
 JOURNALED = 10_000
+VERSIONED = 11_000  # from here on, a filter of `versions.py`
 TOUCHY = 100
 EQUAL = 100  # as the place of a tree: its spread is equal
 HEAVY = 100_000  # bytes of events with which flows use up their credit

@@ -69,9 +69,11 @@ from activebroker.simulation.scenario import (
     RAISING,
     RECONFIGURED,
     TOUCHY,
+    VERSIONED,
     Options,
     Step,
 )
+from activebroker.simulation.versions import VERSIONS
 from activebroker.simulation.world import World
 from derivation.split import MoveTo
 
@@ -381,6 +383,7 @@ class Users:
         if len(self.channels) >= MOST_CHANNELS:
             return
         sorts = (
+            (VERSIONED, VERSIONS),
             (JOURNALED, reference.JOURNALED),
             (ADAPTING, reference.ADAPTING),
             (CHAINED, reference.CHAINED),
@@ -439,7 +442,7 @@ class Users:
         if len(content.changes) >= MOST_CHANGES or any(each.may_fail for each in content.changes):
             return
         groups = GROUPS[step.choice % len(GROUPS)]
-        change = Change(groups, self._published(channel.root))
+        change = Change(groups, self.published(channel.root))
         content.changes.append(change)
 
         def changed(_: object) -> None:
@@ -470,7 +473,7 @@ class Users:
             f"reconfigures {channel.name} to {groups}", host, request, changed, refused
         )
 
-    def _published(self, root: Channel) -> dict[str, int]:
+    def published(self, root: Channel) -> dict[str, int]:
         """The raw offsets with all that suppliers in the fabric have published."""
         published = root.content.lengths()
         for each in self.suppliers:
