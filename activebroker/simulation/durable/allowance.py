@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from activebroker.core.errors import ActiveBrokerError, Cause, UnknownChannel
+from activebroker.core.errors import (
+    ActiveBrokerError,
+    Cause,
+    FilterStopped,
+    LogUnavailable,
+    UnknownChannel,
+)
 from activebroker.simulation.allowance import Allowance, Excuse
 from activebroker.simulation.durable.world import DurableWorld
 from activebroker.simulation.host import Host
@@ -26,6 +32,8 @@ class DurableAllowance(Allowance):
             return Excuse.NOT_STORED if self._lacked_copies or self._slow else None
         if isinstance(error, UnknownChannel) and self._was_closed(error):
             return Excuse.MISTAKE
+        if isinstance(error, LogUnavailable | FilterStopped) and self._was_closed(error):
+            return Excuse.UNLOGGED
         return super()._refusal(error, host)
 
     def _end(self, consumer: Consumer, error: ActiveBrokerError) -> Excuse | None:
@@ -34,11 +42,12 @@ class DurableAllowance(Allowance):
             return Excuse.CLOSED_MEANWHILE if away else None
         return super()._end(consumer, error)
 
-    def _was_closed(self, error: UnknownChannel) -> bool:
-        """A fabric that has resumed does not remember which channels were closed."""
+    def _was_closed(self, error: ActiveBrokerError) -> bool:
+        """Whether an error is about a channel that a user has closed. A fabric that has resumed
+        does not remember that, and a supplier that was away has not heard of it."""
         users = self._users
         bundled = (each.channel for parts in users.bundled.values() for each in parts)
-        name = str(error.details.get("channel")).removesuffix(".below")
+        name = str(error.details.get("channel") or error.details.get("log")).removesuffix(".below")
         return any(each.name == name and each.closed_early for each in (*users.channels, *bundled))
 
     @property
@@ -51,7 +60,7 @@ class DurableAllowance(Allowance):
         return False
 
     def unlogged(self, supplier: Supplier, logs: Iterable[Channel]) -> bool:
-        return False
+        return self.use(Excuse.UNLOGGED if any(each.closed_early for each in logs) else None)
 
     def gaps(self, consumer: Consumer, supplier: str) -> int:
         """A filter waits for the subscriptions that it had, unless their process was declared dead,
