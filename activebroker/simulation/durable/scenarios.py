@@ -12,6 +12,7 @@ from activebroker.simulation.scenario import (
     KEYED,
     LOGGED,
     RECONFIGURED,
+    VERSIONED,
     Do,
     Fault,
     FaultKind,
@@ -30,8 +31,9 @@ CHANGES: tuple[Do, ...] = (
     *("unsubscribe", "open supplier", "close supplier", "close derived"),
 )
 # In how many scenarios a feature is used, and its steps around a restart.
-FEATURES = {"groups": 0.3, "letters": 0.08, "pasts": 0.08}
+FEATURES = {"upgrades": 0.35, "groups": 0.3, "letters": 0.08, "pasts": 0.08}
 STEPS: dict[str, tuple[Do, ...]] = {
+    "upgrades": ("upgrade",),
     "groups": ("join group", "join group", "leave group", "commit", "commit"),
     "letters": ("mend", "replay", "replay", "move failing"),
     "pasts": ("derive past",),
@@ -126,6 +128,8 @@ class _Drawing:
         return at + 2 * self._turn
 
     def _filter(self) -> int:
+        if "upgrades" in self._features and self._rng.random() < 0.5:
+            return VERSIONED + self._number()
         if self._rng.random() < 0.7:
             return self._rng.choice(WITH_STATE)
         return self._rng.choice((CHAINED + self._number(), LOGGED))
