@@ -11,6 +11,7 @@ any of them takes it.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import reduce
 from typing import Any
 
 from msgspec import structs
@@ -25,7 +26,7 @@ from activebroker.core.errors import (
 from activebroker.directory.context import Context, Done
 from activebroker.directory.graph import Graph
 from activebroker.directory.names import channel_named
-from activebroker.directory.parts import Derived, Flow, Next, Outlet
+from activebroker.directory.parts import Derived, Flow, Made, Next, Outlet, Relay
 from activebroker.directory.pushdown import Pushdown
 from activebroker.directory.requests import Attempt, Change
 from activebroker.directory.revival import Revival
@@ -132,7 +133,7 @@ def _change(
     graph, pushdown = wiring.graph, wiring.pushdown
     feeds = [(outlet, flows) for outlet, flows in graph.feeds(channel) if flows]
     relays = [relay for outlet, _ in feeds if (relay := graph.relay_at(outlet)) is not None]
-    if relays:
+    if relays and not body.upgrades:
         return Failure(
             Cause.RELAYED,
             f"{STAYS}: supplier {relays[0].supplier!r} has handed it over to {relays[0].at!r}. "
@@ -151,7 +152,7 @@ def _change(
     )
     until = context.now + body.patience
     try:
-        widened = yield from _widen(pushdown, channel, wide, until)
+        widened = yield from _widen(pushdown, channel, relays, wide, until)
         if widened is not None:
             for each in counting:
                 yield from pushdown.widen(each)
@@ -176,15 +177,22 @@ def _change(
     return outcome
 
 
-def _widen(pushdown: Pushdown, channel: Derived, wide: Interest, until: float) -> Change:
+def _widen(
+    pushdown: Pushdown, channel: Derived, relays: list[Relay], wide: Interest, until: float
+) -> Change:
     """Let the filter be sent what it wants with either parameters, over all hops. Returns as
     `Pushdown.want` does, once all that was published before has been sent to the filter."""
     parent = channel.parent
     widened = yield from pushdown.want(channel, wide)
     if widened is None:
         return None
-    for branch in channel.branches:
-        if not (yield from pushdown.flush(branch, until, backlogs=True)):
+    if relays:
+        yield from pushdown.feed_relays(parent)
+        since = reduce(later, (each.since for relay in relays for each in relay.lineage))
+        widened = {id: later(at, since) for id, at in widened.items()}
+    above: list[Made] = [*relays, *channel.branches]
+    for each in above:
+        if not (yield from pushdown.flush(each, until, backlogs=True)):
             return None
     if isinstance(parent, Derived):
         if parent.sequenced:

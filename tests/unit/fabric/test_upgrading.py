@@ -118,9 +118,13 @@ def test_attributes_carry_over_and_new_ones_get_their_initial_values(fabric, at)
     assert rig.came() == [Total(1, 1), Total(1, 3), Total(2, 2007), Total(2, 3015)]
 
 
-@pytest.mark.parametrize("at", PLACES)
-def test_the_predicate_becomes_wider_and_narrower(fabric, at):
+@pytest.mark.parametrize(
+    ("at", "relay"), [("supplier", ""), ("atlanta", ""), ("atlanta", "dallas")]
+)
+def test_the_predicate_becomes_wider_and_narrower(fabric, at, relay):
     rig = Rig(fabric, (Above, 10), at)
+    if relay:
+        rig.shop.offload(to=relay)
     for limit in (5, 20, None):
         rig.publish(1, 7, 15, 30)
         if limit:
@@ -455,6 +459,17 @@ def test_the_filters_of_derive_each_keep_their_state_by_name(fabric):
         shop.publish(Order("a", 20))
         orders.close()
         assert [list(each.content.names) for each in events] == [["gone", "odd"], ["new"], ["odd"]]
+
+
+@pytest.mark.spark
+@pytest.mark.timeout(600)
+@pytest.mark.slow
+def test_a_filter_in_spark_jobs_is_upgraded(fabric, spark):
+    rig = Rig(fabric, First, "spark")
+    rig.publish(1, 2)
+    rig.upgrade(Second, timeout=400)
+    rig.publish(4)
+    assert rig.came() == [Total(1, 1), Total(1, 3), Total(2, 2007)]
 
 
 def test_the_output_may_get_a_field(fabric):
