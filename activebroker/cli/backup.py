@@ -143,7 +143,7 @@ def _outcome(restored: Restored, data: Path | None) -> Iterator[str]:
     if data is not None and manifest.omitted:
         yield (
             "If those logs are lost, restore them with --logs-only before their brokers start. "
-            "Otherwise they begin empty: then reset their groups to 0."
+            "Otherwise they take no events until you close them, and log again."
         )
     if data is not None and manifest.broker == LOCAL:
         yield f"Open it with Fabric(data={str(data)!r}), and the brokers that it had."

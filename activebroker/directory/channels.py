@@ -342,6 +342,7 @@ class Channels:
             log=body.log,
             gated=body.gated,
             again=body.again,
+            durable=self._context.records.durable,
             replay=None if body.branches else replays.get(body.channel),
             born=self._graph.last_id,
         )

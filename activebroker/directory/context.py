@@ -42,7 +42,7 @@ class Context:
         self.outside = outside
         self.records = Records(stored)
         self.graph = Graph(max(outside.era, reserved_streams(self.records)))
-        self.recorder = Recorder(self.graph, self.records)
+        self.recorder = Recorder(self.graph, self.records, me.name)
         self.members: dict[str, Member] = {me.name: me}
         self.registrars: tuple[Member, ...] = ()  # the brokers that replicate this node, if any do
         self.unconfirmed = stored is not None  # by a majority of the data directories

@@ -302,6 +302,7 @@ class Derived(_Channel):
     replay: Replay | None = None  # it starts in the past: its parent is a log
     number: int = 0  # of a log: see `LogNotice`
     again: bool = False  # its program has restored it; or it is a log, and has been opened
+    durable: bool = False  # its fabric has data directories
     onward: Interest = EVERYTHING  # what its subscribers want, of the filter's input
     # Up to here, events may have been selected by an earlier `onward`. None: not asked yet.
     whole_after: Offsets | None = field(default_factory=dict)
@@ -468,6 +469,7 @@ class Derived(_Channel):
             prefix=self.prefix,
             derived_input=isinstance(self.parent, Derived),
             again=self.again,
+            durable=self.durable,
         )
 
 

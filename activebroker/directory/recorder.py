@@ -42,7 +42,8 @@ class Recorder:
     """A channel has records from when it is `declared`, which is when it has been made whole.
     Without a data directory none is."""
 
-    def __init__(self, graph: Graph, records: Records) -> None:
+    def __init__(self, graph: Graph, records: Records, me: str) -> None:
+        self._me = me
         self._graph = graph
         self._records = records
         # The channels that have records, each with what these say.
@@ -161,7 +162,7 @@ class Recorder:
         if not isinstance(channel, Derived) or channel.home or channel not in self._known:
             return
         inlet, away = channel.inlets.get(id), channel.away.get(id)
-        if inlet is not None:
+        if inlet is not None and inlet.node != self._me:  # else it ends with the fabric
             began = channel.subscribers.get(inlet.subscriber, {})
             value = Subscriber(began, id, inlet.incarnation)
         elif away is not None:

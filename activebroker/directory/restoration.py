@@ -95,6 +95,7 @@ def _derived(context: Context, name: str, declared: Declaration, stored: Derivat
         instead=stored.instead,
         owner=stored.owner,
         owned=False,
+        durable=True,
         lease=stored.lease,
         log=stored.log,
         home=stored.asked if stored.log is not None else "",

@@ -252,6 +252,7 @@ class StageSpec(msgspec.Struct, frozen=True):
     again: bool = False  # its program has restored it; or it is a log, and has been opened
     # The stage has no flows, and only takes its state to this envelope; see `directory/revival.py`.
     successor: Envelope | None = None
+    durable: bool = False  # its fabric has data directories
 
     @property
     def makes(self) -> str:

@@ -70,12 +70,17 @@ class LogStage(Stage):
         # The numbers of streams have to go up, or new events would be taken for old ones.
         newest = max((stream for stream, _ in state.offsets.values()), default=0)
         is_later = not self._begun and newest >= self.spec.stream
-        if failure := flatten(LATER_FABRIC) if is_later else state.failure:
+        had = self.outlet.offsets.items()
+        lacks = any(state.offsets.get(name, NOWHERE) < at for name, at in had)
+        failure = flatten(LATER_FABRIC) if is_later else state.failure
+        if failure is None and lacks and self.spec.durable and self.spec.log is not None:
+            failure = flatten(_lost(self.spec.log.path))  # stored positions would mean other events
+        if failure:
             if not self._begun:
                 self.outlet.begin(replace(state, failure=failure))
             self._fail(failure)
             return
-        if any(state.offsets.get(name, NOWHERE) < at for name, at in self.outlet.offsets.items()):
+        if lacks:
             log.error(
                 "log %r lacks events that it has acknowledged: its files were replaced",
                 self.spec.channel,
@@ -259,3 +264,10 @@ class LogStage(Stage):
 def _first_count(item: Item | Mark) -> int:
     """Where the counts of an item's kind begin."""
     return 0 if isinstance(item, Mark) or item.upto[1] < COUNTED else COUNTED
+
+
+def _lost(path: str) -> LogUnavailable:
+    return LogUnavailable(
+        f"The log in {path} lacks events that it has acknowledged: its files are lost, or older. "
+        "Put them back. Or close the log's channel, which deletes its groups, and log again."
+    )

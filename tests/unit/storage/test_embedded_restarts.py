@@ -10,7 +10,8 @@ from durable_for_tests import Order, Sum, Totals, cents, channel_status, pay, pl
 
 import activebroker as ab
 from activebroker.core import errors
-from activebroker.storage import DataDirectory
+from activebroker.directory.resumption import PROGRAMS
+from activebroker.storage import DataDirectory, take_snapshot
 
 
 def stored(data):
@@ -161,3 +162,34 @@ def test_a_file_is_no_data_directory(tmp_path):
     (tmp_path / "file").touch()
     with pytest.raises(errors.DataUnavailable, match="file cannot be used as a data directory"):
         ab.Fabric(data=tmp_path / "file")
+
+
+def test_a_log_whose_files_are_lost_takes_no_events_until_they_are_back(tmp_path):
+    log, away = tmp_path / "log", tmp_path / "away"
+    with ab.Fabric(["atlanta"], data=tmp_path) as fabric:
+        orders = fabric.channel("orders", Order)
+        orders.log(log, at="atlanta")
+        stored = fabric.status()["data"]["stored"]
+        with orders.supplier() as till:
+            till.publish(Order("a", 1))
+            until(lambda: fabric.status()["data"]["stored"] > stored)
+    log.rename(away)
+    with ab.Fabric(["atlanta"], data=tmp_path) as fabric:
+        till = fabric.channel("orders", Order).supplier()
+        till.publish(Order("a", 2))
+        with pytest.raises(errors.DeadlineExceeded, match=f"{log} lacks events"):
+            till.flush(0.3, acknowledged=True)
+        log.rename(tmp_path / "empty")
+        away.rename(log)
+        till.flush(30, acknowledged=True)
+        assert cents(fabric.channel("orders").subscribe(since=0, timeout=30), 2) == [1, 2]
+
+
+def test_a_filter_does_not_wait_for_the_subscriptions_of_a_killed_embedded_fabric(tmp_path):
+    with ab.Fabric(data=tmp_path / "live") as fabric:
+        sums = fabric.channel("orders", Order).derive(Sum, name="sums", at="consumer", keep=True)
+        with sums.subscribe():
+            assert pay(fabric, 1) == [1]
+            take_snapshot(tmp_path / "live", tmp_path / "fabric.db")
+    with ab.Fabric(data=tmp_path) as fabric:
+        assert until(lambda: places(fabric, "sums")[0], PROGRAMS - 1) == "local"
