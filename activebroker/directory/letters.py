@@ -168,5 +168,10 @@ def _has_ended(graph: Graph, channel: Derived, supplier: str) -> bool:
     root = channel.root
     if isinstance(root, Junction) or root.outlet(supplier) is not None or supplier in root.absent:
         return False
+    if supplier in root.former:
+        return supplier in root.complete
+    # It has left before a restart. A filter that saves its instances would have one for it.
+    if channel.checkpoint is None or channel.envelope.exact or channel.envelope.shared:
+        return False
     saved = (each.checkpoint for each in (channel, *graph.below(channel)))
     return not any(each is not None and supplier in each.state for each in saved)

@@ -217,6 +217,7 @@ class Root(_Channel):
     repeated: Offsets = field(default_factory=dict)
     # By supplier that has ended, its node: filters there may still have its last events.
     former: dict[str, str] = field(default_factory=dict)
+    complete: dict[str, None] = field(default_factory=dict)  # those of them whose streams ended
     routing: str = DIRECT
     chosen: str = ""  # why, if the fabric has chosen that policy
     routes: Routes | None = None  # unless it is direct
@@ -241,9 +242,11 @@ class Root(_Channel):
     def remember(self, supplier: str, node: str) -> None:
         """A supplier has ended at a node."""
         self.former.pop(supplier, None)
+        self.complete.pop(supplier, None)
         self.former[supplier] = node
         if len(self.former) > MOST_FORMER:
-            del self.former[next(iter(self.former))]
+            del self.former[oldest := next(iter(self.former))]
+            self.complete.pop(oldest, None)
 
     def offsets_at(self, node: str, offsets: Offsets) -> Offsets:
         """The offsets without those of suppliers at other nodes, which may be thousands."""

@@ -165,7 +165,7 @@ class Supplier(Publishing, Bound):
             self._buffer.keep = keep
         self.end()
         try:
-            self._close(CloseSupplier(self.channel, self.name))
+            self._close(CloseSupplier(self.channel, self.name, self._buffer.keep))
         finally:  # until then, it is opened again if its fabric is joined again
             self._membership.forget(self)
             self._membership.publish_no_more(self._buffer)

@@ -77,6 +77,7 @@ class OpenSupplier(Request, frozen=True):
 class CloseSupplier(Request, frozen=True):
     channel: str
     supplier: str
+    keep: bool = False  # its stream gets no end
 
 
 class Subscribe(Request, frozen=True):

@@ -192,12 +192,21 @@ def test_instances_for_a_supplier_that_has_ended_end_after_the_replay(orders):
                 publish(x, 1, 200)
             assert next(iter(sums)).content.cents == 1
         small.reconfigure(limit=500)
-        with orders.supplier("y") as y:  # the checkpoints that this waits for lack x's instances
-            publish(y, 5)
-            y.flush(acknowledged=True)
-        assert next(iter(sums)).content.cents == 5
         assert small.errors.replay() == 2
         assert next(iter(sums)).content.cents == 400
+
+
+def test_instances_for_a_supplier_that_will_be_back_stay(orders):
+    exact = orders.derive(lambda order: 100 // order.cents > 0, at="atlanta", keep=True)
+    with exact.derive(Sum, at="dallas").subscribe(timeout=PATIENCE) as sums:
+        with orders.supplier("x", keep=True) as x:
+            x.publish_batch([Order("a", 0)])
+        exact.upgrade(lambda order: order.cents < 100)
+        assert exact.errors.replay() == 1
+        with orders.supplier("x") as x:
+            publish(x, 7)
+        orders.close()
+        assert [each.content.cents for each in sums] == [7]
 
 
 def test_of_events_with_one_header_the_one_that_failed_is_kept(orders):
