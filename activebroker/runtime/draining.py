@@ -31,5 +31,9 @@ def drained(node: Node, supplies: Supplies) -> bool:
             for id, buffer in list(supplies.buffers.items())
             if buffer.keep and id in node.plane.outlets
         )
+        and not any(  # nobody could send again what filters beside suppliers have made
+            stage.spec.durable and not stage.saving.recovers and stage.outlet.unacknowledged
+            for stage in node.plane.stages.values()
+        )
         and all(link.unacknowledged == 0 for link in node.peers.links.values())
     )

@@ -193,3 +193,14 @@ def test_a_filter_does_not_wait_for_the_subscriptions_of_a_killed_embedded_fabri
             take_snapshot(tmp_path / "live", tmp_path / "fabric.db")
     with ab.Fabric(data=tmp_path) as fabric:
         assert until(lambda: places(fabric, "sums")[0], PROGRAMS - 1) == "local"
+
+
+@pytest.mark.parametrize("through", [None, lambda order: order.cents > 0])
+def test_a_clean_exit_stores_all_that_was_published(tmp_path, through):
+    with ab.Fabric(["atlanta"], data=tmp_path) as fabric:
+        orders = fabric.channel("orders", Order)
+        parent = orders.derive(through, keep=True) if through else orders
+        parent.derive(Sum, name="sums", at="atlanta", keep=True)
+        orders.supplier().publish(Order("a", 1))
+    with ab.Fabric(["atlanta"], data=tmp_path) as fabric:
+        assert pay(fabric, 2) == [3]
