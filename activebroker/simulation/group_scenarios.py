@@ -68,5 +68,9 @@ def with_groups(rng: random.Random, scenario: Scenario) -> Scenario:
     steps.sort(key=lambda step: step.at)
     scenario = Scenario(scenario.seed, options, tuple(steps), tuple(faults))
     if (chance := rng.random()) < 0.2:
-        return restarting(rng, scenario)
+        scenario = restarting(rng, scenario)  # it makes filters of all logs, and may add its own
+        if not any(each.do == "derive" and each.choice == LOGGED for each in scenario.steps):
+            log = Step(0.0, "derive", 0, 0, LOGGED, home)
+            scenario = replace(scenario, steps=(log, *scenario.steps))
+        return scenario
     return replicated(rng, scenario) if chance < 0.4 else scenario

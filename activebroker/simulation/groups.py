@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from activebroker.matching import EVERYTHING, Interest
@@ -58,6 +59,8 @@ class Groups:
             logs = [e for e in self._users.channels if e.content.filter is All and not e.closed]
             if host is not None and (log := pick(logs, step.object)) is not None:
                 self._join(host, self._group(log, step.place), step.choice)
+            elif not logs and self._world.env.now < step.at + SETTLED:  # it may be on its way
+                self._world.soon(0.25, partial(self.do, step))
         elif (member := pick(there, step.object)) is None:
             return
         elif step.do == "commit":

@@ -78,3 +78,13 @@ def test_a_filter_that_keeps_sequence_numbers_does_not_disturb_positions(fabric,
 def test_positions_that_do_not_fit_their_batch_are_refused(rows):
     with pytest.raises(ProtocolError):
         positions_of(Placement(0, rows), 2)
+
+
+def test_positions_are_exact_where_the_log_skips_segments(fabric, tmp_path):
+    orders = fabric.channel("orders", Order)
+    orders.log(tmp_path, at="disk", segment_bytes=4096)
+    for first in range(0, 2000, 200):
+        publish(orders, range(first, first + 200))
+    with orders.subscribe(name="few", since=0, follow=False, where="n = 777 OR n = 1301") as events:
+        assert [event.position for event in events] == [777, 1301]
+    assert fabric.status()["groups"][0]["position"] == 2000

@@ -77,8 +77,8 @@ FOUND = {
 }
 
 
-@pytest.mark.slow(sample=8)
-@pytest.mark.parametrize("seed", range(16))
+@pytest.mark.slow(sample=10)
+@pytest.mark.parametrize("seed", range(10))
 def test_a_seed_with_groups_is_clean(seed):
     outcome = run(draw(FIRST + seed), record=False)
     assert outcome.violations == ()

@@ -1,0 +1,85 @@
+"""The positions of consumer groups in a data directory."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import msgspec
+import pytest
+from durable_for_tests import Order, cents
+
+import activebroker as ab
+from activebroker.protocol.groups import Committed
+
+
+def logged(fabric, folder):
+    orders = fabric.channel("orders", Order)
+    orders.log(folder, at="atlanta")
+    with orders.supplier() as till:
+        till.publish_batch([Order("a", n) for n in range(6)])
+        till.flush(acknowledged=True)
+    return orders
+
+
+def test_a_commit_is_on_disk_when_it_returns(tmp_path):
+    with ab.Fabric(["atlanta"], data=tmp_path / "data") as fabric:
+        orders = logged(fabric, tmp_path / "log")
+        with orders.subscribe(name="books", key="card", since=0, commit_every=None) as events:
+            assert cents(events, 2) == [0, 1]
+            events.commit()
+            shutil.copytree(tmp_path / "data", tmp_path / "crashed")
+            assert cents(events, 2) == [2, 3]
+            events.commit()
+    for folder, expected in (("crashed", [2, 3, 4, 5]), ("data", [4, 5])):
+        with ab.Fabric(["atlanta"], data=tmp_path / folder) as fabric:
+            events = fabric.channel("orders").subscribe(name="books", key="card", follow=False)
+            assert cents(events, 9) == expected
+
+
+def test_the_record_of_a_group_keeps_its_format():
+    each = b"\xdc\x00\x65"  # an array of 101
+    stored = b"\x83\xa3key\x91\xa4card\xa9positions%s\xa5terms%s" % (
+        each + b"\x02" * 101,
+        each + b"\x07" * 101,
+    )
+    record = Committed(("card",), (2,) * 101, (7,) * 101)
+    assert msgspec.msgpack.decode(stored, type=Committed) == record
+
+
+FULL = """
+import contextlib, pathlib, sys
+import pytest
+from test_stored_groups import ab, cents, logged
+from activebroker.directory import copies
+
+copies.STORING = 0.2
+disk, log = map(pathlib.Path, sys.argv[1:])
+with ab.Fabric(["atlanta"], data=disk / "data") as fabric:
+    events = logged(fabric, log).subscribe(name="books", since=0, commit_every=None)
+    with contextlib.suppress(OSError), open(disk / "ballast", "wb", buffering=0) as file:
+        while True:
+            file.write(bytes(4096))
+    assert cents(events, 2) == [0, 1]
+    with pytest.raises(ab.errors.DeadlineExceeded, match="disk is full"):
+        events.commit(timeout=5)
+    assert cents(events, 1) == [2]
+    (disk / "ballast").unlink()
+    events.commit()
+with ab.Fabric(["atlanta"], data=disk / "data") as fabric:
+    assert cents(fabric.channel("orders").subscribe(name="books", follow=False), 9) == [3, 4, 5]
+"""
+
+
+@pytest.mark.slow
+def test_a_commit_fails_on_a_full_disk_and_succeeds_when_there_is_room(tmp_path):
+    unshare = ["unshare", "--user", "--map-root-user", "--mount", "sh", "-c"]
+    mount = 'mount -t tmpfs -o size=2m tmpfs "$0"'
+    (disk := tmp_path / "disk").mkdir()
+    if not shutil.which("unshare") or subprocess.call([*unshare, mount, disk]):
+        pytest.skip("needs a mount namespace")
+    script = f'{mount} && exec "$1" -c "$2" "$0" "$3"'
+    env = os.environ | {"PYTHONPATH": str(Path(__file__).parent)}
+    arguments = disk, sys.executable, FULL, tmp_path / "log"
+    subprocess.run([*unshare, script, *arguments], check=True, env=env)
