@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 
+from activebroker.simulation.durable.scenarios import durable
 from activebroker.simulation.outages import restarting
 from activebroker.simulation.registrars import replicated
 from activebroker.simulation.scenario import (
@@ -26,6 +27,8 @@ CHANGES: tuple[Do, ...] = ("join group",) * 4 + ("leave group",) * 3 + ("commit"
 def with_groups(rng: random.Random, scenario: Scenario) -> Scenario:
     """A channel, or the output of a filter, has a log. Members come, go and die while events flow,
     and the log's broker may die, or the directory's leader, or all brokers."""
+    if random.Random(f"durable groups {scenario.seed}").random() < 0.3:
+        return _amid_restarts(rng, durable(rng, scenario))
     pick = rng.choice
     options = replace(scenario.options, roots=1, sinks=2, blob=0, refusing=False, undialable=False)
     options = replace(options, rejoining=rng.random() < 0.4, noticed=pick((0.0, 0.05, 0.05)))
@@ -74,3 +77,19 @@ def with_groups(rng: random.Random, scenario: Scenario) -> Scenario:
             scenario = replace(scenario, steps=(log, *scenario.steps))
         return scenario
     return replicated(rng, scenario) if chance < 0.4 else scenario
+
+
+def _amid_restarts(rng: random.Random, scenario: Scenario) -> Scenario:
+    """Members come, commit and go around the outages of a fabric with data directories."""
+    steps, group = list(scenario.steps), rng.randrange(12)
+    if not any(each.do == "derive" and each.choice == LOGGED for each in steps):
+        steps.append(Step(0.0, "derive", rng.randrange(64), 0, LOGGED, rng.randrange(64)))
+    changes: list[tuple[float, Do]] = [(0.5, "join group")] * 2
+    for fault in scenario.faults:
+        for _ in range(rng.choice((0, 1, 2)) if fault.do == "outage" else 0):
+            at = fault.at + rng.choice((-rng.random(), fault.seconds + rng.uniform(0.0, 12.0)))
+            changes.append((max(0.5, at), rng.choice(CHANGES)))
+    for at, do in changes:
+        choice = rng.randrange(16) if do == "join group" else rng.choice((0, 0, 1))
+        steps.append(Step(at, do, rng.randrange(64), 0, choice, group))
+    return replace(scenario, steps=tuple(sorted(steps, key=lambda step: step.at)))

@@ -65,15 +65,29 @@ def _(original):
     return put
 
 
+@PLANTS.add("a commit is answered before it is stored", Groups, "request")
+def _(original):
+    def request(self, body, done):
+        records = self._context.records
+        records.when_stored = lambda done, result: done(result, None)
+        try:
+            original(self, body, done)
+        finally:
+            del records.when_stored
+
+    return request
+
+
 # The first seed that finds each, counted from FIRST, and how.
 FOUND = {
-    "an event counts as finished when it is handed out": (12, "order"),
+    "an event counts as finished when it is handed out": (69, "missing"),
     "a replaced member is not told that it cannot commit": (4, "once"),
     "the commit of a replaced member counts": (4, "once"),
     "a partition is taken from its holder": (0, "once"),
     "a dead member keeps its partitions": (13, "missing"),
     "positions do not advance over unwanted events": (0, "lag"),
     "selected rows have neighbouring positions": (1, "position"),
+    "a commit is answered before it is stored": (362, "copies"),
 }
 
 
@@ -85,7 +99,7 @@ def test_a_seed_with_groups_is_clean(seed):
     assert outcome.counts["members joined"] > 0
 
 
-@pytest.mark.slow(sample=7)
+@pytest.mark.slow(sample=8)
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_fault_planted_into_groups_is_found(name):
     seed, kind = FOUND[name]
