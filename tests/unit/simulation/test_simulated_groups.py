@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from planting_for_tests import Plants, found
 
@@ -11,7 +13,9 @@ from activebroker.node.member import GroupMember
 from activebroker.simulation.apart import AIMED
 from activebroker.simulation.drawing import draw
 from activebroker.simulation.group_scenarios import GROUPS
+from activebroker.simulation.groups import COMMITS, MANUAL, SLOW
 from activebroker.simulation.run import run
+from activebroker.simulation.scenario import LOGGED, Fault, Options, Scenario, Step
 
 FIRST = GROUPS * AIMED
 PLANTS = Plants()
@@ -78,16 +82,45 @@ def _(original):
     return request
 
 
-# The first seed that finds each, counted from FIRST, and how.
+def scenario(*steps, faults=(), group=2, **options):
+    """A log, and a supplier that publishes 40 events. The group has the key `n`, and selects."""
+    start = Step(0.0, "derive", 2, 0, LOGGED), Step(0.0, "open supplier", 2)
+    steps = (replace(each, place=group) for each in steps)
+    steps = sorted((*start, Step(4.0, "publish", choice=40), *steps), key=lambda each: each.at)
+    return Scenario(1, Options(brokers=1, sinks=2, pace=0.1, **options), tuple(steps), faults)
+
+
+def joins(at, host, choice=0):
+    return Step(at, "join group", host, choice=choice)
+
+
+ALONE = scenario(joins(2.0, 3), Step(5.0, "publish", choice=1), Step(6.0, "publish", choice=1))
+FAILS = scenario(joins(2.0, 3, SLOW), Step(4.55, "leave group", choice=1))
+SHARES = scenario(joins(2.0, 3, SLOW), joins(4.55, 4))
+DIES = scenario(joins(2.0, 3, SLOW), faults=(Fault(4.55, "crash", 3),))
+SUSPENDED = scenario(
+    joins(2.0, 3, SLOW | COMMITS | MANUAL),
+    joins(5.0, 4),
+    faults=(Fault(4.55, "pause", 3, seconds=14.0),),
+    rejoining=True,
+)
+RESTARTS = scenario(
+    joins(2.0, 1, SLOW | COMMITS),
+    faults=(Fault(5.5, "crash", 3), Fault(5.5, "outage", seconds=0.5)),
+    rejoining=True,
+    restarts=True,
+    data=1,
+    sync=0.8,
+)
 FOUND = {
-    "an event counts as finished when it is handed out": (69, "missing"),
-    "a replaced member is not told that it cannot commit": (4, "once"),
-    "the commit of a replaced member counts": (4, "once"),
-    "a partition is taken from its holder": (0, "once"),
-    "a dead member keeps its partitions": (13, "missing"),
-    "positions do not advance over unwanted events": (0, "lag"),
-    "selected rows have neighbouring positions": (1, "position"),
-    "a commit is answered before it is stored": (362, "copies"),
+    "an event counts as finished when it is handed out": (FAILS, "missing"),
+    "a replaced member is not told that it cannot commit": (SUSPENDED, "replaced"),
+    "the commit of a replaced member counts": (SUSPENDED, "replaced"),
+    "a partition is taken from its holder": (SHARES, "once"),
+    "a dead member keeps its partitions": (DIES, "missing"),
+    "positions do not advance over unwanted events": (ALONE, "lag"),
+    "selected rows have neighbouring positions": (ALONE, "position"),
+    "a commit is answered before it is stored": (RESTARTS, "once"),
 }
 
 
@@ -102,5 +135,5 @@ def test_a_seed_with_groups_is_clean(seed):
 @pytest.mark.slow(sample=8)
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_fault_planted_into_groups_is_found(name):
-    seed, kind = FOUND[name]
-    assert found(draw(FIRST + seed), PLANTS[name]) == kind
+    scenario, kind = FOUND[name]
+    assert found(scenario, PLANTS[name]) == kind
