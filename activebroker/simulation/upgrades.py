@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from functools import lru_cache
+from typing import Any
 
 from activebroker.core.errors import Cause, Closed, UpgradeFailed
-from activebroker.filters import Envelope, FIFOFilter
+from activebroker.filters import Envelope
 from activebroker.filters.payload import signed
 from activebroker.filters.succession import Migrate, Successor, for_both, pack_successor
 from activebroker.protocol.requests import DescribeFilter, Reconfigure
@@ -54,7 +55,7 @@ class Upgrades:
             if name in versioned:
                 self._to_version(host, versioned[name], info, step)
             else:
-                cls = payload_of(info.envelope).cls
+                cls: Any = payload_of(info.envelope).cls
                 self._ask(
                     host,
                     name,
@@ -75,7 +76,7 @@ class Upgrades:
         users, content = self._users, channel.content
         if len(content.changes) >= MOST_CHANGES:
             return
-        cls = VERSIONS[step.choice % len(VERSIONS)]
+        cls: Any = VERSIONS[step.choice % len(VERSIONS)]
         migrate = MIGRATIONS[step.place % len(MIGRATIONS)]
         upgrade = Upgrade(cls, 10 if migrate else 1)
         change = Change((), users.published(channel.root), upgrade=upgrade)
@@ -140,7 +141,7 @@ def _parents(info: FilterInfo) -> tuple[str, ...]:
 @lru_cache(maxsize=4096)
 def _next(
     running: Envelope,
-    cls: type[FIFOFilter],
+    cls: Any,  # a filter class; mypy takes these for unhashable
     migrate: Migrate | None,
     parents: tuple[str, ...],
     leaves_step: bool,

@@ -33,7 +33,7 @@ FOUND = {
     "events sent before are filtered with the new parameters": 143,
     "a filter goes on before its new parameters are saved": 1576,
     "a filter that is there keeps its old parameters": 94,
-    "a filter that comes later gets the old parameters": 400,
+    "a filter that comes later gets the old parameters": 94,
     "a relay is asked to run what it passes on": 131,
     "a checkpoint is sent before its outputs are acknowledged": 809,
     "inputs are acknowledged before the directory has the checkpoint": 205,
