@@ -1,16 +1,20 @@
 """Scenarios with filters that start in the past: a log fills, and is replayed while events come,
-filters move, and brokers and disks fail."""
+filters move, brokers and disks fail, and fabrics with data directories restart."""
 
 from __future__ import annotations
 
 import random
 from dataclasses import replace
 
+from activebroker.simulation.durable.scenarios import durable
 from activebroker.simulation.logs import DISK_FAULTS
 from activebroker.simulation.registrars import replicated
 from activebroker.simulation.scenario import HEAVY, LOGGED, Do, Fault, Scenario, Step
 
 REPLAYING = 17  # the seeds from so many times `AIMED` on
+# What is done before the first subscription, as bits of a step's `times`; and how often.
+AT_A_POSITION, MOVED, CHAINED, STARTED, SLOW = 1, 2, 4, 8, 16
+HOW = {AT_A_POSITION: 0.4, MOVED: 0.2, CHAINED: 0.2, STARTED: 0.1, SLOW: 0.3}
 LAST = -1  # as an object: the channel that was derived last
 CHANGES: dict[Do, int] = {  # how often in relation
     "move": 6,
@@ -27,6 +31,8 @@ CHANGES: dict[Do, int] = {  # how often in relation
 def replaying(scenario: Scenario) -> Scenario:
     """A scenario of this kind, with the setting and the faults of another one."""
     rng = random.Random(f"replaying {scenario.seed}")
+    if scenario.seed % 4 == 3:
+        return _with_restarts(rng, scenario)
     pick, joins = rng.choice, rng.random() < 0.25
     options = replace(scenario.options, roots=1 + joins, refusing=False, replays=True)
     options = replace(options, causal=not joins and rng.random() < 0.1)
@@ -56,11 +62,7 @@ def replaying(scenario: Scenario) -> Scenario:
             Step(at + rng.uniform(1, 4) * turn, "move committing", number(), 0, 0, number())
         )
     for _ in range(pick((1, 1, 2)) - joins):
-        how = sum(
-            2**bit for bit, often in enumerate((0.4, 0.2, 0.2, 0.1, 0.3)) if rng.random() < often
-        )
-        wait = pick((0.0, 0.0, turn))
-        steps.append(Step(at, "derive past", number(), number(), number(), number(), how, wait))
+        steps.append(_derive_past(rng, at, turn))
     steps.append(publish(at))
     for do in rng.choices(list(CHANGES), list(CHANGES.values()), k=pick((1, 2, 3, 4))):
         at += rng.uniform(0.3, 2.0) * turn
@@ -81,3 +83,22 @@ def replaying(scenario: Scenario) -> Scenario:
     steps.sort(key=lambda step: step.at)
     scenario = Scenario(scenario.seed, options, tuple(steps), tuple(faults))
     return replicated(rng, scenario) if rng.random() < 0.15 else scenario
+
+
+def _with_restarts(rng: random.Random, scenario: Scenario) -> Scenario:
+    """A scenario with data directories, in which replays begin shortly before the outages."""
+    scenario = durable(rng, scenario)
+    options = replace(scenario.options, replays=True)
+    turn = 15 * options.slowest + options.sync + 0.02
+    steps = [Step(0.0, "derive", rng.randrange(64), 0, LOGGED, rng.randrange(64)), *scenario.steps]
+    for outage in [each for each in scenario.faults if each.do == "outage" and each.at][:2]:
+        steps.append(_derive_past(rng, outage.at - rng.uniform(0.2, 2.0) * turn, turn))
+    steps.sort(key=lambda step: step.at)
+    return replace(scenario, options=options, steps=tuple(steps))
+
+
+def _derive_past(rng: random.Random, at: float, turn: float) -> Step:
+    how = sum(bit for bit, often in HOW.items() if rng.random() < often)
+    wait = rng.choice((0.0, 0.0, turn))
+    host, log, filter, place = (rng.randrange(64) for _ in range(4))
+    return Step(at, "derive past", host, log, filter, place, how, wait)

@@ -14,6 +14,7 @@ from activebroker.protocol.specs import Since
 from activebroker.simulation import reference
 from activebroker.simulation.contents import Content
 from activebroker.simulation.host import Host
+from activebroker.simulation.pasts import AT_A_POSITION, CHAINED, MOVED, SLOW, STARTED
 from activebroker.simulation.records import Channel, Consumer
 from activebroker.simulation.reference import All, envelope_of
 from activebroker.simulation.scenario import Step
@@ -28,8 +29,6 @@ FILTERS = (
     reference.Even,
     reference.Turn,
 )
-# What may be done before the first subscription, as bits of a step's `times`.
-AT_A_POSITION, MOVED, CHAINED, STARTED, SLOW = 1, 2, 4, 8, 16
 
 
 class Replaying:
