@@ -1,0 +1,43 @@
+"""Data directories of each format open, whole. `shop_for_tests.py` wrote them, under Python 3.11."""
+
+import shutil
+import sys
+from itertools import islice
+from pathlib import Path
+
+import pytest
+from shop_for_tests import Order, deploy
+
+import activebroker as ab
+from activebroker.storage.database import FORMAT
+
+
+@pytest.mark.parametrize("version", range(1, FORMAT + 1))
+@pytest.mark.parametrize("deploys", [False, True])
+def test_a_fabric_resumes_from_it(version, deploys, tmp_path, monkeypatch):
+    if not deploys and sys.version_info[:2] != (3, 11):
+        pytest.skip("under another Python the filters wait until they are deployed again")
+    shutil.copytree(Path(__file__).parent / "stored" / f"format_{version}", tmp_path / "shop")
+    monkeypatch.chdir(tmp_path / "shop")
+    with ab.Fabric(["atlanta"], data="data") as fabric:
+        orders = deploy(fabric) if deploys else fabric.channel("orders", Order)
+        totals = fabric.channel("totals", Order)
+        pages, both = (fabric.channel(each).subscribe(timeout=30) for each in ("pages", "both"))
+        assert fabric.channel("refunds").order == "causal"
+        assert orders.publish_once([Order("Ada", 1)], supplier="till", number=0, keep=True) == 0
+        assert orders.publish_once([Order("Ada", 8)], supplier="till", number=1, keep=True) == 1
+
+        books = totals.subscribe(name="books", timeout=30)
+        assert [(each.position, each.content) for each in islice(books, 3)] == [
+            (1, Order("Bo", 2)),
+            (2, Order("Ada", 5)),
+            (3, Order("Ada", 13)),
+        ]
+        assert next(iter(pages)).content.cents == 5 << 19
+        assert next(each for each in both if each.content.cents > 7).content.cents == 15
+        assert fabric.channel("count").shared("count") == 5
+        (letter,) = totals.errors
+        assert (letter.error, letter.event.content) == (
+            "ValueError: an empty order",
+            Order("Ada", 0),
+        )
