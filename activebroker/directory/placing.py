@@ -33,6 +33,7 @@ class Placing:
         endings: Endings,
         recoveries: Recoveries,
     ) -> None:
+        self._context = context
         self._graph = context.graph
         self._members = context.members
         self._wiring = wiring
@@ -66,6 +67,8 @@ class Placing:
         nodes = [node for node in self._graph.unserved(child) if node not in placed]
         try:
             yield from self._wiring.deploy(child, nodes, "python")
+            if nodes and child.durable:
+                child.instead = ""
         except PayloadRefused as refusal:
             yield from self._instead(child, str(refusal))
         except Unreachable:
@@ -77,7 +80,8 @@ class Placing:
                 yield from self._beside(child)
 
     def _instead(self, channel: Derived, reason: str) -> Change:
-        """Put a filter at one place that can run it; end its channel if there is none."""
+        """Put a filter at one place that can run it; if there is none, end its channel, or refuse
+        the supplier of one that is stored."""
         for child in self._graph.children(channel):
             if self._is_beside(child) and child.stages:  # it runs beside this filter, which leaves
                 yield from self._instead(child, reason)
@@ -112,6 +116,14 @@ class Placing:
                     *(channel.name, channel.at, reason),
                 )
                 return
+        if self._context.recorder.has(channel) and self._context.keeps(channel):
+            channel.instead = reason  # to end it would delete the states of the filters below
+            raise PayloadRefused(
+                f"The kept filter of channel {channel.name!r} can run nowhere: {reason} Deploy it "
+                "again, or close that channel; then open the supplier.",
+                cause=Cause.NO_PLACE,
+                channel=channel.name,
+            )
         channel.instead, channel.ended = reason, f" Its filter can run nowhere: {reason}"
         yield from self._endings.abandon(
             channel, f"Channel {channel.name!r} has ended.{channel.ended}", Cause.NO_PLACE

@@ -51,6 +51,9 @@ class Recorder:
         self._shared: dict[Channel, int] = {}  # the version of shared objects that is stored
         self._reserved = 0
 
+    def has(self, channel: Channel) -> bool:
+        return channel in self._known
+
     def adopt(self, channel: Channel) -> None:
         """A channel has been restored from its records."""
         self._known[channel] = None, channel.envelope if isinstance(channel, Derived) else None

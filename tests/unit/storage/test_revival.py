@@ -185,3 +185,27 @@ def test_a_stopped_filter_starts_again_from_its_checkpoint(tmp_path, restarts):
         if restarts:
             repair(fabric)
         assert pay(fabric, 2) == [17]
+
+
+def test_a_kept_filter_at_its_suppliers_that_runs_nowhere_ends_no_state_below_it(tmp_path):
+    class Passing(ab.FIFOFilter):
+        def enqueue(self, event):
+            self.last = event.seq
+            super().enqueue(event)
+
+    class Unloadable(Passing):
+        needs = Needed()
+
+    def make(fabric):
+        fabric.channel("orders", Order).derive(Unloadable, name="all", keep=True)
+        deploy(fabric, Sum, of="all")
+        assert pay(fabric, 1) == [1]
+
+    leave_unloadable(tmp_path, make)
+    with fabric_in(tmp_path) as fabric:
+        with pytest.raises(errors.PayloadRefused, match=r"'all' can run nowhere.*Deploy it again"):
+            fabric.channel("orders").supplier()
+        assert "a_module_of_one_run" in channel_status(fabric, "all")["instead"]
+        fabric.channel("all", Order).upgrade(Passing)
+        assert pay(fabric, 2) == [3]
+        assert channel_status(fabric, "all")["instead"] == ""
