@@ -54,8 +54,10 @@ class Replaying:
         self._derive(host, log, content, source, {source: since}, self._derived)
 
     def _is_only(self, log: Channel) -> bool:
-        """Whether no other log of its parent has been asked for."""
+        """Whether its parent is no log itself, and no other log of it has been asked for."""
         assert log.parent is not None
+        if log.parent.content.filter is All:
+            return False
         asked = (what for what, _, _ in self._users.requests)
         return sum(each.startswith(f"derives {log.parent.name}.All") for each in asked) == 1
 
