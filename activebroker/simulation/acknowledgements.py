@@ -40,6 +40,11 @@ class Acknowledgements:
             answer = supplier.host.sync(supplier.outlet, check)
             self._asked.append((supplier, supplier.host, answer))
 
+    def expect(self, supplier: Supplier, answer: Answered) -> None:
+        """Another step has asked for an acknowledgement."""
+        self._first.setdefault(supplier, {})
+        self._asked.append((supplier, supplier.host, answer))
+
     def _check(self, supplier: Supplier, logs: dict[Channel, int], upto: int, _: object) -> None:
         for log, first in logs.items():
             self._world.counts["acknowledgements checked"] += 1

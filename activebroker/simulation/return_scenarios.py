@@ -52,7 +52,8 @@ def returning(scenario: Scenario) -> Scenario:
         )
         near = at + rng.uniform(-1, 1) * turn
         if (change := rng.random()) < 0.4:
-            place = 2 + broker() if roams else number()
+            # Not to the suppliers: the state of one that is away would not follow it back.
+            place = 1 + rng.randrange(options.brokers + 2)
             steps.append(Step(near, "move", number(), number(), 0, place))
         elif change < 0.55:
             steps.append(Step(near, "offload", 0, number(), 0, broker()))

@@ -11,6 +11,7 @@ from functools import partial
 from activebroker.directory.parts import Derived, inputs_of
 from activebroker.protocol.requests import CloseSupplier
 from activebroker.protocol.specs import NOWHERE
+from activebroker.simulation.acknowledgements import Acknowledgements
 from activebroker.simulation.records import Channel, Supplier
 from activebroker.simulation.reference import Count
 from activebroker.simulation.scenario import Step
@@ -21,7 +22,8 @@ class Returns:
     """The step "return": a supplier leaves, and opens again after `over` seconds; with `choice`, at
     another `host`."""
 
-    def __init__(self, users: Users) -> None:
+    def __init__(self, users: Users, acknowledgements: Acknowledgements) -> None:
+        self._acknowledgements = acknowledgements
         self._users, self._world = users, users.world
 
     def do(self, step: Step, _: object = None) -> None:
@@ -44,7 +46,7 @@ class Returns:
 
         answer = supplier.host.sync(supplier.outlet, acknowledged)
         answer.on_error = partial(self._leave, supplier, step)
-        self._users.requests.append((f"flushes {supplier.name}", supplier.host, answer))
+        self._acknowledgements.expect(supplier, answer)
 
     def _check(self, supplier: Supplier, sent: dict[Channel, tuple[int, int]]) -> None:
         """Filters at brokers have a checkpoint after all that they were sent."""

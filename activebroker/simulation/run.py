@@ -109,7 +109,7 @@ def _play(world: World, scenario: Scenario) -> None:
     for step in scenario.steps:
         who = Switches(users) if step.do == "switch" else committed if step.do in STEPS else users
         do = Replaying(users).do if step.do == "derive past" else who.do
-        do = Returns(users).do if step.do == "return" else do
+        do = Returns(users, acknowledgements).do if step.do == "return" else do
         do = failing.do if step.do in letters.STEPS else do
         do = upgrades.do if step.do == "upgrade" else do
         world.soon(step.at, partial(groups.do if step.do in groups.STEPS else do, step))
