@@ -56,7 +56,7 @@ from activebroker.directory.placing import Placing
 from activebroker.directory.promises import ask_all, notices_for
 from activebroker.directory.redeployment import found_again, name_of_twin, remedy
 from activebroker.directory.replays import plan_replays, remind_later, start_replays
-from activebroker.directory.requests import Change
+from activebroker.directory.requests import Change, Storing
 from activebroker.directory.routing import Routing
 from activebroker.directory.switching import admit
 from activebroker.directory.versions import add_version, share_versions, widest
@@ -379,11 +379,14 @@ class Channels:
             raise
         if body.log is not None:
             child.again = True
+            # First: no restart may find a replay without it, nor suppliers that require it in vain.
+            self._context.recorder.declare(name)
+            if child.durable:
+                yield Storing()
             yield from self._wiring.tidy(log_notices([child]))
         if waits:
             yield from self._endings.recover(child, f"{body.at!r} is away")
         if body.log is not None:
-            self._context.recorder.declare(name)  # first: no restart may find a replay without it
             yield from start_replays(self._context, self._wiring, parent)
         remind_later(self._context, child)
         return child.info

@@ -24,7 +24,7 @@ from activebroker.directory.wiring import Wiring
 from activebroker.filters import Envelope
 from activebroker.matching import EVERYTHING
 from activebroker.protocol.orders import ChangeStage, Deploy, ReleaseInlet, SetPredicate, Undeploy
-from activebroker.protocol.specs import UNPLACED, Checkpoint, later
+from activebroker.protocol.specs import LOG, UNPLACED, Checkpoint, later
 
 
 class Revival:
@@ -73,6 +73,8 @@ class Revival:
         stopped = channel.stopped
         if stopped:
             yield from self._begin_anew(channel)
+            for log in [each for each in graph.children(channel) if each.home and each.stopped]:
+                yield from self._reopen(log)
         channel.onward, channel.whole_after = EVERYTHING, None
         yield from pushdown.narrow(channel)
         retaining = graph.retaining(channel.parent, channel.name)
@@ -122,6 +124,7 @@ class Revival:
         what its subscribers have."""
         places = tuple(stage for _, stage in channel.places)
         engine = next((each.engine for each in channel.stages.values()), "python")
+        engine = LOG if channel.home else engine
         had = yield from self._wiring.tidy(
             (each.node, ReleaseInlet(each.id, places)) for each in channel.wanting
         )
@@ -137,3 +140,11 @@ class Revival:
         read_on(channel, before.inputs)
         self._graph.place(channel, UNPLACED, engine)
         self._context.recorder.checkpoint(channel)
+
+    def _reopen(self, log: Derived) -> Change:
+        """A log has been stopped with its filter. As a new one would, it counts on from what it has
+        on disk; its groups stay."""
+        yield from self._begin_anew(log)
+        log.checkpoint, log.fresh = None, True
+        self._context.recorder.checkpoint(log)
+        yield from self._endings.recover(log, f"{log.name!r} was stopped", prefers=log.home)

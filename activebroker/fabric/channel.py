@@ -6,6 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from os import PathLike, fspath
 from typing import Any
 
+from msgspec import structs
+
 from activebroker.core import deprecated
 from activebroker.core.errors import (
     InvalidFilter,
@@ -203,9 +205,10 @@ class Channel(Bound):
             raise InvalidSubscription("until and follow are about a log: give since, too.")
         if name is None and (key is not None or commit_every != EVERY):
             raise InvalidSubscription("key and commit_every are for a group: give its name, too.")
+        start = None if since is None else place(since, until)
         if until is None and not follow:
             until = self.positions().stop
-        start = None if since is None else place(since, until)
+            start = None if start is None else structs.replace(start, until=until)
         interest = EVERYTHING if where is None else wanted(where, self.type)
         policy = SlowPolicy(when_slow, keep, patience, on_gap)
         if callback is not None:

@@ -182,7 +182,8 @@ class DurableWorld(Site):
     # --- processes ----------------------------------------------------------------------------
 
     def new_node(self, name: str, contact: Host | None, head: Head | None = None) -> Host:
-        disk, stored, blocks = self.brokers[name].disk, None, {}
+        disk, stored = self.brokers[name].disk, None
+        blocks: dict[str, bytes] = {}
         if disk is not None and head is not None:
             records, blocks = disk.data.load()
             stored = Stored(head, records, {each: len(block) for each, block in blocks.items()})

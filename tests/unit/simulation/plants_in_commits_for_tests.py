@@ -51,7 +51,7 @@ def _(original: Original) -> Original:
 
 @PLANTS.add("a base replaces entries that it does not have", Home, "_compact")
 def _(original: Original) -> Original:
-    return lambda self, base, version: original(self, base, self._version)
+    return lambda self, base, version: original(self, base, self.version)
 
 
 @PLANTS.add("a replica that is behind is sent no base", Home, "_news")

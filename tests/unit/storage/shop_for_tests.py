@@ -4,6 +4,7 @@ for the tests of stored formats, and ends as a crash does."""
 import os
 import sys
 from dataclasses import dataclass
+from pathlib import Path
 
 import activebroker as ab
 
@@ -63,7 +64,7 @@ def deploy(fabric):
 
 
 def write(folder):
-    os.mkdir(folder)
+    Path(folder).mkdir()
     os.chdir(folder)
     fabric = ab.Fabric(["atlanta"], data="data")
     rows = [Order("Ada", 1), Order("Bo", 2), Order("Ada", 0), Order("Ada", 4)]

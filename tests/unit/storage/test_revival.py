@@ -1,6 +1,7 @@
 """Upgrades in a fabric with a data directory, also of filters that run nowhere."""
 
 import sys
+from contextlib import ExitStack
 
 import pytest
 from durable_for_tests import Brokers, Order, Sum, Totals, cents, channel_status, pay, until
@@ -209,3 +210,30 @@ def test_a_kept_filter_at_its_suppliers_that_runs_nowhere_ends_no_state_below_it
         fabric.channel("all", Order).upgrade(Passing)
         assert pay(fabric, 2) == [3]
         assert channel_status(fabric, "all")["instead"] == ""
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_the_log_of_a_stopped_filter_continues_with_it_and_keeps_its_groups(tmp_path, restarts):
+    class Stopping(Sum):
+        on_error = "stop"
+
+        def enqueue(self, event):
+            assert event.content.cents
+            super().enqueue(event)
+
+    with ExitStack() as stack:
+        fabric = stack.enter_context(fabric_in(tmp_path))
+        deploy(fabric, Stopping).log(tmp_path / "log", at="atlanta")
+        assert pay(fabric, 1, 2) == [1, 3]
+        with fabric.channel("sums").subscribe(name="books", since=0, timeout=30) as events:
+            assert cents(events, 1) == [1]
+        with pytest.raises(errors.ActiveBrokerError):
+            pay(fabric, 0)
+        until(lambda: not fabric.status()["nodes"]["atlanta"]["stages"])
+        if restarts:
+            stack.close()
+            fabric = stack.enter_context(fabric_in(tmp_path))
+        fabric.channel("sums", Order).upgrade(Sum)
+        assert pay(fabric, 4) == [7]
+        with fabric.channel("sums").subscribe(name="books", timeout=10) as events:
+            assert cents(events, 2) == [3, 7]

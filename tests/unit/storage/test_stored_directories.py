@@ -1,4 +1,4 @@
-"""Data directories of each format open, whole. `shop_for_tests.py` wrote them, under Python 3.11."""
+"""Data directories of each format open. `shop_for_tests.py` wrote them, under Python 3.11."""
 
 import shutil
 import sys
