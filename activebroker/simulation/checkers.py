@@ -28,6 +28,7 @@ from activebroker.simulation.rows import seen_in
 from activebroker.simulation.users import Users
 
 MOST_SHOWN = 12
+TIMERS = ("tick", "beat", "copies ", "resume brokers", "resume programs")  # no user is behind these
 
 
 def seen_by(intake: Intake) -> dict[str, list[Seen]]:
@@ -258,9 +259,7 @@ def nothing_left(host: Host) -> Iterator[str]:
         left["executors"] = host.workers.executors
     if host.alive and (host.workers.store.blocks or host.workers.store.ahead):
         left["store"] = [*host.workers.store.blocks, *host.workers.store.ahead]
-    if timers := [
-        key for key in host.timers if key not in ("tick", "beat") and not host.world.deaths
-    ]:
+    if timers := [key for key in host.timers if key not in TIMERS and not host.world.deaths]:
         left["timers"] = timers
     for what, value in left.items():
         yield f"left: {what} at {host.name}: {value}"

@@ -81,6 +81,8 @@ class _Drawing:
             before = pick((2 * turn, 1.5))
             for _ in range(pick((1, 2))):
                 self._publish(at, before + turn)
+            if rng.random() < 0.5:  # a checkpoint is on its way to the disks
+                self._publish(at + before - rng.uniform(0.0, turn), turn)
             self._changes(at, at + before)
             self._other_faults(at, at + before)
             back = self._outage(at + before)
@@ -197,3 +199,5 @@ class _Drawing:
         add(0.05, "disk", rng.randrange(brokers), 0.3, 2.0)
         if options.data >= 3:
             add(0.2, "wipe", rng.randrange(options.data), 0.05, 0.5, 3.0)
+        if options.data >= 3 and rng.random() < 0.3:  # it is back first, with old data
+            self._faults.append(Fault(first, "crash", rng.randrange(3), 0, last - first + 1.01))

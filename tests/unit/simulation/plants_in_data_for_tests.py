@@ -5,8 +5,7 @@
 
 from __future__ import annotations
 
-import sys
-from itertools import count
+from itertools import count, islice
 
 from msgspec.structs import replace
 from planting_for_tests import Plants, found
@@ -23,6 +22,7 @@ from activebroker.simulation.run import hush
 
 PLANTS = Plants()
 FIRST = DURABLE * AIMED
+TRIED = 60  # scenarios, at most, for each
 
 
 @PLANTS.add("events are acknowledged before the sync", Records, "after_storing")
@@ -107,12 +107,35 @@ def _(original):
     return lambda self, channel, id: None
 
 
-def main(names) -> None:
-    hush()
-    for name in names or PLANTS:
-        hits = ((n, what) for n in count() if (what := found(draw(FIRST + n), PLANTS[name])))
-        print(name, *next(hits), flush=True)
+def _alone(scenario):
+    return not scenario.options.brokers
+
+
+def _has(scenario, do):
+    return any(each.do == do for each in (*scenario.steps, *scenario.faults))
+
+
+# The scenarios in which a fault can show at all, where these are not those with one broker.
+NEEDS = {
+    "one copy of three is enough": lambda each: each.options.data >= 3,
+    "a stale directory wins": lambda each: each.options.data >= 3 and each.options.hasty > 0.1,
+    "a write to a full disk counts": lambda each: _alone(each) and _has(each, "data"),
+    "a copy that was away keeps records that are deleted": lambda each: each.options.data >= 3,
+    "the blocks of a large state are not stored": lambda each: _alone(each) and each.options.block,
+    "shared objects are not stored": lambda each: _alone(each) and _has(each, "derive committing"),
+}
+
+
+def search(name, first=0):
+    """The first seed from one on that finds a fault, counted from `FIRST`, and how; or None."""
+    scenarios = (draw(FIRST + n) for n in count(first))
+    for scenario in islice(filter(NEEDS.get(name, _alone), scenarios), TRIED):
+        if what := found(scenario, PLANTS[name]):
+            return scenario.seed - FIRST, what
+    return None
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:])
+    hush()
+    for each in PLANTS:
+        print(each, search(each), flush=True)
