@@ -50,7 +50,7 @@ class Durability:
 
     def _stored(self, key: Key) -> list[bytes | None]:
         records = (each.records.get(key) for each in self._founders())
-        return [None if each is None else each.value for each in records]
+        return [None if each is None else each.value for each in records] or [None]
 
     # --- requests -----------------------------------------------------------------------------
 
