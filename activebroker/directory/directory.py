@@ -296,7 +296,7 @@ class Directory:
         self._sharing.review()
         if self._trees.rested():
             self._grow_trees()
-        if self.routing.coming or self.context.excused:
+        if self.routing.coming or self.context.excused or self._resumption.is_early:
             self._queue.go_on()
 
     def timer_fired(self, kind: str, name: str) -> None:
@@ -425,8 +425,8 @@ class Directory:
                     beside = beside and body.name not in self.graph.channels
                 if source.returning and (beside or isinstance(body, Reconfigure)):
                     return f"Channel {name!r} is still on its way to its suppliers"
-                if isinstance(body, Reconfigure) and self._resumption.lacks_supplier(source):
-                    return f"A supplier of channel {name!r} is not back since the restart"
+                if isinstance(body, Reconfigure) and self._resumption.repeats(source):
+                    return f"Channel {name!r} waits for the events that it had before the restart"
                 if beside and self._recoveries.waits(source.name):
                     return f"The filter of channel {source.name!r} waits for a place to go on"
                 # A parent that is recovered at one place cannot feed a filter at several.

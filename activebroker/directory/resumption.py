@@ -99,26 +99,24 @@ class Resumption:
     def expects_suppliers(self, channel: Derived) -> bool:
         """Whether suppliers that a filter had may yet come back, with events that it has to take
         again. Those of an embedded fabric have ended with it."""
-        early = self.began is not None and self._context.now + 1e-6 < self.began + PROGRAMS
-        if not (early and channel.recovers and channel.name in channel.root.before_restart):
+        if not (self.is_early and channel.recovers and channel.name in channel.root.before_restart):
             return False
         return any(each.address for each in self._context.members.values())
 
     def holds(self, channel: Derived) -> bool:
         return channel in self._waiting
 
-    def lacks_supplier(self, channel: Derived) -> bool:
+    @property
+    def is_early(self) -> bool:
+        """Whether programs may still be on their way back."""
+        return self.began is not None and self._context.now + 1e-6 < self.began + PROGRAMS
+
+    def repeats(self, channel: Derived) -> bool:
         """Whether a subscriber has output that this filter, or one below it, has yet to make again
         from the events of a supplier that may still come back. Until then it must not change."""
-        if self.began is None or self._context.now - self.began + 1e-6 >= PROGRAMS:
-            return False
-        for each in (channel, *self._graph.below(channel)):
-            roots = self._graph.family(each)
-            back = {own.supplier for root in roots for own in root.outlets.values()}
+        for each in (channel, *self._graph.below(channel)) if self.is_early else ():
             made = {} if each.checkpoint is None else each.checkpoint.outputs
-            ahead = (name for name, at in each.delivered.items() if at > made.get(name, NOWHERE))
-            # Below a filter with several parents, names have a prefix.
-            if any(name and back.isdisjoint((name, name.rpartition("/")[2])) for name in ahead):
+            if any(name and at > made.get(name, NOWHERE) for name, at in each.delivered.items()):
                 return True
         return False
 
