@@ -179,6 +179,12 @@ def waits_for_a_place(hub: Node) -> bool:
     return hub.directory._recoveries.any_waits
 
 
+def changing(hub: Node) -> list[str]:
+    """The channels whose filters get other parameters or code, as the directory at `hub` knows."""
+    assert hub.directory is not None
+    return [each.name for each in hub.directory.graph.changing if each.next is not None]
+
+
 def awaits_subscribers(node: Node) -> bool:
     """Whether an outlet holds its events for subscribers that its program had before."""
     return any(each.awaited for each in node.plane.outlets.values())

@@ -133,7 +133,7 @@ def _play(world: World, scenario: Scenario) -> None:
     world.violations += checkers.endings(users, allowance)
     world.violations += committed.checked(allowance)
     if durability is not None:
-        durability.read_logs()
+        durability.prepare()
     world.violations += checkers.deliveries(users, allowance)
     world.violations += durability.checked(allowance) if durability else ()
     world.violations += losses(users)

@@ -127,9 +127,10 @@ class Upgrades:
         answer = users.ask(what, host, request, lambda _: known(True), refused)
 
     def _excuse_absent(self, name: str) -> None:
-        """An upgrade does not wait for a supplier whose process is reconnecting."""
+        """An upgrade does not wait for a supplier whose process is reconnecting. With data
+        directories it does after a restart, and `durable/checkers.py` says whom it has missed."""
         users = self._users
-        for channel in users.channels if users.options.rejoining else ():
+        for channel in users.channels if users.options.rejoining and not users.options.data else ():
             if channel.name == name:
                 channel.content.unforeseen.update(users.absent(channel.root))
 

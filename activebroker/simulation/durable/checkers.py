@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
+from itertools import product
 from typing import Any
 
 from msgspec.msgpack import decode
@@ -105,7 +106,14 @@ class Durability:
 
     # --- in the end ---------------------------------------------------------------------------
 
-    def read_logs(self) -> None:
+    def prepare(self) -> None:
+        """To be called before the deliveries are checked."""
+        for channel, supplier in product(self._users.channels, self._users.suppliers):
+            if (supplier.host.name, channel.name) in self._world.changed_without:
+                channel.content.unforeseen.add(supplier.name)
+        self._read_logs()
+
+    def _read_logs(self) -> None:
         """Let the checker of deliveries take each log's disk for a consumer that got all."""
         for channel in self._users.channels:
             if channel.content.filter is not All or channel.closed_early:

@@ -6,6 +6,7 @@ import random
 from collections import Counter
 from collections.abc import Callable, Iterable
 from functools import partial
+from itertools import product
 from typing import Any
 
 from msgspec import structs
@@ -24,6 +25,7 @@ from activebroker.simulation.durable.brokers import Broker, Site
 from activebroker.simulation.host import NOTHING, Host
 from activebroker.simulation.machines import (
     awaits_subscribers,
+    changing,
     copies_of,
     is_member,
     is_orphan,
@@ -49,6 +51,8 @@ class DurableWorld(Site):
         super().__init__(rng, names, **how)
         self.is_faulty = False
         self.absences: Counter[str] = Counter()  # by program: how often no filter waited for it
+        self._absent: set[str] = set()  # those that have not been back since
+        self.changed_without: set[tuple[str, str]] = set()  # these, by filters that have changed
         self.gone: str | None = None  # the broker that stays away for good
         self._incarnations = self._directories = 0
         self._directory = self.hosts[HUB].node
@@ -161,14 +165,23 @@ class DurableWorld(Site):
         programs = [
             each for each in node.directory.members.values() if each.name not in self.brokers
         ]
-        self.absences.update(each.name for each in self._programs if each not in programs)
+        self._miss(each.name for each in self._programs if each not in programs)
         self._programs = programs
+        if self._absent:
+            hosts = (self.hosts[name] for name in self._absent)
+            self._absent = {e.name for e in hosts if e.rejoining or e.member not in programs}
+            self.changed_without.update(product(self._absent, changing(node)))
         return True
 
     def _wait_no_more(self, founding: int, _: object) -> None:
         if founding == self._founding:
             late = (e for e in self.hosts.values() if e.rejoining or e.member not in self._programs)
-            self.absences.update(each.name for each in late)
+            self._miss(each.name for each in late if each.name not in self.brokers)
+
+    def _miss(self, programs: Iterable[str]) -> None:
+        for name in programs:
+            self.absences[name] += 1
+            self._absent.add(name)
 
     def quiet(self) -> bool:
         if not super().quiet() or not self.agreed() or waits_for_a_place(self.directory):
