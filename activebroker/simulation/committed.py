@@ -29,6 +29,7 @@ from activebroker.simulation.records import Channel, Consumer
 from activebroker.simulation.reference import ITEM, KEY, All, Grouped, Twice, envelope_of
 from activebroker.simulation.scenario import Step
 from activebroker.simulation.users import Users, pick
+from activebroker.simulation.versions import VERSIONS
 
 FILTERS: tuple[type[FIFOFilter], ...] = (Join, Eventual, Sequential, Leased)
 STEPS = ("derive committing", "move committing", "close committing")
@@ -85,7 +86,8 @@ class Committed:
         users, filter = self._users, FILTERS[step.choice % len(FILTERS)]
         can = [each for each in users.channels if not each.closed]
         if filter is not Join:  # its updates are told apart by the numbers of their events
-            can = [each for each in can if not (each.made_by(Twice) or each.made_by(Grouped))]
+            repeating = (Twice, Grouped, *VERSIONS)  # any version may become one that repeats
+            can = [each for each in can if not any(map(each.made_by, repeating))]
         if len(can) < (count := 2 if filter is Join else 1):
             return
         parents = [can[(step.object + n) % len(can)] for n in range(count)]
