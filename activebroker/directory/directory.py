@@ -11,10 +11,9 @@ import math
 from collections.abc import Iterator
 from functools import partial
 from itertools import chain
-from typing import Any
 
-from activebroker.core.errors import ActiveBrokerError, Cause, Unreachable
-from activebroker.directory import letters
+from activebroker.core.errors import Cause, Unreachable
+from activebroker.directory import durability, letters
 from activebroker.directory.attaching import Attaching
 from activebroker.directory.batches import begin_batch, end_batch
 from activebroker.directory.channels import Channels
@@ -27,12 +26,11 @@ from activebroker.directory.groups import Groups
 from activebroker.directory.leases import Leases
 from activebroker.directory.membership import Membership
 from activebroker.directory.moves import Moves
-from activebroker.directory.names import serving
-from activebroker.directory.parts import SUPPLIER, Channel, Derived, Root
+from activebroker.directory.obstacles import Obstacles
+from activebroker.directory.parts import Root
 from activebroker.directory.placing import Placing
 from activebroker.directory.reconfiguration import describe_filter, reconfigure
 from activebroker.directory.recoveries import Recoveries
-from activebroker.directory.redeployment import replaced_by
 from activebroker.directory.replays import remind, start_replay
 from activebroker.directory.report import report
 from activebroker.directory.requests import (
@@ -46,7 +44,6 @@ from activebroker.directory.resumption import Resumption
 from activebroker.directory.revival import Revival
 from activebroker.directory.routing import Routing
 from activebroker.directory.sharing import Sharing
-from activebroker.directory.stored import CHANNEL
 from activebroker.directory.stories import Stories
 from activebroker.directory.switching import switch
 from activebroker.directory.trees import Trees
@@ -93,24 +90,13 @@ from activebroker.protocol.requests import (
     SwitchChannel,
     TellStory,
     Unsubscribe,
+    channel_of,
 )
 from activebroker.protocol.routing import RoutesChanged
 from activebroker.protocol.sharing import JoinHome, ToHome
-from activebroker.protocol.specs import ChannelInfo, Member
+from activebroker.protocol.specs import Member
 from derivation.initiator import DeadlinePassed
 from derivation.protocol import Prepared, Refused, Started
-
-# Requests that users do not expect to outlast a restart.
-INCIDENTAL = (
-    OpenSupplier
-    | CloseSupplier
-    | Subscribe
-    | Unsubscribe
-    | SwitchChannel
-    | FindLog
-    | Offload
-    | Distribute
-)
 
 
 class Directory:
@@ -147,6 +133,15 @@ class Directory:
             context, wiring, queue, endings, self._recoveries, self._leases, routing
         )
         self._revival = Revival(context, wiring, endings, self._recoveries, self._resumption.holds)
+        self._obstacles = Obstacles(
+            context,
+            queue,
+            self._membership,
+            routing,
+            self._recoveries,
+            self._resumption,
+            self._revival,
+        )
 
     def _tell_members(self) -> None:
         self._membership.tell_members()
@@ -191,7 +186,8 @@ class Directory:
     def _submit(self, body: ChangeRequest, done: Done) -> None:
         change = self._change(body)
         if self.copies is not None:
-            change, done = self._recorded(body, change), partial(self._answer, body, done)
+            change = durability.recorded(self.context, self._resumption, body, change)
+            done = partial(durability.answer, self.context, body, done)
         node = getattr(body, "node", None)
         if node is not None:
             change = self._for(node, change)
@@ -201,48 +197,12 @@ class Directory:
         if isinstance(body, Subscribe):
             done = self.routing.expect(body, done)
         submit = partial(
-            self._queue.submit, change, done, self._obstacle(body), patience, _channel_of(body)
+            self._queue.submit, change, done, self._obstacle(body), patience, channel_of(body)
         )
         if isinstance(body, Move):
             self._moves.before_its_turn(body, submit, done)
         else:
             submit()
-
-    def _recorded(self, body: ChangeRequest, change: Change) -> Change:
-        """Carry out a change, and store what it has made of its channel. Returns its result, and
-        whether anything is to be stored."""
-        records, recorder = self.context.records, self.context.recorder
-        before = records.changes
-        try:
-            result = yield from change
-        finally:  # one that fails may have done a part
-            if (channel := self.graph.channels.get(_channel_of(body) or "")) is not None:
-                recorder.update(serving(channel))
-        if isinstance(result, ChannelInfo):
-            recorder.declare(result.name)
-        elif isinstance(body, Move) and channel is not None:
-            recorder.declare(channel.name)  # with its branches
-        if isinstance(body, Join | Subscribe):
-            self._resumption.review()
-        if isinstance(body, Join) and body.member.is_broker:
-            self._resumption.broker_joined()
-        # An earlier request has made the channel, and waits still, or has waited in vain.
-        is_new = isinstance(body, OpenChannel) and not records.is_stored(CHANNEL, body.name, "")
-        return result, is_new or records.changes != before
-
-    def _answer(
-        self, body: ChangeRequest, done: Done, outcome: Any, error: ActiveBrokerError | None
-    ) -> None:
-        """Answer a request when its changes are stored. Programs can supply and subscribe while
-        that fails, and repeat what has changed nothing."""
-        result, changed = outcome or (None, False)
-        incidental = isinstance(body, INCIDENTAL)
-        if error is not None or isinstance(body, Join | Leave):
-            done(result, error)
-        elif changed or not (incidental or isinstance(body, OpenChannel)):
-            self.context.records.when_stored(done, result, insists=not incidental)
-        else:
-            done(result, None)
 
     def _change(self, body: ChangeRequest) -> Change:
         """The change that a request asks for."""
@@ -360,104 +320,7 @@ class Directory:
         return self._obstacle(CloseChannel(root.name))
 
     def _obstacle(self, body: ChangeRequest) -> Obstacle:
-        """What a request has to wait for: a channel changes only while none of its filters
-        moves."""
-
-        def obstacle() -> str | None:
-            if isinstance(body, Leave) and self._membership.hands_over(body.name):
-                return f"No other broker has taken the directory over from {body.name!r}"
-            may_vote = isinstance(body, Leave) or (isinstance(body, Join) and body.member.is_broker)
-            if self.copies is not None and self._resumption.began is None and not may_vote:
-                return "The fabric waits for a majority of the brokers with its data"
-            name = _channel_of(body)
-            if name is None or (channel := self.graph.channels.get(name)) is None:
-                return None
-            if isinstance(body, Subscribe | Unsubscribe) and self.routing.holds_up(body.inlet):
-                return f"The brokers look for routes of channel {name!r}"
-            other = replaced_by(self.graph, body) if isinstance(body, Derive) else None
-            if other is not None and self._resumption.holds(other):  # its code may not load
-                return f"The filter of channel {other.name!r} has not resumed yet"
-            upgraded = channel if isinstance(body, Reconfigure) and body.upgrades else None
-            if (
-                isinstance(upgraded, Derived)
-                and self._resumption.expects_suppliers(upgraded)
-                and not self._revival.is_dormant(upgraded)
-            ):
-                return f"Suppliers of channel {name!r} may be on their way back"
-            root, family = channel.root, self.graph.family(channel)
-            if isinstance(body, Derive):  # with several parents
-                others = (self.graph.channels.get(each) for each, _ in body.branches)
-                family += [each for one in others if one for each in self.graph.family(one)]
-            for planned in self._queue.overdue():
-                if planned.channel.root in family:
-                    return f"Channel {planned.plan.channel!r} is still moving"
-            whole = isinstance(
-                body,
-                Move
-                | Offload
-                | Distribute
-                | Reconfigure
-                | SwitchChannel
-                | CloseChannel
-                | ReplayLetters,
-            )
-            relays = (relay.name for each in family for relay in self.graph.relays_of(each))
-            if whole and any(map(self._recoveries.waits, relays)):
-                return f"A relay of channel {root.name!r} waits for a place to go on"
-            is_log = isinstance(channel, Derived) and bool(channel.home)
-            closes_log = is_log and isinstance(body, CloseChannel)
-            held = self._recoveries.any_waits or any(each.next for each in self.graph.changing)
-            for each in self.graph.below(*family) if held else ():
-                if each.next is not None:
-                    return f"The filter of channel {each.name!r} is still changing"
-                # One that was lost on its way to its suppliers has no inlet for a further one.
-                joins = isinstance(body, OpenSupplier) and each.returning
-                if each.home and closes_log:
-                    continue  # its broker may never come back
-                if self._is_aside(each, body, channel):
-                    continue
-                if (whole or joins) and self._recoveries.waits(each.name):
-                    return f"The filter of channel {each.name!r} waits for a place to go on"
-            if isinstance(source := serving(channel), Derived):
-                beside = isinstance(body, Derive) and body.at == SUPPLIER
-                if isinstance(body, Derive) and body.again and self._resumption.holds(source):
-                    # Its program asks for a stored filter, before it makes its subscriptions again.
-                    beside = beside and body.name not in self.graph.channels
-                if source.returning and (beside or isinstance(body, Reconfigure)):
-                    return f"Channel {name!r} is still on its way to its suppliers"
-                if isinstance(body, Reconfigure) and self._resumption.repeats(source):
-                    return f"Channel {name!r} waits for the events that it had before the restart"
-                if beside and self._recoveries.waits(source.name):
-                    return f"The filter of channel {source.name!r} waits for a place to go on"
-                # A parent that is recovered at one place cannot feed a filter at several.
-                above, follows = source.parent, isinstance(body, Move) and body.to == SUPPLIER
-                if follows and isinstance(above, Derived) and above.returning:
-                    return f"Channel {above.name!r} is still on its way to its suppliers"
-            if isinstance(body, OpenSupplier):
-                relayed = [each.own for each in self.graph.relays_of(channel)]
-                for outlet in (*channel.left.values(), *relayed):
-                    if outlet.supplier == body.supplier and outlet.id not in channel.outlets:
-                        return f"Events of the supplier {outlet.supplier!r} before are on their way"
-            return None
-
-        return obstacle
-
-    def _is_aside(self, waiting: Derived, body: ChangeRequest, channel: Channel) -> bool:
-        """Whether a request need not wait for a stored filter that no place can take."""
-        if waiting.name not in self._recoveries.parked or self._resumption.holds(waiting):
-            return False
-        if isinstance(body, Offload | Distribute | OpenSupplier):
-            return False
-        if (
-            isinstance(body, Reconfigure)
-            and body.upgrades
-            and isinstance(channel, Derived)
-            and self._revival.is_dormant(channel)
-        ):
-            return True
-        subtree = self.graph.subtree
-        is_related = waiting in subtree(channel) or channel in subtree(waiting)
-        return isinstance(body, CloseChannel) or not is_related
+        return partial(self._obstacles.of, body)
 
     def _for(self, node: str, change: Change) -> Change:
         """A change that a node asked for; it fails if that process is no longer a member."""
@@ -523,9 +386,3 @@ class Directory:
     def ended(self, node: str) -> None:
         """The process of a member has ended."""
         self._membership.ended(node)
-
-
-def _channel_of(body: ChangeRequest) -> str | None:
-    if isinstance(body, OpenChannel | CloseChannel):
-        return body.name
-    return getattr(body, "channel", None)

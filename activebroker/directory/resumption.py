@@ -101,7 +101,8 @@ class Resumption:
         again. Those of an embedded fabric have ended with it."""
         if not (self.is_early and channel.recovers and channel.name in channel.root.before_restart):
             return False
-        return any(each.address for each in self._context.members.values())
+        own = self._context.members.get(self._context.me)
+        return own is None or not (own.address or "").startswith("local://")
 
     def holds(self, channel: Derived) -> bool:
         return channel in self._waiting

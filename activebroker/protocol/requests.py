@@ -285,3 +285,10 @@ ChangeRequest = (
     | DiscardLetters
     | Reconfigure
 )
+
+
+def channel_of(body: ChangeRequest) -> str | None:
+    """The channel that a request is about."""
+    if isinstance(body, OpenChannel | CloseChannel):
+        return body.name
+    return getattr(body, "channel", None)

@@ -75,7 +75,5 @@ class Acknowledgements:
         """Whether the log that an error names was closed, and had a reason to lack events."""
         named = (each for each in self._users.channels if each.name == error.details.get("log"))
         world = self._world
-        if world.options.data and error.details.get("log") not in world.made:
-            return True  # a restart has undone it, before its user had an answer
         failed = world.deaths or world.costly or world.counts["fault disk"]
         return bool(failed) and any(each.closed for each in named)

@@ -34,8 +34,6 @@ class DurableAllowance(Allowance):
             return Excuse.MISTAKE
         if isinstance(error, LogUnavailable | FilterStopped) and self._was_closed(error):
             return Excuse.UNLOGGED
-        if isinstance(error, LogUnavailable) and error.details.get("log") not in self._world.made:
-            return Excuse.UNLOGGED  # a restart has undone it, before its user had an answer
         return super()._refusal(error, host)
 
     def _end(self, consumer: Consumer, error: ActiveBrokerError) -> Excuse | None:
