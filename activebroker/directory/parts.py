@@ -348,8 +348,8 @@ class Derived(_Channel):
         """What a subscription that is made again has of the events that the filter makes once more
         when it is recovered. What its process has `told` may be of another filter's offsets. Not so
         that of a later process in a `durable` fabric, which joins no other."""
-        if (known := self.away.get(inlet)) is None:
-            return {}
+        if (known := self.away.get(inlet)) is None:  # a full disk may not have stored it
+            return told.offsets if told is not None and durable and self.recovers else {}
         if told is None or told.incarnation < known.incarnation:
             return known.offsets
         if told.incarnation > known.incarnation and not durable:
