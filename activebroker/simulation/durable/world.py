@@ -162,9 +162,8 @@ class DurableWorld(Site):
             self.later(PROGRAMS, partial(self._wait_no_more, founding))
         self._directory, self._reached = node, (epoch, entries)
         assert node.directory is not None
-        programs = [
-            each for each in node.directory.members.values() if each.name not in self.brokers
-        ]
+        members = node.directory.members.values()
+        programs = [each for each in members if not each.is_broker and each.name in self.hosts]
         self._miss(each.name for each in self._programs if each not in programs)
         self._programs = programs
         if self._absent:
