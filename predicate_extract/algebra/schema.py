@@ -76,7 +76,10 @@ FLOAT_BITS = 1000  # whose integers all have a float; and a text, of which Pytho
 
 def child(level: pa.Schema | pa.StructType, name: Key) -> pa.Field | None:
     """The one column called `name` of a schema or struct type."""
-    places = level.get_all_field_indices(name) if isinstance(name, str) else []
+    try:
+        places = level.get_all_field_indices(name) if isinstance(name, str) else []
+    except UnicodeEncodeError:  # no column has a lone surrogate in its name
+        return None
     return level.field(places[0]) if len(places) == 1 else None
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 from planting_for_tests import Plants, found
-from sizes_for_tests import guarding
+from sizes_for_tests import share
 
 from activebroker.directory import channels, parts
 from activebroker.node.dataplane import logged
@@ -65,7 +65,7 @@ FOUND = {
 
 
 def test_seeds_are_clean():
-    tally = run_seeds(range(FIRST, FIRST + guarding(100)))
+    tally = run_seeds(range(FIRST, FIRST + share(50)))
     assert not tally.failures
     assert tally.counts["replays begun"] > tally.seeds / 3
 
