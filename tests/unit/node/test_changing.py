@@ -86,7 +86,7 @@ def test_the_filter_takes_them_between_two_pieces_of_work() -> None:
 def test_where_it_recovers_nothing_is_filtered_before_the_state_is_saved() -> None:
     late = bench(recovers=True)
     late.stage.change(7, NEXT, FEEDING, {})
-    assert late.stage.pump() == ChangeFilter(1, NEXT, saves=False)
+    assert late.stage.pump() == ChangeFilter(1, NEXT)
     late.stage.changed({"A": b"new"}, None)
     assert late.stage.pump() is None and late.stage.take_change() is None
     assert late.stage.idle() is None and late.stage.idle() is None, "an idle hook waits too"
@@ -121,13 +121,13 @@ def test_what_a_lost_place_had_made_is_made_again_before_it_changes() -> None:
     late.put(chunk(2, first=1))
     assert taken(late) != []
     late.stage.done(result(2))
-    assert late.stage.pump() == ChangeFilter(1, NEXT, saves=False)
+    assert late.stage.pump() == ChangeFilter(1, NEXT)
 
 
 def test_an_exact_filter_too_passes_on_again_what_a_lost_place_had() -> None:
     late = resuming(exact=True)
     late.put(chunk(1), chunk(2, first=1), chunk(3, first=2))
-    assert late.stage.pump() == ChangeFilter(1, NEXT, saves=False)
+    assert late.stage.pump() == ChangeFilter(1, NEXT)
     assert late.sent == [[1], [2]]
 
 
@@ -137,7 +137,7 @@ def test_what_it_did_not_want_before_is_not_for_the_new_parameters(exact: bool) 
     what lies between the last event that it was sent and the change."""
     late = bench(recovers=True, exact=exact)
     late.stage.change(7, NEXT, FEEDING, {"A": (1, 4), "B": (2, 1)})
-    assert late.stage.pump() == ChangeFilter(1, NEXT, saves=False)
+    assert late.stage.pump() == ChangeFilter(1, NEXT)
     late.stage.changed({}, None)
     checkpoint = late.stage.saving.to_send()
     assert checkpoint is not None and checkpoint.inputs == {"A": (1, 4), "B": (2, 1)}
