@@ -14,6 +14,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from itertools import count
 from pathlib import Path
 
@@ -66,8 +67,14 @@ class Processes:
 
 class Actors(OnRay):
     def restart(self):
-        for pid in [self.ask(name, lambda actor: os.getpid()) for name in THREE]:
+        for pid in [until(partial(self._pid, name), f"{name} runs") for name in THREE]:
             os.kill(pid, signal.SIGKILL)
+
+    def _pid(self, name):
+        from ray.exceptions import ActorUnavailableError
+
+        with suppress(ActorUnavailableError):  # Ray is starting it again
+            return self.ask(name, lambda actor: os.getpid())
 
 
 @contextmanager
