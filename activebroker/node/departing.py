@@ -59,6 +59,7 @@ class Departing:
         self._counting: list[Outlet] = []  # of its filters, which may end before it has gone
         self._done = False
         self._unacknowledged: dict[int, list[Batch]] = {}  # by supplier's stream
+        self.is_durable = False  # a member has had a data directory
         self._had = {} if before is None else before.had
         if before is not None:
             # Let outlets wait until the subscribers of before are back.
@@ -193,9 +194,7 @@ class Departing:
     def _had_before(self, inlet: int) -> Offsets:
         """What a subscription had at the node before. A fabric with data directories has the same
         filter still, and may restart again before it has stored that."""
-        directory = self._peers.members.get(self._context.directory)
-        is_durable = directory is not None and directory.data is not None
-        return self._had[inlet].offsets if is_durable and inlet in self._had else {}
+        return self._had[inlet].offsets if self.is_durable and inlet in self._had else {}
 
     def _note(self, events: Iterable[tuple[int, Batch]]) -> None:
         for stream, batch in events:

@@ -519,6 +519,7 @@ class Node:
     def _members_changed(self, members: tuple[Member, ...]) -> None:
         """Take the new members. A process that is no longer one is gone for everybody."""
         before, self.peers.members = self.peers.members, {each.name: each for each in members}
+        self.departing.is_durable |= any(each.data for each in (*before.values(), *members))
         gone = [member for name, member in before.items() if name not in self.peers.members]
         if self.directory is not None:
             # It has freed what was for the lost. It keeps its links to those that leave, to answer.
