@@ -27,9 +27,7 @@ from activebroker.protocol.frame import Buffers
 from activebroker.protocol.messages import Body
 from activebroker.protocol.specs import Had, Offset, Offsets, later
 
-# Seconds that outlets wait for the subscribers of the node before. That is less than a `close` that
-# waits for them allows, and more than the time between two attempts to join again.
-AWAITED = 8.0
+FORGOTTEN = 60.0  # seconds after which the subscribers of before are forgotten, if no outlet waits
 DEPARTURE = 5.0  # seconds after which a node leaves a fabric, even if something is under way
 
 
@@ -65,7 +63,7 @@ class Departing:
             # Let outlets wait until the subscribers of before are back.
             outlets.succeed(Succession(before.subscribers, before.streams, before.logs))
             stages.filtered, stages.made = before.filtered, before.made
-            self._context.effects.append(SetTimer("awaited", AWAITED))
+            self._context.effects.append(SetTimer("awaited", FORGOTTEN))
 
     @property
     def under_way(self) -> bool:

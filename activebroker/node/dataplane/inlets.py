@@ -285,7 +285,10 @@ class Inlets:
             if opened.subscriber:
                 # The source may retain events that were filtered before.
                 stage.saving.repeat(opened.supplier)
-                stage.saving.urge()
+                # One that has published nothing retains nothing, and a checkpoint is a write.
+                is_new = opened.supplier is not None and opened.so_far is None
+                if not (is_new and stage.spec.durable):
+                    stage.saving.urge()
                 self._plane.awake[inlet.id] = stage
             self._plane.facts.append(InputBegan(inlet.id, opened.flow))
         self._drop_broken(inlet)
