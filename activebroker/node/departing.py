@@ -27,7 +27,9 @@ from activebroker.protocol.frame import Buffers
 from activebroker.protocol.messages import Body
 from activebroker.protocol.specs import Had, Offset, Offsets, later
 
-FORGOTTEN = 60.0  # seconds after which the subscribers of before are forgotten, if no outlet waits
+# Seconds that outlets wait for the subscribers of the node before. That is less than a `close` that
+# waits for them allows, and more than the time between two attempts to join again.
+AWAITED = 8.0
 DEPARTURE = 5.0  # seconds after which a node leaves a fabric, even if something is under way
 
 
@@ -63,7 +65,7 @@ class Departing:
             # Let outlets wait until the subscribers of before are back.
             outlets.succeed(Succession(before.subscribers, before.streams, before.logs))
             stages.filtered, stages.made = before.filtered, before.made
-            self._context.effects.append(SetTimer("awaited", FORGOTTEN))
+            self._context.effects.append(SetTimer("awaited", AWAITED))
 
     @property
     def under_way(self) -> bool:
@@ -143,7 +145,9 @@ class Departing:
         self._counting += [
             each for each in self._plane.outlets.values() if each.numbers or each.in_step
         ]
-        return self._complete(self.left(reason))
+        # Once it departs its flows end, and its outlets do not know whom they served.
+        left = self.left(reason) if self._left is None else replace(self._left, reason=reason)
+        return self._complete(left)
 
     def note_lost(self, peer: str) -> None:
         """Note the events that may not have come to a peer from which this node parts."""

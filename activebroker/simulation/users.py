@@ -17,7 +17,7 @@ from activebroker.core.errors import (
 )
 from activebroker.events import Batch
 from activebroker.events.wire import describe
-from activebroker.node.dataplane.outlets import AWAITED
+from activebroker.node.departing import AWAITED
 from activebroker.node.inputs import InletClosed
 from activebroker.node.program import RETURNING
 from activebroker.protocol.messages import CallBody

@@ -19,7 +19,7 @@ from activebroker.node.dataplane.plane import Arrival, Plane
 from activebroker.node.dataplane.sharing import Shipment
 from activebroker.node.dataplane.subscribers import Item, OutFlow
 from activebroker.node.dataplane.syncs import Syncs
-from activebroker.node.effects import EndSupplier, RequiredLog, ResumeOutlet, SetTimer
+from activebroker.node.effects import EndSupplier, RequiredLog, ResumeOutlet
 from activebroker.protocol.flows import (
     BEGUN,
     MOST_TO,
@@ -42,10 +42,6 @@ from activebroker.protocol.specs import (
     later,
 )
 
-# Seconds that outlets wait for the subscribers of the node before. That is less than a `close` that
-# waits for them allows, and more than the time between two attempts to join again.
-AWAITED = 8.0
-
 
 @dataclass(frozen=True, slots=True)
 class Succession:
@@ -65,7 +61,6 @@ class Outlets:
         self._leaving: dict[str, list[Shipment]] = {}  # by peer, in order
         self._before = Succession({}, {})
         self.awaited: Mapping[str, Mapping[str, Offsets]] = {}  # subscribers that may come back
-        self._awaits = False  # an outlet has begun to wait for them
         self.blocked: dict[int, None] = {}  # supplier outlets that were not ready
         self.syncs = Syncs(plane)
 
@@ -106,9 +101,6 @@ class Outlets:
             raise ProtocolError(f"{self._context.here!r} has an outlet {id} already.")
         self._plane.outlets[id] = outlet
         outlet.awaited.update(dict.fromkeys(self.awaited.get(channel, ())))
-        if outlet.awaited and not self._awaits:
-            self._awaits = True
-            self._context.effects.append(SetTimer("awaited", AWAITED))
         self._wait_if_blocked(outlet)
         return outlet
 
