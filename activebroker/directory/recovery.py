@@ -43,7 +43,7 @@ from activebroker.protocol.orders import (
     StartStage,
     Undeploy,
 )
-from activebroker.protocol.specs import Member, Offsets, Since, later
+from activebroker.protocol.specs import Checkpoint, Member, Offsets, Since, later
 
 log = logging.getLogger(__name__)
 
@@ -233,6 +233,9 @@ class Recovery:
         """Start a filter from its checkpoint at the first of `places` that takes it, or is lost
         while it does. Returns the stage, None if there was none."""
         graph = self._graph
+        if isinstance(made, Derived) and made.durable and not made.home:
+            # Without any it would begin anew, and not take what suppliers publish again.
+            made.checkpoint = made.checkpoint or Checkpoint({}, {}, {})
         for node in places:
             if (member := self._members.get(node)) is None:
                 continue
