@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable, Sequence
 
@@ -18,6 +19,7 @@ from activebroker.runtime.pool import POOL, Strand
 from activebroker.runtime.spilling import Spilling
 
 Post = Callable[[Input], None]
+CLOSING = 2.0  # seconds that the end of a node waits for its logs to be closed
 
 
 class Workers:
@@ -35,6 +37,7 @@ class Workers:
         self._reserve = POOL.strand()
         self.blocks = Spilling()
         self._store = Store(self.blocks)
+        self._closing: list[threading.Event] = []  # of logs
         self._reading: Strand | None = None  # reads ahead, which takes long
 
     def load(self, spec: StageSpec) -> None:
@@ -62,7 +65,9 @@ class Workers:
 
     def unload(self, stage: int) -> None:
         if (worker := self._stages.pop(stage, None)) is not None:
-            worker.strand.end(worker.executor.close)
+            worker.strand.end(worker.close)
+            if worker.executor.spec.log is not None:
+                self._closing = [*(e for e in self._closing if not e.is_set()), worker.closed]
 
     def close(self) -> None:
         for stage in list(self._stages):
@@ -70,6 +75,9 @@ class Workers:
         self._reserve.end(self.blocks.close)
         if self._reading is not None:
             self._reading.end(self._store.ahead.clear)
+        end = time.monotonic() + CLOSING
+        for closed in self._closing:  # their user may move or delete the files next
+            closed.wait(max(0.0, end - time.monotonic()))
 
     def _unpack(self, envelope: Envelope) -> Payload:
         return load(envelope, self._key, self._registry)
@@ -83,6 +91,13 @@ class _Worker:
         self.strand = POOL.strand()
         self._post = post
         self._cpu_seconds = 0.0  # that were not reported yet
+        self.closed = threading.Event()
+
+    def close(self) -> None:
+        try:
+            self.executor.close()
+        finally:
+            self.closed.set()
 
     def carry_out(self, work: Work) -> None:
         begin = time.thread_time()

@@ -2,6 +2,7 @@
 
 import os
 import sqlite3
+import time
 from contextlib import closing
 from dataclasses import dataclass
 
@@ -11,6 +12,7 @@ from durable_for_tests import Order, Sum, Totals, cents, channel_status, pay, pl
 import activebroker as ab
 from activebroker.core import errors
 from activebroker.directory.resumption import PROGRAMS
+from activebroker.log import Log
 from activebroker.storage import DataDirectory, take_snapshot
 
 
@@ -204,3 +206,11 @@ def test_a_clean_exit_stores_all_that_was_published(tmp_path, through):
         orders.supplier().publish(Order("a", 1))
     with ab.Fabric(["atlanta"], data=tmp_path) as fabric:
         assert pay(fabric, 2) == [3]
+
+
+def test_a_log_is_closed_when_its_fabric_is(tmp_path, monkeypatch):
+    close, closed = Log.close, []
+    monkeypatch.setattr(Log, "close", lambda log: (time.sleep(0.2), close(log), closed.append(log)))
+    with ab.Fabric(["atlanta"]) as fabric:
+        fabric.channel("orders", Order).log(tmp_path, at="atlanta")
+    assert closed
