@@ -14,6 +14,7 @@ from activebroker.protocol.specs import DIRECT
 from activebroker.protocol.status import (
     BlockStatus,
     ChannelStatus,
+    DataStatus,
     EndedMove,
     GroupStatus,
     MemberStatus,
@@ -185,6 +186,8 @@ class Report(msgspec.Struct, frozen=True):
     routers: list[Router] = []
     blocks: BlockStatus = BlockStatus()  # of the directory
     groups: list[GroupStatus] = []
+    data: DataStatus | None = None
+    waiting: dict[str, str] = {}  # by channel, why its filter runs nowhere
 
 
 def report(
@@ -231,6 +234,8 @@ def report(
         registrars=told.registrars,
         blocks=told.blocks,
         groups=told.groups,
+        data=told.data,
+        waiting={each.name: each.waits for each in told.channels if each.waits},
         routers=[
             router if earlier is None else _with_traffic(router, told, derivations, flows)
             for router in _routers(told, observer)

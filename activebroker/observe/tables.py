@@ -29,6 +29,13 @@ RIGHT = ">"  # in front of the heading of a column of numbers
 def tables(report: Report) -> RenderableType:
     """Brokers and channels always; derivations, moves and flows where there are any."""
     parts = [_nodes(report.nodes, report.registrars), _channels(report.channels)]
+    if report.data is not None:
+        title = "Data directories" + ("" if report.data.works else ": no majority works")
+        copies = ((each.name, each.state, each.failure) for each in report.data.copies)
+        parts.append(_table(title, ("broker", "copy", "failure"), copies))
+    if report.waiting:
+        why = report.waiting.items()
+        parts.append(_table("Filters that wait for a place", ("channel", "why"), why))
     if instead := [channel for channel in report.channels if channel.instead]:
         parts.append(_instead(instead))
     if unstarted := [(each.name, each.unstarted) for each in report.channels if each.unstarted]:

@@ -1,13 +1,17 @@
 """Upgrades in a fabric with a data directory, also of filters that run nowhere."""
 
+import io
+import re
 import sys
 from contextlib import ExitStack
 
 import pytest
 from durable_for_tests import Brokers, Order, Sum, Totals, cents, channel_status, pay, until
+from rich.console import Console
 
 import activebroker as ab
 from activebroker.core import errors
+from activebroker.observe import report, tables
 
 
 class Needed:
@@ -237,3 +241,14 @@ def test_the_log_of_a_stopped_filter_continues_with_it_and_keeps_its_groups(tmp_
         assert pay(fabric, 4) == [7]
         with fabric.channel("sums").subscribe(name="books", timeout=10) as events:
             assert cents(events, 2) == [3, 7]
+
+
+def test_the_tables_of_status_show_the_copies_and_why_a_filter_waits(tmp_path):
+    leave_unloadable(tmp_path, summed)
+    with fabric_in(tmp_path) as fabric:
+        until(lambda: "cannot run it" in channel_status(fabric, "sums")["waits"])
+        console = Console(width=400, record=True, file=io.StringIO())
+        console.print(tables(report(fabric.status(), at=0.0)))
+    shown = " ".join(console.export_text().split())
+    assert re.search("Data directories .* local current", shown)
+    assert re.search("Filters that wait for a place .* sums .*a_module_of_one_run", shown)
