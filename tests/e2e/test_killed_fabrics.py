@@ -87,6 +87,10 @@ def brokers_of(kind, request, folder, draw):
             yield Actors(fabric)
         with RayFabric(THREE, data=folder / "data") as fabric:  # another program resumes it
             assert fabric.channel("totals").positions()
+            fabric.start_broker("memphis")
+            fabric.stop_broker("houston")
+            copies = {each["name"] for each in fabric.status()["data"]["copies"]}
+            assert copies == {"atlanta", "dallas", "memphis"}
         return
     brokers = Processes(folder, THREE[: 1 if kind == "one" else 3], draw)
     try:
