@@ -65,6 +65,7 @@ class Cause(StrEnum):
     NO_PLACE = "no_place"  # no process that may run it has taken it
     # Requests that are never carried out
     IS_LOG = "is_log"
+    NO_LOG = "no_log"  # `channel` has none
     IS_SHARED = "is_shared"  # the filter cannot run at its suppliers
     RELAYED = "relayed"  # a supplier has handed the subscriber to a relay
     NOT_SERVED = "not_served"  # an offload names a process that the supplier does not serve

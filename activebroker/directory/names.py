@@ -77,7 +77,9 @@ def log_of(graph: Graph, channel: Channel) -> Derived:
             return each
     raise InvalidSubscription(
         f"Channel {channel.known_as!r} has no log, which since=, name= and positions() "
-        "need: keep its events with channel.log(path, at=broker)."
+        "need: keep its events with channel.log(path, at=broker).",
+        cause=Cause.NO_LOG,
+        channel=channel.known_as,
     )
 
 

@@ -224,15 +224,16 @@ class Departing:
         streams = set()
         for outlet in self._plane.outlets.values():
             if outlet.supplier is not None:
-                streams.add(outlet.stream)
+                streams.add((outlet.stream, outlet.supplier))
                 for subscriber in outlet.subscribers.values():
                     for _, _, item in subscriber.retained:
                         if isinstance(item, Chunk):
                             yield outlet.stream, item.batch
         for stage in self._plane.stages.values():
-            for chunk in stage.waiting():
-                if (stream := chunk.upto[0]) in streams:
-                    yield stream, chunk.batch
+            # What other filters have made is of the same streams, and must not be published.
+            for chunk in () if stage.spec.derived_input else stage.waiting():
+                if (chunk.upto[0], chunk.batch.supplier) in streams:
+                    yield chunk.upto[0], chunk.batch
 
     def _subscribers(self) -> dict[str, dict[str, Offsets]]:
         """By channel, the subscribers that outlets here serve or await, each with the offsets

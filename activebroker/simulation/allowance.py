@@ -126,6 +126,8 @@ class Allowance:
                 return Excuse.OWN_PROCESS
             case Cause.CANNOT_LOAD | Cause.REFUSED if node in world.refusing:
                 return Excuse.CANNOT_LOAD
+            case Cause.NO_LOG if self._lost_its_log(str(error.details.get("channel"))):
+                return Excuse.MISTAKE
             case Cause.REFUSED if self._read_damage(str(error.details.get("channel"))):
                 return Excuse.ENDED_BY_DAMAGE
             case Cause.NO_ANSWER | Cause.TIMEOUT | Cause.UNDER_WAY | Cause.PARTLY_DONE:
@@ -145,6 +147,11 @@ class Allowance:
             isinstance(error, UnknownChannel) and error.details.get("channel") not in world.made
         )
         return Excuse.MISTAKE if unmade and (world.deaths or world.costly) else None
+
+    def _lost_its_log(self, channel: str) -> bool:
+        """Whether a user has closed a log of the channel."""
+        logs = (each for each in self._users.channels if each.content.filter is All)
+        return any(each.closed and each.parent and each.parent.name == channel for each in logs)
 
     def _read_damage(self, channel: str) -> bool:
         """Whether a log above a channel, whose name begins with that of the log, was damaged."""

@@ -57,7 +57,7 @@ class GroupHistory:
         self._unfinished: dict[object, dict[Row, None]] = {}  # by key, in order
         self._last: dict[Row, GroupMember] = {}  # who was handed it last
         self._open: dict[GroupMember, list[Row]] = {}  # since its last commit
-        self._committed: dict[Row, int] = {}  # in the fabric after so many restarts
+        self._committed: dict[Row, int] = {}  # in which fabric
         self._abandoned: set[Row] = set()
         self._was_reset = False
 
@@ -82,7 +82,7 @@ class GroupHistory:
                 failed = row in self._abandoned or self._was_lost(before) or restarted
                 if stale:
                     continue
-                if self._committed.get(row) == self._restarts:
+                if self._committed.get(row) == self._fabric:
                     self._violated("once", f"{row} was committed, and is handed out again")
                 elif not (failed or self._is_manual(before)):
                     self._violated("once", f"{row} is repeated, and its member has not failed")
@@ -100,7 +100,7 @@ class GroupHistory:
         for row in rows if stored and not self._was_reset else ():
             if self._last[row] is not member and not self._restarts:
                 self._violated("replaced", f"{row} is committed after another member was given it")
-            self._committed[row] = self._restarts
+            self._committed[row] = self._fabric
 
     def abandoned(self, rows: Sequence[Row]) -> None:
         """An error has ended a consumer with these in hand."""
@@ -116,6 +116,11 @@ class GroupHistory:
     def _restarts(self) -> int:
         """Without a data directory, commits may be lost with the fabric."""
         return 0 if self._course.options.data else self._course.counts["fabric restarts"]
+
+    @property
+    def _fabric(self) -> int:
+        """Brokers that are told to stop still take commits: the next fabric has another era."""
+        return 0 if self._course.options.data else self._course.era
 
     def _log(self) -> list[Row]:
         records = self._disk().records
