@@ -6,7 +6,7 @@ limit is about.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from itertools import accumulate
 
@@ -87,8 +87,9 @@ class Allowance:
     for an answer, it may have waited in vain.
     """
 
-    def __init__(self, world: World, scenario: Scenario) -> None:
+    def __init__(self, world: World, scenario: Scenario, channels: Sequence[Channel] = ()) -> None:
         self._world = world
+        self._channels = channels  # those that users have made so far
         self._options = options = scenario.options
         self._faults = bool(scenario.faults)
         # What is lost is asked for once a second, and may be lost ten times; what is late on a slow
@@ -150,7 +151,7 @@ class Allowance:
 
     def _lost_its_log(self, channel: str) -> bool:
         """Whether a user has closed a log of the channel."""
-        logs = (each for each in self._users.channels if each.content.filter is All)
+        logs = (each for each in self._channels if each.content.filter is All)
         return any(each.closed and each.parent and each.parent.name == channel for each in logs)
 
     def _read_damage(self, channel: str) -> bool:

@@ -168,7 +168,7 @@ def _by_data(
             DurableAllowance(world, users, scenario),
             Durability(world, users),
         )
-    return Faults(world), Allowance(world, scenario), None
+    return Faults(world), Allowance(world, scenario, users.channels), None
 
 
 def _calm(world: World, users: Users) -> None:

@@ -24,7 +24,7 @@ class DurableAllowance(Allowance):
     """No channel is lost or restored late, no log has holes, and no filter is given up."""
 
     def __init__(self, world: DurableWorld, users: Users, scenario: Scenario) -> None:
-        super().__init__(world, scenario)
+        super().__init__(world, scenario, users.channels)
         self._durable, self._users = world, users
 
     def _refusal(self, error: ActiveBrokerError, host: Host) -> Excuse | None:
