@@ -46,6 +46,7 @@ LOOK_UP = 0.5  # seconds between two calls of `Keeper.look`, and between attempt
 REJOINING = 60.0  # seconds in which a broker tries to join a fabric that answers
 TURN = 5.0  # seconds that a broker has to found a fabric, before the next one does
 CLAIM = 3.0  # seconds for the directory to show that it works
+REPLACED = "The fabric has resumed without this broker, which joins it again."
 T = TypeVar("T")
 
 
@@ -128,7 +129,11 @@ class Keeper:
             self._join_or_found(transport.invitation.entrances)
         elif not node.orphaned:
             self._inherited_at, self._warned_at = math.inf, -math.inf
-            self._invite()
+            if self._invite():
+                log.warning(REPLACED)
+                entrances = ",".join(self._seen)
+                node.stop()
+                self.node = patiently(lambda: self._join_anew(entrances))
         elif self._is_its_turn():
             self._join_or_found(self._entrances())
         elif any(map(self._admits, _each(self._entrances()))):
@@ -141,9 +146,8 @@ class Keeper:
 
     def _look_with_data(self, quorum: Quorum, transport: ZeroMQTransport) -> None:
         node, data = self.node, quorum.data
-        written = data.head.stamp[
-            0
-        ]  # before the fabric's epoch, which is told before it is written
+        # Before the fabric's epoch, which is announced before it is written.
+        written = data.head.stamp[0]
         invitation, transport.invitation = transport.invitation, None
         entrances = _each(node.entrances)
         if transport.hello is not None:
@@ -163,7 +167,8 @@ class Keeper:
             data.clear()
             entrances = _each(invitation.entrances)
         elif written > (node.data_id or DataId("")).epoch or self._invite(quorum.addresses):
-            log.warning("The fabric has resumed without this broker, which joins it again.")
+            log.warning(REPLACED)
+            entrances += self._seen
         else:
             return
         node.stop()
@@ -239,7 +244,8 @@ class Keeper:
         """Look at one of the addresses where no broker of this fabric is known to be. Returns
         whether that has shown the fabric to be replaced."""
         node, own = self.node, self.node.replicated
-        self._seen |= {each: None for each in also if each not in self._seen}
+        holders = [each.address for each in own.holders] if own is not None else []
+        self._seen |= {each: None for each in (*also, *holders) if each and each not in self._seen}
         unknown = (at for at, it in self._seen.items() if it is None or node.member(it.name) != it)
         if own is None or (address := next(unknown, None)) is None:
             return False

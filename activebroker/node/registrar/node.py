@@ -43,7 +43,7 @@ from activebroker.node.registrar.messages import (
 )
 from activebroker.node.registrar.replica import Replica
 from activebroker.node.store import Store
-from activebroker.protocol.copies import Stored
+from activebroker.protocol.copies import Holder, Stored
 from activebroker.protocol.messages import CopyDiffered
 from activebroker.protocol.requests import ClaimName
 from activebroker.protocol.specs import REGISTRAR, Member
@@ -104,6 +104,14 @@ class ReplicatedNode(Node):
         removed = self.name not in known.voters and known.index >= raft.journal.changed
         is_out = self.orphaned or self.replica.differs
         return not is_out and (raft.leads or (raft.is_voter and not removed))
+
+    @property
+    def holders(self) -> list[Holder]:
+        """The data directories that count, if this broker has a copy of the registrar. It may have
+        none of them, and they may found the fabric again without it."""
+        registrar = self.replica.registrar
+        copies = None if registrar is None else registrar.directory.copies
+        return [] if copies is None else list(copies.roster.holders.values())
 
     @property
     def heirs_before(self) -> list[Member]:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
+from activebroker.node.registrar.node import ReplicatedNode
 from activebroker.protocol.copies import EMPTY, Head, Holder, Roster, founds
 from activebroker.protocol.requests import AwaitResumed, Join
 from activebroker.simulation.data import DataThread
@@ -158,12 +159,16 @@ class Broker:
 
     def _is_replaced(self) -> bool:
         """Whether a later epoch has begun without this broker's fabric."""
-        if self.disk is None:
-            return False
-        members = self.host.node.peers.members
-        holders = [each.name for each in self.head.roster.holders.values()]
+        node = self.host.node
+        members = node.peers.members
+        known = node.holders if isinstance(node, ReplicatedNode) else []
+        if self.disk is not None:
+            if self.head.stamp[0] > self.epoch:
+                return True
+            known += self.head.roster.holders.values()
+        holders = [each.name for each in known]
         strangers = (each for each in self._others() if each.name in holders)
-        return self.head.stamp[0] > self.epoch or any(
+        return any(
             each.head.stamp[0] > self.epoch
             if each.waits
             else each.host.joined and each.epoch > self.epoch and not is_orphan(each.host.node)

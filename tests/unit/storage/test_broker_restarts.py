@@ -7,6 +7,7 @@ import pytest
 from durable_for_tests import Broker, Brokers, Order, Sum, Totals, cents, copies, pay, places, until
 
 from activebroker.core import errors
+from activebroker.fabric.hosting import step_down
 
 THREE = "atlanta", "dallas", "houston"
 CURRENT = dict.fromkeys(THREE, "current")
@@ -159,3 +160,22 @@ def test_a_program_does_not_join_a_fabric_that_has_lost_its_data(tmp_path, caplo
             (tmp_path / "unmounted").rename(tmp_path / "atlanta")
             brokers.start()
             assert [each["name"] for each in fabric.status(timeout=30)["channels"]] == ["orders"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_data", [False, True])
+def test_a_broker_that_is_left_with_the_directory_joins_the_fabric_that_resumes(three, has_data):
+    data = three.folder / "memphis" if has_data else None
+    spare = Broker("memphis", "tcp://127.0.0.1:*", three.key, data, three.addresses["atlanta"])
+    try:
+        until(lambda: spare.keeper)
+        for name in THREE:
+            step_down(three.running[name].keeper.node, 30)
+            three.kill(name)
+        three.start("dallas", "houston")  # not the one that it has joined
+        with three.connect() as fabric:
+            until(lambda: "memphis" in fabric.status()["nodes"])
+            assert pay(fabric, 2) == [3]
+    finally:
+        spare.kill()
+        spare.wait()
