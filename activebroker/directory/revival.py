@@ -73,7 +73,8 @@ class Revival:
         stopped = channel.stopped
         if stopped:
             yield from self._begin_anew(channel)
-            for log in [each for each in graph.children(channel) if each.home and each.stopped]:
+            logs = (each for each in graph.children(channel) if each.home and not each.closed)
+            for log in [each for each in logs if each.stopped]:
                 yield from self._reopen(log)
         channel.onward, channel.whole_after = EVERYTHING, None
         yield from pushdown.narrow(channel)

@@ -46,14 +46,14 @@ def test_filters_a_log_and_a_group_continue_without_any_excuse(brokers, killed):
         Step(1.0, "derive", object=2, choice=LOGGED),
         Step(1.5, "subscribe", host=1, object=1),
         Step(1.5, "join group", host=1, choice=2),
-        Step(2.0, "publish", choice=1, times=20, over=2.0),
+        Step(2.0, "publish", choice=1, times=30, over=3.0),
         Step(2.4, "upgrade", object=1, choice=1),
-        Step(8.0, "publish", choice=1, times=2),
+        Step(9.0, "publish", choice=1, times=2),
     )
     options = Options(
         brokers - 1, rejoining=True, restarts=True, replicated=brokers > 1, data=brokers, sync=0.05
     )
-    outage = Fault(3.2, "outage", seconds=0.5, both=killed)
+    outage = Fault(4.2, "outage", seconds=0.5, both=killed)
     outcome = run(Scenario(1, options, steps, (outage,)), record=False)
     counts = outcome.counts
     assert not outcome.violations
