@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -58,6 +59,7 @@ from activebroker.directory.redeployment import found_again, name_of_twin, remed
 from activebroker.directory.replays import plan_replays, remind_later, start_replays
 from activebroker.directory.requests import Change, Storing
 from activebroker.directory.routing import Routing
+from activebroker.directory.stored import CHANNEL
 from activebroker.directory.switching import admit
 from activebroker.directory.versions import add_version, share_versions, widest
 from activebroker.directory.wiring import Wiring
@@ -383,6 +385,9 @@ class Channels:
             self._context.recorder.declare(name)
             if child.durable:
                 yield Storing()
+                if not self._context.records.is_stored(CHANNEL, name, ""):
+                    child.unstored = True
+                    self._context.records.after_storing(partial(self._announce, child))
             yield from self._wiring.tidy(log_notices([child]))
         if waits:
             yield from self._endings.recover(child, f"{body.at!r} is away")
@@ -400,6 +405,12 @@ class Channels:
             if body.again:  # the program that restores the log may be later: this is asked again
                 raise UnknownChannel(str(error)) from error
             raise
+
+    def _announce(self, log: Derived) -> None:
+        """A log that could not be stored at first is stored now."""
+        log.unstored = False
+        for node, notice in () if log.closed else log_notices([log]):
+            self._context.ask(node, notice)
 
     def end_unheld(self, name: str) -> Change:
         """End a channel whose lease has run out, unless somebody holds it again by now."""

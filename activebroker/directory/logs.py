@@ -28,7 +28,7 @@ def log_notices(
     calls: Calls = []
     for log in logs:
         root = log.root
-        if serving(root) is not log.parent:
+        if serving(root) is not log.parent or log.unstored:
             continue
         is_closed = closed or (log.closed and log.cause == Cause.CLOSED)
         why = lost or (f"{log.name!r} has ended" if log.stopped or log.closed else "")

@@ -305,6 +305,7 @@ class Derived(_Channel):
     replay: Replay | None = None  # it starts in the past: its parent is a log
     number: int = 0  # of a log: see `LogNotice`
     again: bool = False  # its program has restored it; or it is a log, and has been opened
+    unstored: bool = False  # a restart would undo this log: suppliers must not require it yet
     durable: bool = False  # its fabric has data directories
     onward: Interest = EVERYTHING  # what its subscribers want, of the filter's input
     # Up to here, events may have been selected by an earlier `onward`. None: not asked yet.
