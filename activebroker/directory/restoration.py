@@ -58,8 +58,10 @@ def restore(context: Context) -> dict[Channel, list[int]]:
             channel.absent = {whose: decode(value, type=Offsets) for whose, value in absent}
         else:
             channel = _derived(context, name, each, each.derivation)
-        shares = each.versions is None and isinstance(channel, Derived)
-        channel.versions = channel.parent.versions if shares else list(each.versions or ())  # type: ignore[union-attr]
+        if each.versions is None and isinstance(channel, Derived):
+            channel.versions = channel.parent.versions
+        else:
+            channel.versions = list(each.versions or ())
         graph.channels[name] = channel
         restored[channel] = []
         context.recorder.adopt(channel)
