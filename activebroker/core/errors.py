@@ -254,6 +254,10 @@ class DataDamaged(ActiveBrokerError):
     """The file `path` of a data directory does not hold what was written to it."""
 
 
+class ConnectorFailed(ActiveBrokerError):
+    """A source or sink has a fault that retrying does not repair."""
+
+
 class MissingExtra(ActiveBrokerError, ImportError):
     """An optional part (Ray, Spark, the demo's data) is not installed."""
 

@@ -1,0 +1,45 @@
+"""The interface of a sink: it writes the events of a channel to another system."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from activebroker.events import Batch
+from activebroker.io.connector import Connector, Context
+
+
+class Refused(NamedTuple):
+    """An event that can never be written, and becomes a dead letter."""
+
+    row: int  # its index in the batch
+    reason: str  # the cause and the remedy
+
+
+class Sink(Connector, ABC):
+    """Writes events.
+
+    The calls are `open`, then `write` and `commit` in turns, perhaps `finish`, and `close`. After a
+    failure, here or of the process, the events since the last commit are written again.
+
+    To be exactly once, store the `mark` of `commit` atomically with the events, and let `open`
+    return it and discard what was written after it.
+    """
+
+    @abstractmethod
+    def open(self, context: Context) -> bytes | None:
+        """Prepare to write. Return the last mark that is stored for `context.id`, if any."""
+
+    @abstractmethod
+    def write(self, batch: Batch) -> Sequence[Refused]:
+        """Write events in their order, waiting while the other system is slow."""
+
+    @abstractmethod
+    def commit(self, mark: bytes) -> None:
+        """Return when no crash can lose what was written. It is called about once a second while
+        events flow. A mark has about 40 bytes for each supplier of those events."""
+
+    def finish(self) -> None:
+        """All is committed, and no more events come: complete the output. After a crash it may be
+        called again, following `open`."""

@@ -1,0 +1,68 @@
+"""The interface of a source: it reads records of another system into a channel."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from activebroker.io.connector import Connector, Context
+from activebroker.records import Block
+from predicate_extract import Predicate
+
+Position = Any  # plain data: None, numbers, strings, bytes, and lists and dicts of these
+
+
+@dataclass(frozen=True, slots=True)
+class Records:
+    """Consecutive records of one partition. The block may be empty, to advance the position."""
+
+    partition: str
+    block: Block
+    position: Position = None  # where the partition continues after them
+    # Of a source that is exactly once: the number of the first record, or of each. Numbers ascend
+    # in a partition, and a record has the same one whenever it is read.
+    seqs: int | Sequence[int] | None = None
+    times: Sequence[int] | None = None  # ns since 1970; by default, when they were read
+    origin: str = ""  # the file or topic, for dead letters
+    complete: bool = True  # False: the source has left out records because of `want`
+    last: bool = False  # the partition ends with them. Without a position, it is forgotten then
+    urgent: bool = False  # commit soon: the server sends little more until then
+    lag: int | None = None  # records that wait in the partition after them
+    progress: float | None = None  # the part of the whole source that is read, from 0 to 1
+
+
+class Source(Connector, ABC):
+    """Reads records. Each of its partitions is a supplier.
+
+    The calls are `open`, then `partitions`, `want`, `read` and `commit` in turns, and `close`.
+    While nobody wants events, or consumers do not keep up, `read` is not called.
+    """
+
+    @abstractmethod
+    def open(self, context: Context, positions: Mapping[str, Position]) -> None:
+        """Prepare to read each partition from its position; one without a position is new.
+
+        A new partition that begins at a moving place, such as the end of a topic, first returns
+        empty `Records` with that position.
+        """
+
+    def partitions(self) -> Sequence[str]:
+        """The partitions that `read` may return next. It is called before each `read`, so cache
+        what is slow. A source with one partition calls it ""."""
+        return ("",)
+
+    def want(self, predicate: Predicate) -> None:
+        """From now on, records for which this is false may be left out; all others have to come
+        once this has returned. It is called before the first `read`, and at each change. `FALSE`
+        means that nobody listens: keep what arrives, if possible."""
+
+    @abstractmethod
+    def read(self, timeout: float) -> Sequence[Records] | None:
+        """The next records, a few MiB at most, without waiting for more to arrive. Empty if none
+        came within `timeout` seconds; None if the source has ended."""
+
+    def commit(self, positions: Mapping[str, Position]) -> None:
+        """No crash can lose the records before these positions: acknowledge them to the server.
+        The positions are those of `Records` that were read since `open`."""

@@ -1,0 +1,50 @@
+"""A block: consecutive records that were read together, and are not parsed yet."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+from activebroker.events import EventType
+from predicate_extract import Predicate
+
+
+@dataclass(frozen=True, slots=True)
+class BadRecord:
+    """A record that cannot be parsed, or does not fit the event type."""
+
+    row: int  # its index in the block
+    data: bytes  # as it was read
+    reason: str  # the cause and the remedy
+    line: int | None = None  # in its file, from 1
+
+
+@dataclass(frozen=True, slots=True)
+class Decoded:
+    """The events of a block that may be wanted."""
+
+    rows: npt.NDArray[np.int64]  # their indices in the block, ascending
+    columns: list[pa.Array]  # their contents, as in the event type's schema
+    bad: Sequence[BadRecord]  # by ascending row
+    read: int  # records in the block, without empty lines
+
+
+class Block(ABC):
+    """Records of one format. A record's index depends on the bytes alone, never on a predicate:
+    sequence numbers are made of it."""
+
+    @abstractmethod
+    def __len__(self) -> int:
+        """How many indices the block takes; empty lines may have one."""
+
+    @abstractmethod
+    def decode(self, type: EventType, wanted: Predicate) -> Decoded:
+        """Parse the records for which `wanted` is true or raises; others may be among them.
+
+        It may be called again with another predicate. Bad records are returned, never raised.
+        """
