@@ -20,7 +20,7 @@
 from activebroker.core import errors
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.core.release import __version__ as __version__
-from activebroker.events import Batch, Event, Precision, Shape, Zone
+from activebroker.events import Batch, Event, Json, Precision, Shape, Zone
 from activebroker.events.match import Match
 from activebroker.fabric import Channel, Fabric, Subscription, Supplier, connect
 from activebroker.fabric.letters import DeadLetter
@@ -45,6 +45,7 @@ __all__ = [
     "Failure",
     "Flow",
     "Gap",
+    "Json",
     "KeyedFilter",
     "Load",
     "Match",

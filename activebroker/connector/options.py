@@ -12,7 +12,6 @@ from typing import Annotated, Self
 import msgspec
 
 from activebroker.core.errors import EventTypeError, InvalidOption, suggestion
-from activebroker.events import ANY
 from activebroker.fabric import Channel, Fabric, connect
 
 Position = Annotated[int, msgspec.Meta(ge=0)]
@@ -46,7 +45,7 @@ class Endpoint:
         freeze_once()
         with self.connect() as fabric:
             channel = fabric.channel(name)
-            if channel.type is ANY:
+            if channel.type.untyped:
                 raise EventTypeError(
                     f"Channel {name!r} is untyped, and a DataFrame needs columns: derive a channel "
                     "with a filter that has an `output` type, and log that."

@@ -6,7 +6,7 @@ from functools import lru_cache
 
 from activebroker.core.errors import ProtocolError
 from activebroker.directory.parts import Derived
-from activebroker.events import ANY, TypeDescription, schema_of
+from activebroker.events import TypeDescription, schema_of
 from activebroker.filters.outputs import PackedOutput
 from activebroker.matching import EVERYTHING, Interest, union
 from activebroker.matching.assumptions import contradicts
@@ -24,8 +24,7 @@ def demand(channel: Derived) -> Interest:
         return EVERYTHING
     wanted = union(inlet.interest for inlet in channel.inlets.values())
     envelope = channel.envelope
-    untyped = channel.type.fingerprint == ANY.fingerprint
-    if wanted == EVERYTHING or envelope.exact or (untyped and envelope.only_looks):
+    if wanted == EVERYTHING or envelope.exact or (channel.type.untyped and envelope.only_looks):
         return wanted
     return _rewritten(wanted, envelope.outputs, envelope.output, envelope.input)
 

@@ -28,7 +28,7 @@ from activebroker.core.errors import (
 from activebroker.directory.context import Context, Done
 from activebroker.directory.names import log_of, source_named
 from activebroker.directory.parts import Derived
-from activebroker.events import ANY, schema_of
+from activebroker.events import schema_of
 from activebroker.protocol.groups import (
     Assignment,
     AwaitGroup,
@@ -318,7 +318,7 @@ def _with_groups(
 
 
 def _check_key(log: Derived, key: Key) -> None:
-    if key and log.type.fingerprint == ANY.fingerprint:
+    if key and log.type.untyped:
         raise InvalidSubscription(
             f"The events of {log.parent.known_as!r} are untyped, and have no fields for a key: "
             "share them by supplier, without key=."

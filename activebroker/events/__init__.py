@@ -1,14 +1,15 @@
 """Events, event types, and batches of events as Arrow columns."""
 
 from activebroker.events.batch import Batch, Reading, Unreadable, concat, in_order
-from activebroker.events.building import build_batch, encode
+from activebroker.events.building import build_batch, encode, json_batch
 from activebroker.events.columns.annotations import Precision, Shape, Zone
-from activebroker.events.columns.kinds import sketch
+from activebroker.events.columns.json_text import Json
+from activebroker.events.columns.kinds import Misfit, sketch
 from activebroker.events.columns.piecewise import piecewise
 from activebroker.events.event import Event
 from activebroker.events.schemas import type_of
 from activebroker.events.tables import from_table
-from activebroker.events.types import ANY, EventType
+from activebroker.events.types import ANY, JSON, EventType
 from activebroker.events.wire import (
     TypeDescription,
     TypeRegistry,
@@ -21,9 +22,12 @@ from activebroker.events.wire import (
 
 __all__ = [
     "ANY",
+    "JSON",
     "Batch",
     "Event",
     "EventType",
+    "Json",
+    "Misfit",
     "Precision",
     "Reading",
     "Shape",
@@ -39,6 +43,7 @@ __all__ = [
     "encode",
     "from_table",
     "in_order",
+    "json_batch",
     "load",
     "piecewise",
     "schema_of",

@@ -137,6 +137,11 @@ class Batch:
             ) from row.error
         return events
 
+    @property
+    def is_shared(self) -> bool:
+        """Whether `shared` has been made already."""
+        return self._shared is not None
+
     def shared(self) -> Reading:
         """What `read` returns, made once for all who ask, of this batch and of its slices: neither
         the lists nor the contents may be changed."""

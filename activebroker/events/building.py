@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
@@ -9,10 +10,11 @@ import pyarrow as pa
 
 from activebroker.core.errors import EventRefused, ProtocolError
 from activebroker.events.batch import Batch, int_column
+from activebroker.events.columns.json_text import JsonObjects
 from activebroker.events.columns.scalars import Int
 from activebroker.events.event import Event
 from activebroker.events.small_batch import FEW, SmallBatch
-from activebroker.events.types import EventType
+from activebroker.events.types import JSON, EventType
 
 MOST_BYTES = 1 << 30  # of a batch, and so of an event; frames and columns hold twice as much
 
@@ -37,6 +39,17 @@ def encode(
         seqs = list(range(first_seq, first_seq + rows))
         return bounded(SmallBatch(supplier, type, [seqs, stamps, *record.columns(contents)]))
     return with_header(type, type.codec.encode(contents), rows, supplier, first_seq, times)
+
+
+def json_batch(
+    texts: Sequence[bytes], supplier: str, first_seq: int, times: int | list[int]
+) -> Batch:
+    """Make a batch of `JSON` from texts that a parser has validated as JSON objects in UTF-8.
+
+    Nothing is decoded or encoded; any other text is an event that no reader can decode. Numbers,
+    times and errors are as for `encode`.
+    """
+    return with_header(JSON, JsonObjects().columns(texts), len(texts), supplier, first_seq, times)
 
 
 def with_header(

@@ -14,7 +14,7 @@ import pyarrow as pa
 
 from activebroker.events.batch import Batch
 from activebroker.events.columns.untyped import pickled
-from activebroker.events.types import ANY, EventType, remember, typed
+from activebroker.events.types import ANY, JSON, EventType, remember, typed
 
 
 @dataclass(frozen=True, eq=False)
@@ -58,8 +58,9 @@ def matches_of(batch: Batch, names: pa.Array, offsets: npt.NDArray[np.int64]) ->
         content = type.codec.encode(list(map(Match, pickled(own), its)))
     else:
         bounds, listed = pa.array(offsets, pa.int32()), type.schema.field("names").type
+        fields = batch.columns.select(range(2, batch.columns.num_columns))
         content = [
-            batch.columns.select(range(2, batch.columns.num_columns)).to_struct_array(),
+            own[0].cast(pa.string()) if batch.type is JSON else fields.to_struct_array(),
             pa.ListArray.from_arrays(bounds, names, type=listed),
         ]
     columns = pa.RecordBatch.from_arrays([seqs, times, *content], schema=type.batch_schema)

@@ -10,7 +10,7 @@ import pyarrow as pa
 
 from activebroker.events.batch import Batch
 from activebroker.events.building import bounded, encode, is_bounded
-from activebroker.events.columns.kinds import Kind, Misfit, unpacked
+from activebroker.events.columns.kinds import Kind, Misfit, Origin, unpacked
 from activebroker.events.columns.piecewise import piecewise
 from activebroker.events.columns.records import Record
 from activebroker.events.types import EventType, refusal
@@ -70,7 +70,7 @@ def _from_objects(
     concrete = type
     for row, content in enumerate(rows):
         try:
-            contents.append(type.accept(content))
+            contents.append(type.accept(content, Origin.ROWS))
             own = type.concrete(contents[-1])
             if row and own != concrete:
                 raise Misfit(
@@ -122,14 +122,14 @@ def _from_pandas(record: Record, name: str, series: Any) -> pa.Array:
 
 
 def _from_objects_column(kind: Kind, name: str, series: Any) -> pa.Array:
-    """Check Python objects one by one, as in `publish`."""
+    """Check Python objects one by one, as in a list."""
     values = series.tolist()
     if kind.nullable:
         missing = series.isna().tolist()
         values = [None if na else value for value, na in zip(values, missing, strict=True)]
     for row, value in enumerate(values):
         try:
-            values[row] = kind.fit(value)
+            values[row] = kind.convert(value, Origin.ROWS)
         except Misfit as misfit:
             misfit.row = row
             raise misfit.under(f".{name}") from None

@@ -14,7 +14,6 @@ import pyarrow as pa
 from activebroker.events.batch import Batch, concat, int_column
 from activebroker.events.positioned import PositionedBatch
 from activebroker.events.small_batch import Ints, SmallBatch, listed, row_sizes
-from activebroker.events.types import ANY
 
 Rows = Sequence[int] | Ints
 
@@ -51,7 +50,7 @@ def take_each(batch: Batch, selections: Sequence[Rows]) -> list[Batch]:
     """`batch.take` of each. No part keeps the memory of another one: its consumer may be slow."""
     parts: dict[int, Batch] = {}
     # The parts of an untyped batch have to share its objects.
-    if len(selections) >= SEVERAL and not isinstance(batch, SmallBatch) and batch.type is not ANY:
+    if len(selections) >= SEVERAL and not isinstance(batch, SmallBatch) and not batch.type.untyped:
         for take, longest in ((_as_lists, SHORT), (_as_columns, LONG)):
             most = min(longest, len(batch) - 1)
             some = {n: r for n, r in enumerate(selections) if len(r) <= most and n not in parts}

@@ -15,7 +15,8 @@ import pyarrow as pa
 from activebroker.core.errors import EventRefused, EventTypeError
 from activebroker.events.columns.annotations import record_of
 from activebroker.events.columns.checking import Layout
-from activebroker.events.columns.kinds import Misfit
+from activebroker.events.columns.json_text import Json, JsonObjects
+from activebroker.events.columns.kinds import Misfit, Origin
 from activebroker.events.columns.nested import ListOf, Maybe, Struct
 from activebroker.events.columns.records import Record
 from activebroker.events.columns.scalars import Int
@@ -35,13 +36,15 @@ class Codec(Protocol):
     def signature(self) -> str: ...
     def fits(self, content: Any, /) -> bool: ...
     def fit(self, content: Any, /) -> Any: ...
+    def convert(self, record: Any, origin: Origin, /) -> Any: ...
     def encode(self, contents: list[Any], /) -> list[pa.Array]: ...
     def decode(self, columns: list[pa.Array], rows: int, /) -> list[Any]: ...
     def sketch(self, columns: list[pa.Array], /) -> str: ...
 
 
 class EventType:
-    """What the events of a channel are. Get it with `EventType.of(dataclass)`; see also `ANY`.
+    """What the events of a channel are. Get it with `EventType.of(dataclass)`; see also `ANY`
+    and `JSON`, which are `untyped`: their contents have no declared fields.
 
     `schema` holds the content's columns, `batch_schema` those and the header's before them; as a
     `layout`, it reads batches from bytes. Two
@@ -71,6 +74,7 @@ class EventType:
         "name",
         "parent",
         "schema",
+        "untyped",
         "varying",
     )
 
@@ -87,6 +91,7 @@ class EventType:
         self.cls = cls
         self.codec = codec
         self.fits = codec.fits
+        self.untyped = not isinstance(codec, Record)
         self.schema: pa.Schema = codec.schema
         self.field_names: list[str] = self.schema.names  # Arrow makes them anew each time
         self.batch_schema: pa.Schema = pa.schema([SEQ, TIME, *codec.schema])
@@ -160,16 +165,35 @@ class EventType:
         except Misfit as misfit:
             raise refusal(channel, misfit) from None
 
-    def accept(self, content: Any) -> Any:
+    def convert(self, record: Mapping[str, Any], *, text: bool = False) -> Any:
+        """Return the content for a record from outside: of JSON or Avro, or with `text` of CSV,
+        where numbers and booleans are strings, too. docs/event-types.md has the conversions.
+
+        Unknown fields are ignored, and missing ones have their defaults. Raises `Misfit`.
+        """
+        return self.codec.convert(record, Origin.TEXT if text else Origin.RECORD)
+
+    def convert_field(self, name: str, value: Any, *, text: bool = False) -> Any:
+        """What `convert` makes of the value for one of the `raw_fields`. Raises `Misfit`."""
+        assert isinstance(self.codec, Record)
+        return self.codec.convert_field(name, value, Origin.TEXT if text else Origin.RECORD)
+
+    @property
+    def raw_fields(self) -> Mapping[str, str]:
+        """The fields whose value in a content is certain to be what `convert_field` makes of one
+        value of the record, each with the key of that value. No validator can change them."""
+        return self.codec.raw_fields if isinstance(self.codec, Record) else {}
+
+    def accept(self, content: Any, origin: Origin = Origin.PYTHON) -> Any:
         """As `check`, without a channel: raises `Misfit`."""
         if self.fits(content):
             return content
         concrete = self._subtype(content.__class__)
-        return (concrete or self).codec.fit(content)
+        return (concrete or self).codec.convert(content, origin)
 
     def _subtype(self, cls: type) -> EventType | None:
         """The event type of the class, if its instances may be published as this type."""
-        if self is ANY or cls is self.cls or not dataclasses.is_dataclass(cls):
+        if self.untyped or cls is self.cls or not dataclasses.is_dataclass(cls):
             return None
         try:
             concrete = EventType.of(cls)
@@ -181,7 +205,7 @@ class EventType:
 
     def concrete(self, content: Any) -> EventType:
         """The event type of a content that `check` returned: this one, or a subtype's."""
-        if content.__class__ is self.cls or self is ANY:
+        if content.__class__ is self.cls or self.untyped:
             return self
         return EventType.of(content.__class__)
 
@@ -194,7 +218,7 @@ class EventType:
         return hash(self.fingerprint)
 
     def __reduce__(self) -> Any:
-        return "ANY" if self is ANY else (EventType.of, (self.cls,))
+        return self.name.upper() if self.untyped else (EventType.of, (self.cls,))
 
     def __repr__(self) -> str:
         return f"<event type {self.name}: {', '.join(self.schema.names)}>"
@@ -203,7 +227,10 @@ class EventType:
 ANY = EventType("any", object, Untyped())
 """The event type of channels without one: any picklable object. Every event type is one."""
 
-_types: dict[type, EventType] = {}  # of classes that are there for good, in their modules
+JSON = EventType("json", Json, JsonObjects())
+"""The event type of channels of `Json`: dicts of JSON values, stored as their text."""
+
+_types: dict[type, EventType] = {Json: JSON}  # of classes that are there for good, in their modules
 # Of others: with the filters of each process that derives come classes of their own.
 _passing: WeakValueDictionary[type, EventType] = WeakValueDictionary()
 

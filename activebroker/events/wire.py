@@ -14,7 +14,7 @@ from activebroker.events.batch import Batch, Unreadable
 from activebroker.events.columns.checking import Layout
 from activebroker.events.columns.generic import make_class
 from activebroker.events.small_batch import SmallBatch, dump_lists, load_lists
-from activebroker.events.types import ANY, EventType, remember, typed
+from activebroker.events.types import ANY, JSON, EventType, remember, typed
 from activebroker.events.versions import as_version, conflicts, only_adds_or_drops
 
 # What reading a schema and making classes from it raise when a peer sends nonsense.
@@ -49,6 +49,11 @@ class TypeDescription(msgspec.Struct, frozen=True):
     defaults: tuple[tuple[str, bytes], ...] = ()
     """The paths of the fields that have one, each with its default: a column of one row, as an IPC
     message."""
+
+    @property
+    def untyped(self) -> bool:
+        """Whether its contents have no declared fields."""
+        return self.fingerprint in (ANY.fingerprint, JSON.fingerprint)
 
     @property
     def defaulted(self) -> tuple[str, ...]:
@@ -109,7 +114,7 @@ class TypeRegistry:
     """
 
     def __init__(self) -> None:
-        self._types = {ANY.fingerprint: ANY}
+        self._types = {each.fingerprint: each for each in (ANY, JSON)}
         self._versions: dict[tuple[str, type], tuple[EventType | None, bool]] = {}
 
     def register(self, type: EventType) -> None:
@@ -177,7 +182,7 @@ class TypeRegistry:
         known = self._types.get(description.fingerprint)
         if known is None:
             size = len(description.schema) + sum(len(each) for _, each in description.defaults)
-            if len(self._types) >= MOST_TYPES or size > SCHEMA_BYTES:
+            if len(self._types) > MOST_TYPES or size > SCHEMA_BYTES:
                 raise ProtocolError(
                     f"event type {description.name!r} is one too many, or too large: a process "
                     f"knows {MOST_TYPES:,} at most, of {SCHEMA_BYTES:,} bytes each"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from activebroker.events import ANY, EventType, describe, differences, schema_of
+from activebroker.events import EventType, describe, differences, schema_of
 from activebroker.events.versions import holds_all
 from activebroker.fabric.membership import Membership
 from activebroker.filters import Envelope, FilterSpec
@@ -26,7 +26,7 @@ def input_of(
     Raises ChannelTypeConflict.
     """
     known = derived_with or membership.resolve(running.input or parent.type)
-    if known is ANY:
+    if known.untyped:
         return known
     opened = membership.opened.get(parent.name)
     if opened is not None and (derived_with is None or _is_as_wide(opened, known)):

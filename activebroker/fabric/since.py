@@ -6,9 +6,10 @@ from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 
 from activebroker.core.errors import InvalidSubscription, UnknownField, shortened, suggestion
-from activebroker.events import ANY, EventType
+from activebroker.events import EventType
 from activebroker.matching import Interest
 from activebroker.matching.assumptions import assumed
+from activebroker.matching.items import with_items
 from activebroker.protocol.specs import Since as Place
 from predicate_extract import Predicate, PredicateFormatError, PredicateTooLarge
 from predicate_extract.algebra.wire import to_limited_json
@@ -56,13 +57,13 @@ def condition(where: Predicate | str, type: EventType) -> Predicate:
             "`activebroker.predicate_of(filter, type)`."
         ) from None
     names = type.schema.names
-    for field in () if type is ANY else predicate.fields():
+    for field in () if type.untyped else predicate.fields():
         if field.path and (name := str(field.path[0])) not in names:
             raise UnknownField(
                 f"The predicate {shortened(str(predicate), 200)} reads the field {name!r}, "
                 f"which events of type {type.name} lack.{suggestion(name, names)}"
             )
-    return predicate
+    return with_items(predicate, type)
 
 
 def wanted(where: Predicate | str, type: EventType) -> Interest:

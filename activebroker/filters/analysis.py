@@ -12,7 +12,7 @@ import pyarrow as pa
 
 import predicate_extract
 from activebroker.core.errors import UnknownField, suggestion
-from activebroker.events import ANY, EventType, type_of
+from activebroker.events import EventType, type_of
 from activebroker.filters.definitions import subtypes
 from activebroker.filters.filter import FunctionFilter
 from activebroker.filters.payload import FilterSpec
@@ -30,7 +30,7 @@ def analyse(spec: FilterSpec, input_type: EventType, header: bool = True) -> Ext
     that the filter names.
     """
     extraction = extraction_of(spec, input_type, header)
-    if input_type is not ANY:
+    if not input_type.untyped:
         check_fields(spec, extraction, input_type)
     return extraction
 
@@ -64,7 +64,7 @@ def analyse_next(spec: FilterSpec, input_type: EventType) -> Extraction:
         return analyse(spec, input_type)
     code = function.__code__
     plain_fields = input_type.field_names if input_type.listed else ()
-    if input_type is not ANY and not set(code.co_names) <= set(plain_fields):
+    if not input_type.untyped and not set(code.co_names) <= set(plain_fields):
         return analyse(spec, input_type)
     # With the code itself: a notebook's autoreload frees it, and other code may get its id.
     return _remembered(input_type, input_type.cls, code, shape_of(function)[0]).extract(function)
@@ -96,7 +96,7 @@ class Analyser:
                 return found
         else:
             found = extraction_of(spec, self._type)
-        if self._type is not ANY:
+        if not self._type.untyped:
             check_fields(spec, found, self._type)
         spec.check(found)
         return found
@@ -104,7 +104,7 @@ class Analyser:
 
 def _known(input_type: EventType) -> tuple[pa.Schema | None, type | None]:
     """The schema and the class of a type's contents, as far as there are any."""
-    if input_type is ANY:
+    if input_type.untyped:
         return None, None
     return input_type.schema, None if input_type.generic else input_type.cls
 

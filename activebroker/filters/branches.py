@@ -31,7 +31,7 @@ def pack_join(
         )
     found = [extraction_of(spec, type_, channel=name) for name, type_ in parents]
     types = [type_ for _, type_ in parents]
-    if ANY not in types:
+    if not any(each.untyped for each in types):
         check_fields(spec, found[0], *dict.fromkeys(types))
     unsure = replace(found[0], predicate=TRUE, exact=False, stateful=True, reads=None, outputs=None)
     envelope = pack(spec, ANY, unsure, key=key, parents=dict(parents), named=named)

@@ -20,7 +20,7 @@ from activebroker.core.errors import (
     InvalidFilter,
     check_text,
 )
-from activebroker.events import ANY, Event, EventType
+from activebroker.events import Event, EventType
 from activebroker.filters.analysis import Analyser
 from activebroker.filters.declarations import intercepts, is_deterministic
 from activebroker.filters.filter import FIFOFilter, FunctionFilter
@@ -113,7 +113,7 @@ def pack_each(
         found.append(its := _named(name, _analysed, spec, analyser))
         members[number] = members[number]._replace(
             predicate=its.predicate.to_json(),
-            exact=its.exact and input_type is not ANY,
+            exact=its.exact and not input_type.untyped,
             only_looks=its.raises or spec.cls is FunctionFilter,
         )
     together = Extraction(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from datetime import UTC, datetime
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
 
 import pyarrow as pa
@@ -17,7 +17,7 @@ from activebroker.core.errors import (
     UnknownField,
     suggestion,
 )
-from activebroker.events import ANY, Event, EventType
+from activebroker.events import JSON, Event, EventType
 from activebroker.events.columns.kinds import Kind
 from activebroker.events.columns.records import Record
 from activebroker.filters.declarations import intercepts, parameters
@@ -97,9 +97,9 @@ class Keys:
         known = type.codec.fields if isinstance(type.codec, Record) else None
         self._kinds = [known[name] for name in fields] if known and fields else []
         self._float_keys = any(map(_is_float, self._kinds))
-        self._get_key = _getter(cls.key) if fields else None
+        self._get_key = _getter(cls.key, type) if fields else None
         name = cls.time
-        self._get_time = attrgetter("time" if name is None else f"content.{name}")
+        self._get_time = attrgetter("time") if name is None else _getter(name, type)
         kind = known[name] if known and name else None
         # Whether nothing can go wrong with them; or only a missing value, a NaN.
         self._sure = bool(self._kinds) and (not self._timed or name is None or kind is not None)
@@ -227,7 +227,7 @@ def check_keyed(cls: type[FIFOFilter], type: EventType) -> None:
     fields = _declared(cls)
     if cls.time is not None and not isinstance(cls.time, str):
         raise InvalidFilter(f"{name}.time is None or the name of a field; got {cls.time!r}.")
-    if type is ANY:
+    if type.untyped:
         return
     for field in (*fields, *((cls.time,) if cls.time is not None else ())):
         if field not in type.schema.names:
@@ -274,9 +274,12 @@ def _unfit(name: str, what: str, field: str, type: EventType, hint: str) -> Acti
     return InvalidFilter(f"{name}.{what}: the field {field!r} is of type {found}: {hint}.")
 
 
-def _getter(key: str | Sequence[str]) -> Callable[[Event], Any]:
+def _getter(key: str | Sequence[str], type: EventType) -> Callable[[Event], Any]:
     names = (key,) if isinstance(key, str) else tuple(key)
-    get = attrgetter(*(f"content.{name}" for name in names))
+    get: Callable[[Event], Any] = attrgetter(*(f"content.{name}" for name in names))
+    if type is JSON:
+        items = itemgetter(*names)
+        get = lambda event: items(event.content)  # noqa: E731
     if isinstance(key, str) or len(names) > 1:
         return get
     return lambda event: (get(event),)

@@ -175,7 +175,7 @@ class FilterSpec:
     def input_type(self, channel: EventType) -> EventType:
         """A channel's event type with the class that the filter's code means. Raises InvalidFilter
         where there are several of that name."""
-        if channel is ANY:
+        if channel.untyped:
             return channel
         try:
             classes = self.classes
@@ -326,7 +326,7 @@ def pack(
         code_hash=hashlib.sha256(body).hexdigest(),
         predicate=extraction.predicate.to_json(),
         # On an untyped channel the objects' own methods decide what a comparison means.
-        exact=extraction.exact and input_type is not ANY and spec.output is None and not commits,
+        exact=extraction.exact and not input_type.untyped and spec.output is None and not commits,
         only_looks=(extraction.raises or spec.cls is FunctionFilter) and spec.output is None,
         reads=_reads(extraction, input_type) if spec.output is None and not keyed else None,
         in_step=in_step and not (keyed or commits or spec.lineage.counts),
@@ -357,7 +357,7 @@ def signed(envelope: Envelope, key: bytes, **changes: Any) -> Envelope:
 
 def _reads(extraction: Extraction, input_type: EventType) -> tuple[str, ...] | None:
     reads = extraction.reads
-    names = () if input_type is ANY else input_type.schema.names
+    names = () if input_type.untyped else input_type.schema.names
     # What it reads and is no field is a method, or a property, which may read any.
     if not extraction.as_it_is or reads is None or not reads <= set(names):
         return None

@@ -13,7 +13,7 @@ from functools import lru_cache
 from typing import Any
 
 from activebroker.core.streams import supplier_in
-from activebroker.events import ANY, EventType
+from activebroker.events import EventType
 from activebroker.log.statistics import ColumnStatistics, value_of
 from predicate_extract.algebra.header import IS, SUPPLIER, TYPE
 from predicate_extract.algebra.predicate import (
@@ -99,7 +99,7 @@ def _about(condition: Predicate, type: EventType) -> tuple[tuple[Field, ...], Sl
     """The fields of a condition, where the first one is, and whether it may raise."""
     fields, schema = condition.fields(), type.batch_schema
     slot = find(schema, fields[0]) if fields else None
-    return fields, slot, type is ANY or can_raise(condition, schema)
+    return fields, slot, type.untyped or can_raise(condition, schema)
 
 
 def _on(condition: Predicate, values: Collection[object]) -> Outcomes:

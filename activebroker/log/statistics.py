@@ -13,7 +13,7 @@ import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from activebroker.events import ANY, Batch
+from activebroker.events import Batch
 from activebroker.events.small_batch import SmallBatch
 from activebroker.log.runs import joined
 from predicate_extract import Field
@@ -46,7 +46,7 @@ class ColumnStatistics(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 def statistics_of(batches: Sequence[Batch]) -> tuple[ColumnStatistics, ...]:
     """Of batches of one type. Any value may occur in a column that is left out."""
-    if batches[0].type is ANY:  # a content that cannot be unpickled has to reach its reader
+    if batches[0].type.untyped:  # a content that cannot be unpickled has to reach its reader
         return ()
     found = []
     with suppress(*_UNFIT):

@@ -13,7 +13,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from activebroker.core.streams import supplier_in
-from activebroker.events import ANY, Batch
+from activebroker.events import Batch
 from activebroker.events.small_batch import SmallBatch
 from predicate_extract import Always, Const, Field, Predicate, Term
 from predicate_extract.algebra.header import IS, SUPPLIER, TYPE
@@ -54,7 +54,7 @@ class Objects:
                 for row, (seq, time, *values) in enumerate(zip(*batch.lists, strict=True))
             ]
             return
-        _, events, unreadable = batch.shared() if shared else batch.read()
+        _, events, unreadable = batch.shared() if shared or batch.is_shared else batch.read()
         self.unreadable = [each.row for each in unreadable]
         rows = sorted(set(range(len(batch))).difference(self.unreadable))
         self._rows = [(r, e.content, e.seq, e.time) for r, e in zip(rows, events, strict=True)]
@@ -81,7 +81,7 @@ class Objects:
 def has_objects(batch: Batch, needs_content: Callable[[], bool]) -> bool:
     """Whether a batch is judged by `Objects`. A stand-in has the fields of a content, and no
     more."""
-    return batch.type is ANY or (isinstance(batch, SmallBatch) and not needs_content())
+    return batch.type.untyped or (isinstance(batch, SmallBatch) and not needs_content())
 
 
 @lru_cache(maxsize=4096)

@@ -12,7 +12,7 @@ import numpy as np
 import pyarrow as pa
 
 from activebroker.core.errors import InvalidFilter
-from activebroker.events import ANY, Batch, Event, sketch
+from activebroker.events import Batch, Event, sketch
 from activebroker.events.batch import int_column
 from activebroker.events.match import matches_of
 from activebroker.filters import Failure, FilterRunner, FunctionFilter, Payload, RunResult
@@ -62,7 +62,7 @@ class EachRunner(FilterRunner):
         each = self._instance(batch.supplier, result)
         assert isinstance(each, Each)
         batch = self._payload.own(batch)
-        if batch.type is ANY:  # what cannot be read is told once, not for each filter
+        if batch.type.untyped:  # what cannot be read is told once, not for each filter
             batch, _ = self._read(batch, result)
         numbers, rows, asked = [], [], {}
         decided, others = self._select(batch)

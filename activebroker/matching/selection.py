@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from activebroker.events import ANY, Batch
+from activebroker.events import Batch
 from activebroker.events.taking import take_each
 from activebroker.matching.assumptions import Assumptions, undecided
 from activebroker.matching.chunk import Chunk, taken
@@ -130,5 +130,5 @@ def _sufficient(interest: Interest) -> Predicate:
 
 def _part(chunk: Chunk, interest: Interest, selected: Selected, batch: Batch) -> Chunk:
     # On an untyped channel the objects' own methods decide what a comparison means.
-    certain = selected.certain and interest.certain and chunk.batch.type is not ANY
+    certain = selected.certain and interest.certain and not chunk.batch.type.untyped
     return taken(chunk, selected.rows, batch, certain)

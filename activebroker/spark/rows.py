@@ -9,7 +9,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from activebroker.events import ANY, Batch, EventType
+from activebroker.events import Batch, EventType
 from activebroker.spark.columns import carried, reshape
 
 ROW = "$row"  # the row's number in the micro-batch, from which order and batch are found again
@@ -28,7 +28,7 @@ class Layout:
 
     def __init__(self, input: EventType, types: Sequence[EventType]) -> None:
         self.types = types
-        common = [] if input is ANY else input.schema.names
+        common = [] if input.untyped else input.schema.names
         columns = [*_HEADER, _TASK, *(_carried(input.schema.field(name)) for name in common)]
         self._places: list[list[int]] = []
         for index, type in enumerate(types):

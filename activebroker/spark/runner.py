@@ -16,7 +16,7 @@ import numpy as np
 import pyarrow as pa
 
 from activebroker.core.errors import ActiveBrokerError, SparkUnavailable
-from activebroker.events import ANY, Batch, EventType, TypeRegistry, describe, load
+from activebroker.events import Batch, EventType, TypeRegistry, describe, load
 from activebroker.filters import (
     SHARED,
     Envelope,
@@ -316,7 +316,7 @@ def _column(envelope: Envelope, input: EventType) -> Column | None:
 
     from predicate_extract.backends.sql import to_sql  # needs the extra
 
-    if input is ANY or (predicate := Interest(envelope.predicate).predicate) is None:
+    if input.untyped or (predicate := Interest(envelope.predicate).predicate) is None:
         return None
     keep, _ = to_sql(predicate, input.schema, "spark")
     return None if keep is None else functions.expr(keep)

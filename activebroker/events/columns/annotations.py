@@ -19,6 +19,7 @@ import pyarrow as pa
 from activebroker.core.annotated import own_annotations
 from activebroker.core.errors import EventTypeError
 from activebroker.events.columns import scalars
+from activebroker.events.columns.json_text import Json, JsonValue
 from activebroker.events.columns.kinds import Kind, shown
 from activebroker.events.columns.nested import ArrayOf, ListOf, Maybe, Struct
 from activebroker.events.columns.records import Record
@@ -93,6 +94,7 @@ _PLAIN: dict[object, Callable[[], Kind]] = {
     str: scalars.Str,
     bytes: scalars.Bytes,
     date: scalars.Date,
+    Json: lambda: Maybe(JsonValue()),
 }
 
 

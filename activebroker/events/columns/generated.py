@@ -9,6 +9,7 @@ from __future__ import annotations
 import dataclasses
 import inspect
 from collections.abc import Callable, Iterator, Sequence
+from types import MemberDescriptorType
 from typing import Any
 
 from activebroker.events.columns.kinds import Kind
@@ -118,6 +119,26 @@ def _body(cls: type, values: dict[str, str], names: _Namespace) -> list[str]:
         return [create, *set_all]
     # Filling the dictionary is what a frozen class's constructor does, at half the cost.
     return [create, "d = o.__dict__", *(f"d[{name!r}] = {v}" for name, v in values.items())]
+
+
+def only_stores(cls: Any) -> bool:
+    """Whether a dataclass holds what it is constructed with: none of its own code takes part."""
+    setters = [base for base in cls.__mro__[:-1] if "__setattr__" in vars(base)]
+    attributes = (inspect.getattr_static(cls, each.name, None) for each in dataclasses.fields(cls))
+    return (
+        all(map(_is_generated, [cls.__init__, *(base.__setattr__ for base in setters)]))
+        and type(cls).__call__ is type.__call__
+        and cls.__new__ is object.__new__
+        and cls.__getattribute__ is object.__getattribute__
+        and not hasattr(cls, "__post_init__")
+        and all(type(a) is MemberDescriptorType or not hasattr(a, "__get__") for a in attributes)
+    )
+
+
+def _is_generated(function: Any) -> bool:
+    """Whether `dataclasses` has written a method."""
+    code = getattr(function, "__code__", None)
+    return code is not None and code.co_qualname.startswith("__create_fn__.")
 
 
 def _is_descriptor(cls: type, name: str) -> bool:

@@ -18,6 +18,7 @@ import pyarrow as pa
 
 from activebroker.core.errors import ProtocolError
 from activebroker.events.columns.annotations import Precision, Shape, Zone
+from activebroker.events.columns.json_text import Json
 
 _SIMPLE: dict[pa.DataType, Any] = {
     pa.int64(): int,
@@ -87,6 +88,8 @@ def annotation_of(field: pa.Field) -> Any:
     if kind == "enum":
         members = json.loads(metadata[b"activebroker.members"])
         annotation = described_class(metadata[b"activebroker.name"].decode(), tuple(members))
+    elif kind == "json":
+        annotation = Json
     elif kind == "array":
         dims = json.loads(metadata[b"activebroker.shape"])
         dtype = _FLOATS.get(item := str(field.type.value_type), item)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import reprlib
 from collections.abc import Callable
+from enum import Enum, auto
 from typing import Any
 
 import numpy as np
@@ -26,8 +27,21 @@ Bind = Callable[[object], str]
 """Makes an object available to generated code and returns the name it has there."""
 
 
+class Origin(Enum):
+    """Where a value that is converted comes from."""
+
+    PYTHON = auto()  # `publish`: no more than `fit` does
+    ROWS = auto()  # `publish_batch`: also what is written as a string or number, such as a date
+    RECORD = auto()  # JSON or Avro: also one kind of number for another; unknown fields are ignored
+    TEXT = auto()  # CSV: also numbers, booleans and containers from strings
+
+    @property
+    def is_outside(self) -> bool:
+        return self is Origin.RECORD or self is Origin.TEXT
+
+
 class Misfit(Exception):
-    """A value does not fit. Never leaves this package: it becomes an `EventRefused`.
+    """A value does not fit. Users never see it: it becomes an `EventRefused`.
 
     `path` leads from the content to the value (`".legs[3].price"`), and is put together by the
     containers on the way up; `row` is the row of a table or list.
@@ -58,6 +72,14 @@ class Misfit(Exception):
     def text(self) -> str:
         """What was expected and what came, without where."""
         return f"expected {self.expected}, got {self.got}" + (f": {self.why}" if self.why else "")
+
+    @property
+    def field(self) -> str:
+        """The path as users write it; empty for the content itself."""
+        return self.path.removeprefix(".")
+
+    def __str__(self) -> str:
+        return f"field {self.field!r}: {self.text}" if self.path else self.text
 
     def under(self, prefix: str) -> Misfit:
         """This misfit, seen from the container that holds the value at `prefix`."""
@@ -122,6 +144,15 @@ class Kind:
         """Return the value, or its exact conversion to this kind; raise `Misfit`."""
         raise NotImplementedError
 
+    def convert(self, value: Any, origin: Origin) -> Any:
+        """As `fit`, and also from the forms that such a value has at its origin."""
+        return self.fit(value)
+
+    @property
+    def is_raw(self) -> bool:
+        """Whether no code of a user's, and no alias, takes part in `convert`."""
+        return True
+
     def encode(self, values: list[Any]) -> pa.Array:
         """Store values that fit."""
         return pa.array(values, self.arrow)
@@ -149,6 +180,19 @@ class Kind:
     def accepts(self, arrow: pa.DataType) -> bool:
         """Whether a column of this type may be cast: its values mean the same."""
         raise NotImplementedError
+
+
+def converted(array: pa.Array, kind: Kind) -> pa.Array:
+    """Convert a column without nulls in Python, once for each of its values; raise `Misfit`."""
+    coded = array.dictionary_encode()
+    values = coded.dictionary.to_pylist()
+    for code, value in enumerate(values):
+        try:
+            values[code] = kind.convert(value, Origin.ROWS)
+        except Misfit as misfit:
+            misfit.row = int(np.flatnonzero(coded.indices.to_numpy() == code)[0])
+            raise
+    return kind.encode(values).take(coded.indices)
 
 
 def plain(array: pa.Array, kind: Kind) -> pa.Array:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import operator
+from contextlib import suppress
 from itertools import chain, pairwise
 from typing import TYPE_CHECKING, Any
 
@@ -13,8 +14,9 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from activebroker.events.columns.generated import tester
-from activebroker.events.columns.kinds import Bind, Kind, Misfit, cast, plain, unpacked
-from activebroker.events.columns.scalars import Number
+from activebroker.events.columns.json_text import embedded
+from activebroker.events.columns.kinds import Bind, Kind, Misfit, Origin, cast, plain, unpacked
+from activebroker.events.columns.scalars import Number, Str
 
 if TYPE_CHECKING:
     from activebroker.events.columns.records import Record
@@ -45,8 +47,17 @@ class Maybe(Kind):
         return f"({v} is None or {self.item.test(v, bind)})"
 
     def fit(self, value: Any) -> Any:
+        return self.convert(value, Origin.PYTHON)
+
+    @property
+    def is_raw(self) -> bool:
+        return self.item.is_raw
+
+    def convert(self, value: Any, origin: Origin) -> Any:
+        if origin is Origin.TEXT and value == "" and not isinstance(self.item, Str):
+            return None
         try:
-            return None if value is None else self.item.fit(value)
+            return None if value is None else self.item.convert(value, origin)
         except Misfit as misfit:
             if not misfit.path:
                 misfit.expected = self.expected
@@ -115,6 +126,14 @@ class ListOf(Kind):
         return f"{v}.__class__ is list and all(map({bind(tester(self.item))}, {v}))"
 
     def fit(self, value: Any) -> Any:
+        return self.convert(value, Origin.PYTHON)
+
+    @property
+    def is_raw(self) -> bool:
+        return self.item.is_raw
+
+    def convert(self, value: Any, origin: Origin) -> Any:
+        value, origin = embedded(value, origin)
         if isinstance(value, np.ndarray) and value.ndim == 1:
             value = value.tolist()
         if not isinstance(value, list | tuple):
@@ -122,7 +141,7 @@ class ListOf(Kind):
         items = []
         for index, item in enumerate(value):
             try:
-                items.append(self.item.fit(item))
+                items.append(self.item.convert(item, origin))
             except Misfit as misfit:
                 raise misfit.under(f"[{index}]") from None
         unchanged = value.__class__ is list and all(map(operator.is_, items, value))
@@ -194,6 +213,22 @@ class ArrayOf(Kind):
             raise Misfit.of(self.expected, value)
         return np.asarray(value)
 
+    def convert(self, value: Any, origin: Origin) -> npt.NDArray[Any]:
+        value, origin = embedded(value, origin)
+        if not (origin.is_outside and isinstance(value, list)):
+            return self.fit(value)
+        given = np.array(value, object)
+        kinds = {bool} if self.dtype == np.bool_ else {int, float}
+        if given.shape != self.shape or not set(map(type, given.flat)) <= kinds:
+            raise Misfit.of(self.expected, value)
+        with suppress(OverflowError, ValueError), np.errstate(all="ignore"):
+            array = given.astype(self.dtype)
+            # A float32 is the number that it is written as.
+            pairs = zip(given.flat, array.flat, strict=True)
+            if all(a == b.item() or (b.dtype.kind == "f" and str(a) == str(b)) for a, b in pairs):
+                return array
+        raise Misfit.of(self.expected, value, f"{self.dtype} cannot hold each of its numbers")
+
     def encode(self, values: list[Any]) -> pa.Array:
         flat = np.stack(values).reshape(-1) if values else np.empty(0, self.dtype)
         return pa.FixedSizeListArray.from_arrays(pa.array(flat), type=self.arrow)
@@ -262,6 +297,13 @@ class Struct(Kind):
 
     def fit(self, value: Any) -> Any:
         return self.record.fit(value)
+
+    @property
+    def is_raw(self) -> bool:
+        return self.record.raw_fields == {name: name for name in self.record.fields}
+
+    def convert(self, value: Any, origin: Origin) -> Any:
+        return self.record.convert(*embedded(value, origin))
 
     def encode(self, values: list[Any]) -> pa.Array:
         if not self.record.fields:

@@ -12,9 +12,9 @@ from typing import Any
 
 import pyarrow as pa
 
-from activebroker.core.errors import shortened, suggestion
-from activebroker.events.columns.generated import builder, getter, record_tester
-from activebroker.events.columns.kinds import Kind, Misfit, shown, sketch
+from activebroker.core.errors import error_line, shortened, suggestion
+from activebroker.events.columns.generated import builder, getter, only_stores, record_tester
+from activebroker.events.columns.kinds import Kind, Misfit, Origin, shown, sketch
 
 _MISSING = object()
 _NULLS = attrgetter("null_count")
@@ -46,16 +46,38 @@ class Record:
         A mapping is taken as the constructor's arguments. Raises `Misfit`.
         """
         if isinstance(value, Mapping) and not isinstance(value, self.cls):
-            return self._from_mapping(value)
+            return self._from_mapping(value, Origin.PYTHON)
         if value.__class__ is not self.cls and not self._is_copy(value.__class__):
             raise Misfit.of(self.cls.__name__, value, self._other(value.__class__))
         changed = value.__class__ is not self.cls
         values = []
         for name in self.fields:
             given = getattr(value, name, _MISSING)
-            values.append(self._fit_field(name, given))
+            values.append(self.convert_field(name, given))
             changed = changed or values[-1] is not given
         return self.build(1, *([v] for v in values))[0] if changed else value
+
+    def convert(self, value: Any, origin: Origin) -> Any:
+        """As `fit`, with the conversions for values of this origin."""
+        if isinstance(value, Mapping) and not isinstance(value, self.cls):
+            return self._from_mapping(value, origin)
+        return self.fit(value)
+
+    @cached_property
+    def raw_fields(self) -> dict[str, str]:
+        """See `EventType.raw_fields`."""
+        if not only_stores(self.cls):
+            return {}
+        return {name: name for name in self._parameters if self.fields[name].is_raw}
+
+    @cached_property
+    def _parameters(self) -> dict[str, bool]:
+        """The fields that the constructor takes, each with whether it is required."""
+        return {
+            field.name: field.default is field.default_factory is dataclasses.MISSING
+            for field in dataclasses.fields(self.cls)
+            if field.init
+        }
 
     def encode(self, objects: list[Any]) -> list[pa.Array]:
         """One array a field, from objects that fit."""
@@ -122,30 +144,34 @@ class Record:
             raise Misfit(f"a column of {kind.expected}", "none", path=f".{name}")
         if (factory := field.default_factory) is dataclasses.MISSING:
             return self.defaults[name].take(pa.repeat(0, rows))
-        return kind.encode([self._fit_field(name, factory()) for _ in range(rows)])
+        return kind.encode([self.convert_field(name, factory()) for _ in range(rows)])
 
-    def _fit_field(self, name: str, value: Any) -> Any:
+    def convert_field(self, name: str, value: Any, origin: Origin = Origin.PYTHON) -> Any:
         kind = self.fields[name]
         if value is _MISSING:
             raise Misfit(kind.expected, "nothing", path=f".{name}")
         try:
-            return kind.fit(value)
+            return kind.convert(value, origin)
         except Misfit as misfit:
             raise misfit.under(f".{name}") from None
 
-    def _from_mapping(self, mapping: Mapping[str, Any]) -> Any:
-        parameters = {field.name: field for field in dataclasses.fields(self.cls) if field.init}
-        for name in mapping:
-            if name not in parameters:
+    def _from_mapping(self, mapping: Mapping[str, Any], origin: Origin) -> Any:
+        for name in () if origin.is_outside else mapping:
+            if name not in self._parameters:
                 raise self._unexpected(str(name), shown(mapping[name]))
-        arguments = {}
-        for name, field in parameters.items():
-            if name in mapping or (
-                field.default is dataclasses.MISSING
-                and field.default_factory is dataclasses.MISSING
-            ):
-                arguments[name] = self._fit_field(name, mapping.get(name, _MISSING))
-        return self.fit(self.cls(**arguments))
+        arguments = {
+            name: self.convert_field(name, mapping.get(name, _MISSING), origin)
+            for name, required in self._parameters.items()
+            if required or name in mapping
+        }
+        try:
+            made = self.cls(**arguments)
+        except Exception as error:
+            if not origin.is_outside:
+                raise
+            why = shortened(error_line(error), 400)
+            raise Misfit(f"a valid {self.cls.__name__}", "a record that it refuses", why) from error
+        return made if self.fits(made) else self.fit(made)
 
     def _unexpected(self, name: str, got: str) -> Misfit:
         expected = f"a field of {self.cls.__name__}"

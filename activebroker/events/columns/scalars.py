@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import base64
 import decimal
 import json
 import math
 from array import array as packed
+from collections.abc import Callable
 from datetime import UTC, date, datetime, timedelta, tzinfo
 from decimal import Decimal
 from enum import Enum
@@ -16,12 +18,39 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from activebroker.core.errors import EventRefused, suggestion
-from activebroker.events.columns.kinds import Bind, Kind, Misfit, plain, shown
+from activebroker.core.errors import EventRefused, shortened, suggestion
+from activebroker.events.columns import temporal
+from activebroker.events.columns.kinds import Bind, Kind, Misfit, Origin, converted, plain
 
 _INT64_MIN, _INT64_MAX = -(2**63), 2**63 - 1
 AWARE = "it has a time zone: annotate the field with one, Annotated[datetime, Zone('UTC')]"
 NAIVE = "it has no time zone, and the field has: give it one, say with .replace(tzinfo=UTC)"
+_BOOLEANS = {"true": True, "false": False, "1": True, "0": False}
+
+
+def is_number(value: object) -> bool:
+    return isinstance(value, int | float | Decimal) and not isinstance(value, bool)
+
+
+def spelled(value: Any, origin: Origin) -> Any:
+    """The number that a string of a CSV file spells; any other value as it is."""
+    if origin is Origin.TEXT and isinstance(value, str) and temporal.NUMBER.fullmatch(value):
+        return int(value) if value.lstrip("+-").isdigit() else Decimal(value)
+    return value
+
+
+def parsed(kind: Kind, parse: Callable[[Any], Any], value: Any) -> Any:
+    """What `parse` makes of a value, if that fits; its ValueError becomes a `Misfit`."""
+    try:
+        return kind.fit(parse(value))
+    except ValueError as error:
+        raise Misfit.of(kind.expected, value, shortened(str(error), 400)) from None
+    except Misfit as misfit:
+        raise Misfit.of(kind.expected, value, misfit.why) from None
+
+
+def has_strings_or_numbers(arrow: pa.DataType) -> bool:
+    return Str().accepts(arrow) or pa.types.is_integer(arrow) or pa.types.is_float64(arrow)
 
 
 class Number(Kind):
@@ -54,6 +83,16 @@ class Int(Number):
             raise Misfit.of(self.expected, value, "it does not fit into 64 bits")
         return number
 
+    def convert(self, value: Any, origin: Origin) -> int:
+        number = spelled(value, origin)
+        if origin.is_outside and isinstance(number, float | Decimal):
+            if not math.isfinite(number) or number != int(number):
+                raise Misfit.of(self.expected, value, "it is not a whole number")
+            if isinstance(number, float) and abs(number) >= 2**53:
+                raise Misfit.of(self.expected, value, "it may be a rounded integer")
+            number = int(number)
+        return self.fit(number)
+
     def accepts(self, arrow: pa.DataType) -> bool:
         return bool(pa.types.is_integer(arrow) or pa.types.is_floating(arrow))
 
@@ -82,6 +121,16 @@ class Float(Number):
             raise Misfit.of(self.expected, value, "no float has exactly this value")
         return number
 
+    def convert(self, value: Any, origin: Origin) -> float:
+        number = spelled(value, origin)
+        if origin.is_outside and isinstance(number, Decimal) and number.is_finite():
+            near = float(number)
+            # A text gives the nearest float, as a number in JSON does.
+            if not math.isfinite(near) or (number is value and Decimal(repr(near)) != number):
+                raise Misfit.of(self.expected, value, "no float has this value")
+            return near
+        return self.fit(number)
+
     def accepts(self, arrow: pa.DataType) -> bool:
         return bool(pa.types.is_floating(arrow) or pa.types.is_integer(arrow))
 
@@ -100,6 +149,10 @@ class Bool(Kind):
         if not isinstance(value, bool | np.bool_):
             raise Misfit.of(self.expected, value)
         return bool(value)
+
+    def convert(self, value: Any, origin: Origin) -> bool:
+        is_text = origin is Origin.TEXT and isinstance(value, str)
+        return self.fit(_BOOLEANS.get(value.lower(), value) if is_text else value)
 
     def accepts(self, arrow: pa.DataType) -> bool:
         return bool(pa.types.is_boolean(arrow))
@@ -154,6 +207,11 @@ class Bytes(Kind):
             raise Misfit.of(self.expected, value)
         return value if value.__class__ is bytes else bytes(memoryview(value))
 
+    def convert(self, value: Any, origin: Origin) -> Any:
+        if origin.is_outside and isinstance(value, str):
+            return parsed(self, _from_base64, value)
+        return self.fit(value)
+
     def accepts(self, arrow: pa.DataType) -> bool:
         return bool(
             pa.types.is_binary(arrow)
@@ -161,6 +219,13 @@ class Bytes(Kind):
             or pa.types.is_fixed_size_binary(arrow)
             or pa.types.is_binary_view(arrow)
         )
+
+
+def _from_base64(text: str) -> bytes:
+    try:
+        return base64.b64decode(text, validate=True)
+    except ValueError:
+        raise ValueError("bytes are written in base64") from None
 
 
 def _micros(moment: datetime) -> int:
@@ -184,7 +249,19 @@ class Dated(Kind):
             raise EventRefused(misfit.text) from None
 
     def conform(self, array: pa.Array) -> pa.Array:
+        array = plain(array, self)
+        if has_strings_or_numbers(array.type):
+            return converted(array, self)
         return self._within(super().conform(array), self.margin)
+
+    def convert(self, value: Any, origin: Origin) -> Any:
+        if origin is not Origin.PYTHON and (isinstance(value, str) or is_number(value)):
+            is_day = isinstance(value, str) and len(value) == 8  # 20240501
+            return parsed(self, self._parse, value if is_day else spelled(value, origin))
+        return self.fit(value)
+
+    def _parse(self, value: str | temporal.Number) -> date:
+        raise NotImplementedError
 
     def _within(self, array: pa.Array, margin: int) -> pa.Array:
         numbers = array.view(pa.int64() if array.type.bit_width == 64 else pa.int32()).to_numpy()
@@ -236,6 +313,14 @@ class Timestamp(Dated):
                 raise Misfit.of(self.expected, value, "outside the calendar in UTC") from None
         return moment
 
+    def _parse(self, value: str | temporal.Number) -> datetime:
+        if isinstance(value, str):
+            moment = temporal.timestamp_of_text(value)
+        else:
+            moment = temporal.timestamp_of_number(value)
+            moment = moment if self.zone else moment.replace(tzinfo=None)
+        return self.fit(moment).astimezone(self.zone) if self.zone else moment
+
     def decode(self, array: pa.Array) -> list[Any]:
         moments = super().decode(array)  # in UTC when the column has a zone
         if self.zone is None:
@@ -270,6 +355,11 @@ class Date(Dated):
         if not isinstance(day, date) or isinstance(day, datetime):
             raise Misfit.of(self.expected, value)
         return day if day.__class__ is date else date(day.year, day.month, day.day)
+
+    def _parse(self, value: str | temporal.Number) -> date:
+        if isinstance(value, str):
+            return temporal.date_of(temporal.timestamp_of_text(value))
+        return temporal.date_of(temporal.timestamp_of_number(value))
 
     def accepts(self, arrow: pa.DataType) -> bool:
         return bool(pa.types.is_date(arrow))
@@ -308,6 +398,15 @@ class Decimals(Kind):
             raise Misfit.of(self.expected, value, "it has more digits") from None
         return number if number.as_tuple().exponent in self._exponents else exact
 
+    def convert(self, value: Any, origin: Origin) -> Decimal:
+        if origin.is_outside and isinstance(value, float):
+            number = Decimal(repr(value))
+            if len(number.normalize(decimal.Context()).as_tuple().digits) > 15:
+                why = "a float with more than 15 digits may be rounded; write it as a string"
+                raise Misfit.of(self.expected, value, why)
+            return self.fit(number)
+        return self.fit(spelled(value, Origin.TEXT) if origin.is_outside else value)
+
     def decode(self, array: pa.Array) -> list[Any]:
         values: list[Any] = array.to_pylist()
         return values
@@ -331,6 +430,11 @@ class Member(Kind):
         self.cls = cls
         self.classes = (cls,)
         self.members = {member._name_: member for member in cls}
+        self._by_value = {
+            (type(member._value_), member._value_): member
+            for member in cls
+            if type(member._value_) in (str, int, float, bool, bytes)
+        }
         names = ",".join(self.members)
         self.signature = f"{cls.__name__}<{names}>"
         self.metadata = {
@@ -354,6 +458,23 @@ class Member(Kind):
                 raise Misfit.of(self.expected, value, why if namesake else "")
         return self.members[value._name_]
 
+    def convert(self, value: Any, origin: Origin) -> Enum:
+        """By value; a string that is no member's value may be a member's name."""
+        if origin is Origin.PYTHON or type(value) not in (str, int, float, bool, bytes):
+            return self.fit(value)
+        number = spelled(value, origin)
+        forms = [value, float(number) if isinstance(number, Decimal) else number]
+        if type(number) in (int, float) and abs(number) < 2**53 and number == int(number):
+            forms += [int(number), float(number)]
+        for form in forms:
+            if (member := self._by_value.get((type(form), form))) is not None:
+                return member
+        if value in self.members:
+            return self.members[value]
+        values = shortened(", ".join(repr(each) for _, each in self._by_value), 200)
+        hint = suggestion(value, self.members) if isinstance(value, str) else ""
+        raise Misfit.of(self.expected, value, f"no such member.{hint} The values are {values}")
+
     def encode(self, values: list[Any]) -> pa.Array:
         return pa.array([value._name_ for value in values], self.arrow)
 
@@ -361,13 +482,14 @@ class Member(Kind):
         return list(map(self.members.__getitem__, super().decode(array)))
 
     def conform(self, array: pa.Array) -> pa.Array:
-        array = super().conform(array)
-        coded = array.dictionary_encode()
-        for code, name in enumerate(coded.dictionary.to_pylist()):
-            if name not in self.members:
-                row = int(np.flatnonzero(coded.indices.to_numpy() == code)[0])
-                why = f"no such member.{suggestion(name, self.members)}"
-                raise Misfit(self.expected, shown(name), why, row=row)
-        return array
+        """A column of names, as it is stored; or else of values."""
+        array = plain(array, self)
+        if self.accepts(array.type):
+            array = super().conform(array)
+            if self.members.keys() >= set(array.unique().to_pylist()):
+                return array
+        elif not has_strings_or_numbers(array.type):
+            raise Misfit.column(self, array)
+        return converted(array, self)
 
     accepts = Str.accepts

@@ -12,7 +12,7 @@ import numpy as np
 import pyarrow as pa
 
 from activebroker.core.errors import EventRefused
-from activebroker.events.columns.kinds import Misfit, sketch
+from activebroker.events.columns.kinds import Misfit, Origin, sketch
 
 _ATOMS = frozenset({int, float, bool, str, bytes, type(None)})
 
@@ -44,6 +44,9 @@ class Untyped:
         """Return the content; raise `Misfit` with the reason if it cannot be pickled."""
         _pickle(content)
         return content
+
+    def convert(self, record: Any, origin: Origin) -> Any:
+        return self.fit(record)
 
     def encode(self, contents: list[Any]) -> list[pa.Array]:
         """Pickle the contents; raises `EventRefused` with the reason for one that cannot be."""

@@ -8,7 +8,6 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
 from activebroker.core.indexed import Indexed
-from activebroker.events import ANY
 from activebroker.matching import EVERYTHING, Audience, Chunk, Interest, Selection, doubted
 from activebroker.protocol.flows import AcknowledgementWanted, FlowEnded, Mark, Skipped, StreamEnded
 from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets
@@ -161,7 +160,7 @@ class Subscribers(Indexed[str, Subscriber]):
                 return ((only, chunk),)
         if len(self.data) <= FEW:
             return self._asked(chunk)
-        supplier, untyped = chunk.batch.supplier, chunk.batch.type is ANY
+        supplier, untyped = chunk.batch.supplier, chunk.batch.type.untyped
         if self._audience is None:
             self._audience = Audience()
             for name, each in self.data.items():
@@ -181,7 +180,7 @@ class Subscribers(Indexed[str, Subscriber]):
         for each in [each for each in self.data.values() if not each.closed]:
             if chunk.batch.supplier in each.since:
                 yield each, None
-            elif each.flow is not None and each.flow.beside and chunk.batch.type is ANY:
+            elif each.flow is not None and each.flow.beside and chunk.batch.type.untyped:
                 # On objects, a predicate costs as much as a filter that only looks at them.
                 yield each, doubted(chunk)
             elif (part := selection.of(each.interest)) is not None:

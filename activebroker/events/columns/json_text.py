@@ -1,0 +1,201 @@
+"""JSON values, stored as their text: the field `Json`, and the contents of a channel of `Json`.
+
+A text means what `json.loads` makes of it. msgspec gives the same result faster, or refuses.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from activebroker.core.errors import EventRefused
+from activebroker.events.columns.kinds import Bind, Kind, Misfit, Origin, sketch
+from activebroker.events.columns.scalars import Str, encodable
+
+MOST_DEPTH = 200  # of a value that is published: every reader's stack has room for it
+_LARGEST = 10**4300  # Python reads no integer with more digits
+_EXPECTED = "a JSON value (dict, list, str, int, float, bool or None)"
+_decode = msgspec.json.Decoder().decode
+_encode = msgspec.json.Encoder().encode
+
+if TYPE_CHECKING:
+    Json: TypeAlias = Any
+else:
+
+    class Json:
+        """As the type of a channel: dicts of any shape, which travel as JSON. As the annotation of
+        a field: any JSON value."""
+
+        @classmethod
+        def __get_pydantic_core_schema__(cls, source, handler):
+            return {"type": "any"}
+
+
+def loads(text: bytes | str) -> Any:
+    """As `json.loads`, of UTF-8."""
+    try:
+        return _decode(text)
+    except ValueError:  # also for NaN, 1e999 and a lone surrogate, which Python reads
+        return json.loads(text if isinstance(text, str) else text.decode())
+
+
+def dumps(value: Any) -> bytes:
+    """The text of a value that `is_json`."""
+    return _encode(value)
+
+
+def is_json(value: Any, room: int = MOST_DEPTH) -> bool:
+    """Whether a value comes back from its text as it is."""
+    cls = value.__class__
+    if cls is dict:
+        try:
+            keys = "".join(value)
+        except TypeError:
+            return False
+        if not (keys.isascii() or encodable(keys)) or set(map(type, value)) - {str}:
+            return False
+        items = value.values()
+    else:
+        items = value if cls is list else (value,)
+    for item in items:
+        cls = item.__class__
+        if cls is str:
+            fits = item.isascii() or encodable(item)
+        elif cls is int:
+            fits = abs(item) < _LARGEST
+        elif cls is float:
+            fits = item - item == 0
+        elif cls is dict or cls is list:
+            fits = room > 1 and is_json(item, room - 1)
+        else:
+            fits = item is None or cls is bool
+        if not fits:
+            return False
+    return True
+
+
+def as_json(value: Any, room: int = MOST_DEPTH) -> Any:
+    """An equal value that `is_json`: subclasses and numpy scalars become Python's own classes.
+    Raises `Misfit`."""
+    if isinstance(value, np.bool_ | np.integer | np.floating):
+        value = value.item()
+    if value is None or isinstance(value, bool):
+        return value
+    if isinstance(value, str):
+        return Str().fit(value)
+    if isinstance(value, int):
+        if abs(value) >= _LARGEST:
+            raise Misfit(_EXPECTED, "an int of more than 4,300 digits")
+        return int.__int__(value)
+    if isinstance(value, float):
+        if not math.isfinite(value):
+            raise Misfit.of(_EXPECTED, value, "JSON has no such number; use None")
+        return float.__float__(value)
+    if not isinstance(value, list | Mapping):
+        raise Misfit.of(_EXPECTED, value, "convert it, or declare a class for the events")
+    if not room:
+        raise Misfit(_EXPECTED, f"more than {MOST_DEPTH} levels, or a value that contains itself")
+    if isinstance(value, list):
+        return [_item(f"[{index}]", item, room) for index, item in enumerate(value)]
+    for key in value:
+        if not isinstance(key, str):
+            raise Misfit.of("a str as the key", key)
+    return {Str().fit(key): _item(f".{key}", item, room) for key, item in value.items()}
+
+
+def _item(step: str, value: Any, room: int) -> Any:
+    try:
+        return as_json(value, room - 1)
+    except Misfit as misfit:
+        raise (misfit.under(step) if len(misfit.path) < 200 else misfit) from None
+
+
+class JsonValue(Kind):
+    """A JSON value other than null. It is always the item of a `Maybe`, so that None is a null."""
+
+    arrow = pa.string()
+    signature = "Json"
+    metadata = {"activebroker.kind": "json"}
+
+    def test(self, v: str, bind: Bind) -> str:
+        return f"{bind(is_json)}({v})"
+
+    def fit(self, value: Any) -> Any:
+        return value if is_json(value) else as_json(value)
+
+    def encode(self, values: list[Any]) -> pa.Array:
+        return pa.array(map(dumps, values), self.arrow, size=len(values))
+
+    def decode(self, array: pa.Array) -> list[Any]:
+        return list(map(loads, super().decode(array)))
+
+    def conform(self, array: pa.Array) -> pa.Array:
+        """A column of strings holds JSON texts; any other holds the values."""
+        is_text = Str().accepts(array.type)
+        values = array.to_pylist(maps_as_pydicts="strict")
+        for row, value in enumerate(values):
+            try:
+                values[row] = self.fit(_parsed(value) if is_text else value)
+            except Misfit as misfit:
+                misfit.row = row
+                raise
+        missing = np.array([value is None for value in values], np.bool_)
+        return self.encode(values).take(pa.array(np.arange(len(values)), mask=missing))
+
+
+def embedded(value: Any, origin: Origin) -> tuple[Any, Origin]:
+    """A container and the origin of its items: in a cell of a CSV file, it is written as JSON."""
+    if origin is Origin.TEXT and isinstance(value, str):
+        return _parsed(value), Origin.RECORD
+    return value, origin
+
+
+def _parsed(text: str) -> Any:
+    try:
+        return loads(text)
+    except (ValueError, RecursionError) as error:
+        raise Misfit.of("a JSON text", text, str(error)) from None
+
+
+class JsonObjects:
+    """The codec of contents that are JSON objects of any shape."""
+
+    signature = "json"
+    schema = pa.schema([pa.field("$json", pa.large_binary(), nullable=False)])
+
+    def fits(self, content: Any) -> bool:
+        return content.__class__ is dict and is_json(content)
+
+    def fit(self, content: Any) -> Any:
+        if not isinstance(content, Mapping):
+            raise Misfit.of("a dict of JSON values", content)
+        return content if self.fits(content) else as_json(content)
+
+    def convert(self, record: Any, origin: Origin) -> Any:
+        return self.fit(record)
+
+    def encode(self, contents: list[Any]) -> list[pa.Array]:
+        try:
+            return self.columns(list(map(dumps, contents)))
+        except (TypeError, ValueError, RecursionError) as error:
+            raise EventRefused(f"a dict was changed after it was published: {error}") from error
+
+    def columns(self, texts: Sequence[bytes]) -> list[pa.Array]:
+        """The columns of contents with these texts."""
+        return [pa.array(texts, pa.large_binary())]
+
+    def decode(self, columns: list[pa.Array], rows: int) -> list[Any]:
+        """Raises ValueError for a text that is no JSON object."""
+        contents = list(map(loads, columns[0].to_numpy(zero_copy_only=False)))
+        if set(map(type, contents)) - {dict}:
+            raise ValueError("the text is JSON, but not an object")
+        return contents
+
+    def sketch(self, columns: list[pa.Array]) -> str:
+        return sketch(columns[0][0].as_py()[:1000])

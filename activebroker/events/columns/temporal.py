@@ -1,0 +1,110 @@
+"""Timestamps, dates, times and durations as outside data has them: ISO 8601, or numbers.
+
+Each function raises ValueError with the reason. Python's own parsers drop digits beyond
+microseconds and read `12:30.5` as half a second, so a pattern comes first.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from fractions import Fraction
+
+import msgspec
+
+Number = int | float | Decimal
+
+EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+NUMBER = re.compile(r"[+-]?(\d{1,400}(\.\d{0,400})?|\.\d{1,400})([eE][+-]?\d{1,3})?", re.ASCII)
+_CLOCK = r"\d\d(:?\d\d(:?\d\d([.,](?P<fraction>\d+))?)?)?(Z|[+-]\d\d(:?\d\d)?)?"
+_TIME = re.compile(rf"(?=\d\d:){_CLOCK}", re.ASCII)
+_TIMESTAMP = re.compile(rf"(\d{{4}}-\d\d-\d\d|\d{{8}})([T ]{_CLOCK})?", re.ASCII)
+_HOURS = re.compile(r"(-?)(\d{1,12}):([0-5]\d):([0-5]\d(?:\.\d{1,30})?)", re.ASCII)
+_TOO_FINE = "microseconds cannot hold it"
+_UNITS = (10**6, 10**3, 1, Fraction(1, 1000))  # s, ms, us and ns, in microseconds
+# From March 1973 to 2286, and as far before 1970. The ranges of two units do not touch.
+_LEAST, _MOST = 10**14, 10**16
+
+
+def timestamp_of_text(text: str) -> datetime:
+    """`2024-05-01T12:30:00Z` and its shorter forms; naive if the text has no offset."""
+    text = text.upper()
+    _check(_TIMESTAMP, text, "2024-05-01T12:30:00")
+    return datetime.fromisoformat(text)
+
+
+def timestamp_of_number(number: Number) -> datetime:
+    """An epoch number, in UTC. Its size tells its unit."""
+    exact = _exact(number)
+    for unit in _UNITS:
+        if not exact or _LEAST <= abs(exact * unit) < _MOST:
+            # What a float of seconds has beyond microseconds is its rounding error.
+            rounded = isinstance(number, float) and unit > 1
+            return EPOCH + _microseconds(round(exact * unit) if rounded else exact * unit)
+    raise ValueError(
+        "its unit is ambiguous. An epoch number in s, ms, us or ns must be between 1973 and 2286, "
+        "or between 1654 and 1966; write other times in ISO form"
+    )
+
+
+def date_of(timestamp: datetime) -> date:
+    """The day that begins at a timestamp."""
+    if timestamp.time() != time() or timestamp.utcoffset():
+        raise ValueError("it has a time of day or an offset; declare the field as a datetime")
+    return timestamp.date()
+
+
+def time_of_text(text: str) -> time:
+    """`12:30`, `12:30:00.25`."""
+    _check(_TIME, text, "12:30:00")
+    return time.fromisoformat(text)
+
+
+def duration_of_text(text: str) -> timedelta:
+    """`P1DT2H30M`, without years and months, which have no fixed length; or `26:30:00`."""
+    if found := _HOURS.fullmatch(text):
+        sign, hours, minutes, seconds = found.groups()
+        total = int(hours) * 3600 + int(minutes) * 60 + Fraction(seconds)
+        return _microseconds((-total if sign else total) * 10**6)
+    if re.search(r"\.\d{6}0*[1-9]", text):
+        raise ValueError(_TOO_FINE)
+    try:
+        return msgspec.convert(text, timedelta)
+    except msgspec.ValidationError:
+        raise ValueError(
+            "write it as P1DT2H30M (without years, months and weeks) or as 26:30:00"
+        ) from None
+
+
+def duration_of_number(seconds: Number) -> timedelta:
+    """A number of seconds."""
+    micros = _exact(seconds) * 10**6
+    return _microseconds(round(micros) if isinstance(seconds, float) else micros)
+
+
+def _check(pattern: re.Pattern[str], text: str, example: str) -> None:
+    if not (found := pattern.fullmatch(text)):
+        raise ValueError(f"it is not in ISO form, as in {example}")
+    if (found["fraction"] or "")[6:].strip("0"):
+        raise ValueError(_TOO_FINE)
+
+
+def _exact(number: Number) -> int | Fraction:
+    if isinstance(number, int):
+        return number
+    if not math.isfinite(number):
+        raise ValueError("it is not a finite number")
+    if isinstance(number, float) and abs(number) >= 2**53:
+        raise ValueError("a float of this size may be a rounded integer")
+    return Fraction(number)
+
+
+def _microseconds(count: int | Fraction) -> timedelta:
+    if count % 1:
+        raise ValueError(_TOO_FINE)
+    try:
+        return timedelta(microseconds=int(count))
+    except OverflowError:
+        raise ValueError("it is too long") from None
