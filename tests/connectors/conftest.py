@@ -1,0 +1,27 @@
+"""Servers for the tests of connectors. Each is started once a session, when it is first needed."""
+
+import pytest
+from systems_for_tests import available, system_class
+
+
+@pytest.fixture(scope="session")
+def systems(tmp_path_factory):
+    """`systems("kafka")` is that `System`: running, with a new input and output."""
+    started = {}
+
+    def fresh(name):
+        if name not in started:
+            started[name] = system_class(name)(tmp_path_factory.mktemp(name))
+        started[name].start()
+        started[name].fresh()
+        return started[name]
+
+    yield fresh
+    for each in started.values():
+        each.stop()
+
+
+@pytest.fixture(params=[pytest.param(n, marks=pytest.mark.xdist_group(n)) for n in available()])
+def system(request, systems):
+    """Each of them in turn. The tests of one stay in one process, so that it has one server."""
+    return systems(request.param)

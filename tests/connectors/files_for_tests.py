@@ -1,0 +1,48 @@
+"""Files as a `System`: a followed file of JSON Lines is the input, another the output."""
+
+import json
+import tempfile
+from pathlib import Path
+
+from systems_for_tests import System
+
+
+class Files(System):
+    def start(self):
+        """Files have no server."""
+
+    def stop(self):
+        pass
+
+    def restart(self):
+        """As the restart of a program that logs: its file is rotated."""
+        self._rotations += 1
+        self.input.rename(f"{self.input}.{self._rotations}")
+        self.input.touch()
+
+    def fresh(self):
+        folder = Path(tempfile.mkdtemp(dir=self.folder))
+        self.input, self.output, self._rotations = folder / "in.jsonl", folder / "out.jsonl", 0
+        self.input.touch()
+
+    def source_url(self):
+        return f"file://{self.input}?follow=true&shared=true"
+
+    def sink_url(self):
+        return f"file://{self.output}?shared=true"
+
+    def put(self, records):
+        with self.input.open("ab") as file:
+            file.write(b"".join(each + b"\n" for each in records))
+
+    def written(self):
+        """Up to the committed length."""
+        sidecar = self.output.with_name(f".{self.output.name}.sink")
+        if not sidecar.exists():
+            return []
+        length = json.loads(sidecar.read_bytes())["length"]
+        with self.output.open("rb") as file:
+            return [json.loads(line) for line in file.read(length).splitlines()]
+
+    def unread(self):
+        return None
