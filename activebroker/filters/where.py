@@ -1,0 +1,42 @@
+"""A filter that is only a predicate: `--where` of the command line."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+
+from activebroker.events import Event
+from activebroker.filters.filter import FIFOFilter
+from predicate_extract import Extraction, Predicate
+from predicate_extract.algebra.header import reader
+
+
+class Where(FIFOFilter):
+    """Forwards the events for which a predicate, given as JSON, is true."""
+
+    def __init__(self, predicate: str) -> None:
+        self.predicate = predicate
+
+    def enqueue(self, event: Event) -> None:
+        if _loaded(self.predicate).holds(reader(event)):
+            super().enqueue(event)
+
+    @staticmethod
+    def extraction(predicate: str) -> Extraction:
+        """In place of an analysis, which could not follow `holds`."""
+        return Extraction(
+            name="Where",
+            predicate=_loaded(predicate),
+            exact=True,
+            stateful=False,
+            reasons=(),
+            fields=(),
+            source=None,
+            filename=None,
+            first_line=0,
+            as_it_is=True,
+            raises=True,
+            in_step=True,
+        )
+
+
+_loaded = lru_cache(maxsize=64)(Predicate.from_json)
