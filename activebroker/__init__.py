@@ -23,6 +23,7 @@ from activebroker.core.release import __version__ as __version__
 from activebroker.events import Batch, Event, Json, Precision, Shape, Zone
 from activebroker.events.match import Match
 from activebroker.fabric import Channel, Fabric, Subscription, Supplier, connect
+from activebroker.fabric.connectors import SinkHandle, SourceHandle
 from activebroker.fabric.letters import DeadLetter
 from activebroker.filters import Failure, FIFOFilter, KeyedFilter, predicate_of
 from activebroker.filters.folders import NotLoaded, Rules, load_rules
@@ -54,6 +55,8 @@ __all__ = [
     "Rules",
     "Shape",
     "Shared",
+    "SinkHandle",
+    "SourceHandle",
     "StateDict",
     "Subscribers",
     "Subscription",

@@ -24,6 +24,7 @@ be cancelled: no event is lost by it; what was opened, or derived, meanwhile is 
 requests, as a move, are still carried out.
 """
 
+from activebroker.aio.connectors import SinkHandle, SourceHandle
 from activebroker.aio.objects import (
     Balancing,
     Channel,
@@ -40,6 +41,8 @@ __all__ = [
     "Channel",
     "Fabric",
     "Opening",
+    "SinkHandle",
+    "SourceHandle",
     "Subscription",
     "Supplier",
     "connect",

@@ -11,6 +11,7 @@ from typing import Any, ParamSpec, TypeVar
 
 import activebroker.fabric as blocking
 from activebroker.aio.calls import Calls
+from activebroker.aio.connectors import SinkHandle, SourceHandle, handle_of
 from activebroker.aio.letters import DeadLetters
 from activebroker.aio.wrapping import ClosingWrapper, Opening, Wrapper, awaited, making, opening
 from activebroker.core import deprecated
@@ -222,6 +223,8 @@ class Channel(Wrapper[blocking.Channel]):
         lambda made, calls: Channel(made, calls),
         undo=blocking.Channel._take_back,
     )
+    add_source = making(blocking.Channel.add_source, SourceHandle)
+    add_sink = making(blocking.Channel.add_sink, SinkHandle)
     log = making(blocking.Channel.log, lambda made, calls: Channel(made, calls))
 
     async def reconfigure(self, *, timeout: float = 10.0, **values: object) -> None:
@@ -331,6 +334,7 @@ class Fabric(ClosingWrapper[blocking.Fabric]):
     """Get it from `connect` or `open`."""
 
     channel = making(blocking.Fabric.channel, Channel)
+    connector = making(blocking.Fabric.connector, handle_of)
     status = awaited(blocking.Fabric.status)
     routers = awaited(blocking.Fabric.routers)
     attach = awaited(blocking.Fabric.attach)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from activebroker.directory.parts import SUPPLIER
-from activebroker.protocol.specs import LOG
+from activebroker.protocol.specs import LOG, SINK
 from activebroker.protocol.status import Status
 from derivation.split import MoveTo
 
@@ -26,15 +26,15 @@ class Placed:
         """The channels whose filters were placed at a broker, each with its stages and those
         beside it."""
 
-        def logs(channel: str) -> bool:  # which stays where its disk is
-            return any(stage.engine == LOG for stage in self._channels[channel].stages)
+        def stays(channel: str) -> bool:  # a log where its disk is, a sink where it was put
+            return any(stage.engine in (LOG, SINK) for stage in self._channels[channel].stages)
 
         found: dict[str, list[int]] = {}
         for channel in self._channels.values():
             carrier = self._carrier(channel.name)
             if carrier is None or carrier in self._branches:
                 continue
-            if self._channels[carrier].at == broker and not logs(carrier):
+            if self._channels[carrier].at == broker and not stays(carrier):
                 found.setdefault(carrier, []).extend(stage.id for stage in channel.stages)
         return found
 

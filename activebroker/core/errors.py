@@ -65,6 +65,8 @@ class Cause(StrEnum):
     NO_PLACE = "no_place"  # no process that may run it has taken it
     # Requests that are never carried out
     IS_LOG = "is_log"
+    NOT_PORTABLE = "not_portable"  # the source or sink is bound to its machine or process
+    HAS_SOURCE = "has_source"  # so the filter cannot run at its suppliers
     NO_LOG = "no_log"  # `channel` has none
     IS_SHARED = "is_shared"  # the filter cannot run at its suppliers
     RELAYED = "relayed"  # a supplier has handed the subscriber to a relay
@@ -111,6 +113,10 @@ class UnknownChannel(ActiveBrokerError, LookupError):
 class UnknownPlace(ActiveBrokerError, LookupError):
     """`at=` or `to=` names neither a broker of the fabric nor one of the fixed places; or the very
     broker that is to be split."""
+
+
+class UnknownConnector(ActiveBrokerError, LookupError):
+    """No source or sink of this `name` exists in the fabric."""
 
 
 class UnknownField(ActiveBrokerError, AttributeError):

@@ -74,7 +74,15 @@ from activebroker.protocol.requests import (
     Subscribe,
     Unsubscribe,
 )
-from activebroker.protocol.specs import BY_SUPPLIER, CAUSAL, LOG, UNPLACED, Since
+from activebroker.protocol.specs import (
+    BY_SUPPLIER,
+    CAUSAL,
+    LOG,
+    SINK,
+    UNPLACED,
+    ConnectorSpec,
+    Since,
+)
 from activebroker.routing.policies import AUTO, check_policy
 
 log = logging.getLogger(__name__)
@@ -166,7 +174,12 @@ class Channels:
         channel.sequencer, sequencer.versions = sequencer, channel.versions
 
     def close(self, body: CloseChannel) -> Change:
-        yield from self._endings.close(channel_named(self._graph, body.name))
+        channel = channel_named(self._graph, body.name)
+        if body.discards and isinstance(channel, Derived):
+            reason = f"Sink {channel.name!r} was discarded."
+            yield from self._endings.abandon(channel, reason, Cause.CLOSED)
+        else:
+            yield from self._endings.close(channel)
         return None
 
     # --- suppliers and consumers --------------------------------------------------------------
@@ -184,11 +197,11 @@ class Channels:
                 f"process {own.node!r}: close it there first, or choose another name."
             )
         yield from admit(self._context, self._wiring, channel, body.supplier)
-        outlet = Outlet(self._graph.new_id(), body.node, body.supplier)
+        outlet = Outlet(self._graph.new_id(), body.node, body.supplier, source=body.source)
         try:
             stream = self._graph.stream(outlet.id) if body.stream is None else body.stream
-            opening = OpenOutlet(outlet.id, channel.name, body.supplier, stream, body.again)
-            yield [(body.node, opening)]
+            how = stream, body.again, body.source, body.seq
+            yield [(body.node, OpenOutlet(outlet.id, channel.name, body.supplier, *how))]
         except ActiveBrokerError:
             self._context.ask(body.node, CloseOutlet(outlet.id, finished=False))  # it may open late
             raise
@@ -219,7 +232,7 @@ class Channels:
         return None
 
     def subscribe(self, body: Subscribe) -> Change:
-        channel = source_named(self._graph, body.channel)
+        channel = _with_events(source_named(self._graph, body.channel))
         if body.interest.predicate is None:  # no filter stands behind it: all events would come
             raise InvalidSubscription(
                 "The directory cannot read this predicate: it is past a limit, or of another "
@@ -300,7 +313,7 @@ class Channels:
         parent = (
             junction_for(self._context, body)
             if body.branches
-            else logs.get(body.channel) or source_named(self._graph, body.channel)
+            else logs.get(body.channel) or _with_events(source_named(self._graph, body.channel))
         )
         # A log that is restored waits for its broker, as one that was lost does.
         waits = body.again and body.log is not None and body.at not in self._members
@@ -314,6 +327,8 @@ class Channels:
                     f"channel.log(path, at=...).{suggestion('', brokers(self._members))}"
                 )
             engine = LOG
+        elif body.sink is not None:
+            engine = SINK
         check_place(body.envelope, parent, body.at)
         above = body.channel if logs and not body.branches else parent.known_as
         name = body.name or name_of_twin(self._graph, body)
@@ -323,6 +338,8 @@ class Channels:
             if (info := found_again(known, body, is_parked)) is not None:
                 if body.log is not None:
                     yield from start_replays(self._context, self._wiring, parent)
+                if body.sink is not None and isinstance(known, Derived):
+                    yield from self._renew(known, body.sink)
                 return info
             if isinstance(known, Root) or known.owned or known.lease is None:
                 raise NameTaken(f"A channel {name!r} exists already: {remedy(known, body)}")
@@ -345,6 +362,8 @@ class Channels:
             lease=body.lease,
             home=body.at if body.log is not None else "",
             log=body.log,
+            sink=body.sink,
+            opens=body.sink is not None,
             gated=body.gated,
             again=body.again,
             durable=self._context.records.durable,
@@ -379,6 +398,7 @@ class Channels:
             self._graph.channels.pop(name, None)
             yield from self._wiring.pushdown.update(parent)
             raise
+        child.opens = False
         if body.log is not None:
             child.again = True
             # First: no restart may find a replay without it, nor suppliers that require it in vain.
@@ -395,6 +415,15 @@ class Channels:
             yield from start_replays(self._context, self._wiring, parent)
         remind_later(self._context, child)
         return child.info
+
+    def _renew(self, channel: Derived, sink: ConnectorSpec) -> Change:
+        """A sink is added again: let it continue with these options, if they are others."""
+        assert channel.sink is not None
+        old, channel.sink = channel.sink, replace(sink, id=channel.sink.id)
+        places = [each.node for each in channel.stages.values() if each.node != UNPLACED]
+        if sink.settings != old.settings and places:
+            why = f"Sink {channel.name!r} has other options"
+            yield from self._endings.recover(channel, why, prefers=places[0])
 
     def _logs_for(self, body: Derive) -> dict[str, Derived]:
         """By parent, the logs from which a new filter is fed."""
@@ -419,3 +448,12 @@ class Channels:
             log.info("channel %r ends:%s", name, why)
             channel.ended, channel.cause = why, Cause.LEASE_EXPIRED
             yield from self._endings.close(channel)
+
+
+def _with_events(channel: Channel) -> Channel:
+    """The channel. Raises InvalidOption if it is a sink."""
+    if isinstance(channel, Derived) and channel.sink is not None:
+        raise InvalidOption(
+            f"{channel.name!r} is a sink, and has no events: use channel {channel.parent_name!r}."
+        )
+    return channel

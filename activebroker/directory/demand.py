@@ -35,6 +35,8 @@ def hindrance(channel: Derived) -> str:
     envelope = channel.envelope
     if channel.home:
         return "a log keeps all events"
+    if channel.sink:
+        return "a sink writes all events"
     if channel.is_sequencer:
         return "a sequencer puts all events in order"
     if channel.junction:

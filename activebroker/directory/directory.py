@@ -18,6 +18,7 @@ from activebroker.directory.attaching import Attaching
 from activebroker.directory.batches import begin_batch, end_batch
 from activebroker.directory.channels import Channels
 from activebroker.directory.checkpoints import Checkpoints
+from activebroker.directory.connectors import Connectors
 from activebroker.directory.context import PATIENCE, Context, Done, Outside
 from activebroker.directory.copies import Copies
 from activebroker.directory.deaths import Budget
@@ -44,6 +45,7 @@ from activebroker.directory.resumption import Resumption
 from activebroker.directory.revival import Revival
 from activebroker.directory.routing import Routing
 from activebroker.directory.sharing import Sharing
+from activebroker.directory.sources import Sources
 from activebroker.directory.stories import Stories
 from activebroker.directory.switching import switch
 from activebroker.directory.trees import Trees
@@ -94,6 +96,7 @@ from activebroker.protocol.requests import (
 )
 from activebroker.protocol.routing import RoutesChanged
 from activebroker.protocol.sharing import JoinHome, ToHome
+from activebroker.protocol.sources import AddSource, ChangeSource, CommitSource, DescribeConnector
 from activebroker.protocol.specs import Member
 from derivation.initiator import DeadlinePassed
 from derivation.protocol import Prepared, Refused, Started
@@ -116,6 +119,8 @@ class Directory:
         self._leases = Leases(context)
         self._sharing = Sharing(context)
         self._groups = Groups(context)
+        self._sources = Sources(context)
+        self._connectors = Connectors(context, self._sources)
         self._checkpoints = Checkpoints(context, wiring, queue)
         self._recoveries = Recoveries(context, wiring, self._checkpoints, budget)
         self._endings = endings = Endings(
@@ -155,7 +160,7 @@ class Directory:
             case ReportStatus():
                 lacks, clients = self._trees.lack_broker(), self.routing.clients()
                 data = None if self.copies is None else self.copies.status()
-                done = self._groups.reporting(done)
+                done = self._groups.reporting(self._connectors.reporting(done))
                 report(
                     self.context, self._stories, done, lacks, clients, data, self._recoveries.parked
                 )
@@ -171,6 +176,10 @@ class Directory:
                 describe_filter(self.context, self._revival, channel, done)
             case ReadLetters():
                 letters.read(self.context, body, done)
+            case CommitSource():
+                self._sources.commit(body, done)
+            case DescribeConnector(name):
+                self._connectors.describe(name, done)
             case ClaimName():
                 self._membership.claim(body, done)
             case Dismiss(name):
@@ -185,6 +194,8 @@ class Directory:
 
     def _submit(self, body: ChangeRequest, done: Done) -> None:
         change = self._change(body)
+        if isinstance(body, Subscribe | Derive | Reconfigure | SwitchChannel):
+            done = self._sources.after_demand(body.channel, done)
         if self.copies is not None:
             change = durability.recorded(self.context, self._resumption, body, change)
             done = partial(durability.answer, self.context, body, done)
@@ -235,6 +246,10 @@ class Directory:
                 return switch(self.context, self._wiring, body)
             case Derive():
                 return self._channels.derive(body, self._revival.is_parked)
+            case AddSource():
+                return self._sources.add(body)
+            case ChangeSource():
+                return self._sources.change(body)
             case StartReplay():
                 return start_replay(self.context, self._wiring, body)
             case Move():
@@ -273,6 +288,8 @@ class Directory:
                 self.copies.review()
             case "resume":
                 self._resumption.review(name)
+            case "sources":
+                self._sources.review()
             case "replay":
                 remind(self.context, name)
             case "paths":
@@ -291,6 +308,7 @@ class Directory:
                 case ChangeEnded(channel):
                     self._leases.review()
                     self._groups.review(channel)
+                    self._sources.review(channel)
                     self.routing.changed(channel)
                     self._grow_trees()
                 case MoveEnded(planned, finish, late):
@@ -305,6 +323,7 @@ class Directory:
         anything."""
         if copies.resumed and self._resumption.began is None:
             self._resumption.begin()
+            self._sources.restore()
             self._queue.go_on()
             return True
         self.context.recorder.reserve_streams()

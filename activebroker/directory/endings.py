@@ -68,15 +68,18 @@ class Endings:
         # Its filters end without checkpoints: a restart must not bring them back from earlier ones.
         if self._context.records.durable:
             for each in self._graph.subtree(*self._graph.ending_with(top)):
+                if isinstance(each, Root):
+                    letters.closed(self._context, each)
                 self._context.recorder.forget(each)
             yield Storing()
         yield from self._wiring.tidy(closing_notices(self._context, top, self._recoveries.waits))
         if isinstance(top, Derived) and top.home:
             yield from self._wiring.tidy(log_notices([top], closed=True))
-            if self._recoveries.waits(top.name):
-                away = f"The log {top.name!r} was closed while its broker {top.home!r} was away."
-                yield from self.abandon(top, away, Cause.CLOSED)
-                return
+        if isinstance(top, Derived) and top.pinned and self._recoveries.waits(top.name):
+            what = "log" if top.home else "sink"
+            away = f"The {what} {top.name!r} was closed while its broker {top.pinned!r} was away."
+            yield from self.abandon(top, away, Cause.CLOSED)
+            return
         for each in self._without_events(top):
             if not each.closed:
                 reason = f"Channel {top.name!r} was closed while a filter had no place."
@@ -167,8 +170,7 @@ class Endings:
                 bequeath(self._graph, top)
         for channel in self._graph.subtree(*tops):
             channel.closed = True
-            if isinstance(channel, Derived):
-                letters.closed(self._context, channel)
+            letters.closed(self._context, channel)
             self._context.recorder.forget(channel)
             for relay in self._graph.relays_of(channel):
                 self._remove_relay(relay)

@@ -57,7 +57,7 @@ def begun_anew(context: Context, channel: Derived) -> None:
     Ledger(context.records, channel.name).forget_spans()
 
 
-def closed(context: Context, channel: Derived) -> None:
+def closed(context: Context, channel: Channel) -> None:
     """A channel's records are about to be dropped."""
     channel.remains = channel.remains or Remains(context.records, channel.name)
 
@@ -129,8 +129,7 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change:
 
 
 def _ledger(context: Context, channel: Channel) -> Ledger:
-    remains = channel.remains if isinstance(channel, Derived) else None
-    return Ledger(remains or context.records, channel.name)
+    return Ledger(channel.remains or context.records, channel.name)
 
 
 def _by_stage(channel: Derived, letters: Iterable[Letter]) -> list[tuple[Stage, list[Letter]]]:

@@ -12,6 +12,7 @@ from activebroker.directory.checkpoints import Checkpoints
 from activebroker.directory.context import Context, Done
 from activebroker.directory.endings import Endings
 from activebroker.directory.names import (
+    broker_named,
     channel_named,
     check_place,
     place_named,
@@ -36,6 +37,7 @@ from activebroker.directory.requests import Attempt, Change, RequestQueue
 from activebroker.directory.wiring import Wiring
 from activebroker.protocol.orders import ReportNode
 from activebroker.protocol.requests import Move, Offload
+from activebroker.protocol.specs import SINK
 from derivation.initiator import GivenUp, InitiatorState
 from derivation.protocol import Finish, Outcome, PartyLost, Prepared, Refused, Started
 from derivation.story import held_up_by
@@ -139,12 +141,27 @@ class Moves:
                 "is.",
                 cause=Cause.IS_LOG,
             )
+        if channel.pinned:
+            raise MoveFailed(
+                f"Sink {channel.name!r} stays at {channel.pinned!r}: it is bound to that machine "
+                "or process. Close it, and add it at another broker.",
+                cause=Cause.NOT_PORTABLE,
+            )
         parent = channel.parent
-        nodes, engine = place_named(self._members, parent, body.to, body.node)
+        if channel.sink is not None:
+            nodes, engine = [broker_named(self._members, body.to)], SINK
+        else:
+            nodes, engine = place_named(self._members, parent, body.to, body.node)
         check_place(channel.envelope, parent, body.to)
         if body.to == SUPPLIER:
             feeds = [outlet for outlet, _ in self._graph.feeds(channel)]
             nodes = list({outlet.node: None for outlet in feeds})
+            if any(outlet.source for outlet in feeds):
+                raise MoveFailed(
+                    f"Channel {channel.name!r} stays where it was: its parent has a source, which "
+                    "needs its filters to have checkpoints. Move it to the source's broker.",
+                    cause=Cause.HAS_SOURCE,
+                )
             relays = [relay for each in feeds if (relay := self._graph.relay_at(each)) is not None]
             if relays:
                 raise MoveFailed(

@@ -95,8 +95,8 @@ class Obstacles:
         relays = (relay.name for each in family for relay in graph.relays_of(each))
         if whole and any(map(waits, relays)):
             return f"A relay of channel {channel.root.name!r} waits for a place to go on"
-        is_log = isinstance(channel, Derived) and bool(channel.home)
-        closes_log = is_log and isinstance(body, CloseChannel)
+        is_pinned = isinstance(channel, Derived) and bool(channel.pinned)
+        closes_pinned = is_pinned and isinstance(body, CloseChannel)
         may_wait = self._recoveries.any_waits and (whole or supplies)
         held = may_wait or any(each.next for each in graph.changing)
         below = set(graph.subtree(channel)) if held else set()
@@ -106,7 +106,7 @@ class Obstacles:
             # One that was lost on its way to its suppliers has no inlet for a further one.
             if not (whole or (supplies and each.returning)) or not waits(each.name):
                 continue
-            if each.home and closes_log:
+            if each.pinned and closes_pinned:
                 continue  # its broker may never come back
             if not self._is_aside(each, body, channel, each in below):
                 return f"The filter of channel {each.name!r} waits for a place to go on"

@@ -26,6 +26,7 @@ from activebroker.protocol.specs import (
     UNPLACED,
     ChannelInfo,
     Checkpoint,
+    ConnectorSpec,
     FlowSpec,
     Had,
     Horizon,
@@ -53,6 +54,7 @@ class Outlet:
     supplier: str | None = None  # None at a filter
     drained: bool = False  # it has ended, and retains nothing
     tree: Distribute | None = None  # of a supplier
+    source: bool = False  # its supplier is a partition of a source
     relay: str = field(default="", compare=False)  # the relay whose outlet it is, if any
 
 
@@ -185,6 +187,7 @@ class _Channel:
     # The versions of the event class that processes have opened it with. Derived channels with
     # events of the same class share this list.
     versions: list[TypeDescription] = field(default_factory=list)
+    remains: Remains | None = None  # its dead letters, once it is closed
 
     @property
     def known_as(self) -> str:
@@ -218,6 +221,7 @@ class Root(_Channel):
     # By supplier that has ended, its node: filters there may still have its last events.
     former: dict[str, str] = field(default_factory=dict)
     complete: dict[str, None] = field(default_factory=dict)  # those of them whose streams ended
+    sources: dict[str, None] = field(default_factory=dict)  # by name; see `sources.py`
     routing: str = DIRECT
     chosen: str = ""  # why, if the fabric has chosen that policy
     routes: Routes | None = None  # unless it is direct
@@ -302,6 +306,8 @@ class Derived(_Channel):
     trouble: str = ""  # why it keeps no events, as its suppliers were told; see `promises.py`
     log: LogSpec | None = None  # it is the log of its parent's events
     home: str = ""  # then: the broker on whose disk it is
+    sink: ConnectorSpec | None = None  # it writes its parent's events there, and has none itself
+    opens: bool = False  # that sink is being added
     replay: Replay | None = None  # it starts in the past: its parent is a log
     number: int = 0  # of a log: see `LogNotice`
     again: bool = False  # its program has restored it; or it is a log, and has been opened
@@ -319,7 +325,6 @@ class Derived(_Channel):
     fallen: tuple[tuple[str, int], ...] = ()  # (node, stage): earlier places lost during a move
     fenced: int = 0  # stages up to this id have been replaced: nothing of them counts any more
     born: int = 0  # stages up to this id were of earlier channels
-    remains: Remains | None = None  # its dead letters, once it is closed
     delivered: Offsets = field(default_factory=dict)  # the most that a subscriber has said it has
     # By inlet, the subscriptions that were lost with their processes: where each had begun.
     away: dict[int, Had] = field(default_factory=dict)
@@ -389,7 +394,17 @@ class Derived(_Channel):
     @property
     def harmless(self) -> bool:
         """Whether its stages run no code of users, and so cause no deaths."""
-        return bool(self.home or self.junction) or self.is_sequencer
+        return bool(self.home or self.junction or self.sink) or self.is_sequencer
+
+    @property
+    def node(self) -> str:
+        """Where it was last placed, if that is one process."""
+        return self.owner if self.at in (CONSUMER, SPARK) else self.at
+
+    @property
+    def pinned(self) -> str:
+        """The only node where it can run, if it needs that node's disk or process."""
+        return self.node if self.sink is not None and not self.sink.portable else self.home
 
     @property
     def root(self) -> Root:
@@ -474,6 +489,8 @@ class Derived(_Channel):
             derived_input=isinstance(self.parent, Derived),
             again=self.again,
             durable=self.durable,
+            sink=self.sink,
+            opens=self.opens,
         )
 
 
@@ -484,6 +501,7 @@ class Relay:
 
     recovers: ClassVar[bool] = True
     home: ClassVar[str] = ""
+    pinned: ClassVar[str] = ""
     harmless: ClassVar[bool] = True
     name: str
     parent: Root  # the supplier's channel

@@ -19,6 +19,8 @@ from activebroker.directory.wiring import Wiring
 from activebroker.protocol.requests import Move
 
 log = logging.getLogger(__name__)
+# A source repeats its events after a crash, and a filter at its suppliers would begin anew.
+HAS_SOURCE = "Its parent has a source, so it runs at one place, with checkpoints."
 
 
 class Placing:
@@ -63,6 +65,9 @@ class Placing:
 
     def _beside(self, child: Derived) -> Change:
         """Put a filter beside each supplier that has none yet."""
+        if sources := [each.node for each in child.parent.outlets.values() if each.source]:
+            yield from self._instead(child, HAS_SOURCE, sources[0])
+            return
         placed = {stage.node for stage in child.stages.values()}
         nodes = [node for node in self._graph.unserved(child) if node not in placed]
         try:
@@ -79,14 +84,14 @@ class Placing:
             if self._is_beside(child):
                 yield from self._beside(child)
 
-    def _instead(self, channel: Derived, reason: str) -> Change:
-        """Put a filter at one place that can run it; if there is none, end its channel, or refuse
-        the supplier of one that is stored."""
+    def _instead(self, channel: Derived, reason: str, first: str = "") -> Change:
+        """Put a filter at one place that can run it, `first` if possible; if there is none, end its
+        channel, or refuse the supplier of one that is stored."""
         for child in self._graph.children(channel):
             if self._is_beside(child) and child.stages:  # it runs beside this filter, which leaves
-                yield from self._instead(child, reason)
+                yield from self._instead(child, reason, first)
         asked = channel.asked
-        places = [channel.owner, *self._recoveries.candidates(channel)]
+        places = [*filter(None, [first]), channel.owner, *self._recoveries.candidates(channel)]
         places += [stage.node for stage in channel.stages.values()]
         for node in (*dict.fromkeys(places), None):  # None: catch up once more
             more = yield from self._queue.catch_up()
@@ -99,7 +104,7 @@ class Placing:
             if not self._is_beside(channel):
                 return  # it ended, or goes on elsewhere
             if more:  # a node was lost meanwhile, which may be why an attempt failed: begin anew
-                yield from self._instead(channel, reason)
+                yield from self._instead(channel, reason, first)
                 return
             if node not in self._members:
                 continue
@@ -111,7 +116,9 @@ class Placing:
                 return
             if channel.at != SUPPLIER:
                 channel.asked, channel.instead = asked, reason
-                log.warning(
+                self._context.recorder.update(channel)
+                log.log(
+                    logging.INFO if node == first else logging.WARNING,
                     "the filter of channel %r runs at %r, not at its suppliers: %s",
                     *(channel.name, channel.at, reason),
                 )

@@ -96,8 +96,8 @@ def _with_filter(graph: Graph, name: str) -> Derived:
     channel = channel_named(graph, name)
     if not isinstance(channel, Derived):
         raise InvalidFilter(f"Channel {channel.name!r} is not derived: it has no filter.")
-    if channel.home or channel.is_sequencer:
-        what = "log" if channel.home else "sequencer"
+    if channel.home or channel.sink or channel.is_sequencer:
+        what = "log" if channel.home else "sink" if channel.sink else "sequencer"
         raise InvalidFilter(
             f"Channel {channel.name!r} is a {what}, and has no filter that could be changed.",
             cause=Cause.IS_LOG if channel.home else "",

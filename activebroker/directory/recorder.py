@@ -217,6 +217,7 @@ def _declaration(channel: Channel) -> Declaration:
         channel.returning,
         channel.stopped,
         replay=channel.replay,
+        sink=channel.sink,
     )
     versions = None if channel.versions is channel.parent.versions else tuple(channel.versions)
     return Declaration(channel.type, versions, derivation=derivation)

@@ -200,11 +200,11 @@ class Recoveries:
         suspect = deaths >= self._budget.suspect
         taken = [] if harmless else self._on_trial(made, deaths)
         places = self._recovery.candidates(made, deaths > 0, suspect, taken)
-        if made.home and not places:
+        if made.pinned and not places:
             yield from self._later(made, search, LOOK_UP)  # as long as its broker takes to be back
             return None
         refused = search.refusals
-        places = [each for each in places if made.home or not refused.final(self._members[each])]
+        places = [each for each in places if made.pinned or not refused.final(self._members[each])]
         if not places and not taken and self._context.keeps(made):
             why = refused.story() or (record.story() if deaths else "")
             yield from self._park(made, search, why or "there is no broker for it")
@@ -238,7 +238,7 @@ class Recoveries:
             return impossible
         refused, lasts = search.refusals, self._context.now - since
         may_yet = any(not refused.final(self._members.get(each)) for each in places)
-        if made.home or (may_yet and lasts < LONGEST_WAIT):  # a log is never given up
+        if made.pinned or (may_yet and lasts < LONGEST_WAIT):  # a log is never given up
             yield from self._later(made, search, ONCE_MORE)
             return None
         why = refused.story() or "there is no broker"

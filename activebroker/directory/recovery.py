@@ -104,10 +104,10 @@ class Recovery:
         It goes to none of `avoid`. If its host `died`, perhaps by the filter, it does not go to the
         directory's node, unless that has derived it. A `suspect` goes only to other brokers.
 
-        A log goes on where its disk is, and nowhere else.
+        A log goes on where its disk is, and nowhere else; so does a sink that is not portable.
         """
-        if made.home:
-            return [made.home] if made.home in self._members else []
+        if made.pinned:
+            return [made.pinned] if made.pinned in self._members else []
         is_vital = self._context.is_vital
         load = dict.fromkeys((m.name for m in self._members.values() if m.is_broker), 0)
         for each in self._graph.all_made():
@@ -209,7 +209,7 @@ class Recovery:
         """Note in the picture that a filter goes on at a node."""
         channel.left.clear()
         channel.returning, channel.fallen = False, ()
-        if not channel.beside and not channel.home:
+        if not channel.beside and not channel.pinned:
             gone = f"The process at {channel.at!r}, where it ran, is gone."
             is_back = channel.at in (CONSUMER, SPARK) and node == channel.owner
             if self._context.records.durable and (is_back or node == channel.asked):

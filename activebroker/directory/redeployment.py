@@ -11,7 +11,7 @@ from collections.abc import Callable
 from msgspec import structs
 
 from activebroker.directory.graph import Graph
-from activebroker.directory.parts import Channel, Derived
+from activebroker.directory.parts import CONSUMER, Channel, Derived
 from activebroker.filters.lineage import Version
 from activebroker.filters.succession import version_of
 from activebroker.protocol.requests import Derive
@@ -33,7 +33,7 @@ def name_of_twin(graph: Graph, body: Derive) -> str | None:
 def replaced_by(graph: Graph, body: Derive) -> Derived | None:
     """The channel that a request is for, if it brings other code or that of another Python."""
     known = graph.channels.get(body.name or name_of_twin(graph, body) or "")
-    if not isinstance(known, Derived) or known.log is not None or body.again:
+    if not isinstance(known, Derived) or known.log or known.sink or body.again:
         return None
     same_python = known.envelope.python == body.envelope.python
     return None if same_python and _later(known, body) is not None else known
@@ -48,6 +48,10 @@ def found_again(
     if body.log is not None or known.log is not None:
         same = (known.info.parent, known.home, known.log) == (body.channel, body.at, body.log)
         later: tuple[Version, ...] | None = () if same else None
+    elif body.sink is not None or known.sink is not None:
+        later = () if _same_sink(known, body) else None
+        if later is not None and known.owned and known.owner == body.node:
+            return structs.replace(known.info, later=later)
     else:
         later = _later(known, body)
         if not later and _needs_code(known, body, is_parked(known)):
@@ -65,6 +69,9 @@ def remedy(known: Channel, body: Derive) -> str:
     """What to do about a name that a channel has."""
     if not isinstance(known, Derived) or (known.log is None) != (body.log is None):
         return "choose another name."
+    if known.sink is not None or body.sink is not None:
+        what = f"it writes {known.info.parent!r} to {known.sink.url}. " if known.sink else ""
+        return f"{what}Close it, or choose another name."
     if known.log is not None:
         return (
             f"it is the log of {known.info.parent!r} in {known.log.path!r} at {known.home!r}. Give "
@@ -83,6 +90,13 @@ def remedy(known: Channel, body: Derive) -> str:
     if known.lease is None:
         return "it is kept. Derive it with keep=True, or choose another name."
     return "choose another name, or open it by its name. Only a kept channel is derived twice."
+
+
+def _same_sink(known: Derived, body: Derive) -> bool:
+    if known.sink is None or body.sink is None:
+        return False
+    same_kind = (known.asked == CONSUMER) == (body.at == CONSUMER)
+    return same_kind and (known.info.parent, known.sink.url) == (body.channel, body.sink.url)
 
 
 def _needs_code(known: Derived, body: Derive, parked: bool) -> bool:

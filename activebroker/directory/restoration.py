@@ -100,6 +100,7 @@ def _derived(context: Context, name: str, declared: Declaration, stored: Derivat
         durable=True,
         lease=stored.lease,
         log=stored.log,
+        sink=stored.sink,
         home=stored.asked if stored.log is not None else "",
         number=stored.number,
         gated=stored.gated,

@@ -13,16 +13,19 @@ from activebroker.events import TypeDescription
 from activebroker.protocol.specs import (
     BY_SUPPLIER,
     DIRECT,
+    ConnectorSpec,
     LogSpec,
     Offset,
     Offsets,
     Ordering,
     Replay,
 )
+from activebroker.protocol.status import Activity
 
 CHANNEL = "channel"
 CHECKPOINT, OFFSETS, STATE, LARGE_STATE = "checkpoint", "offsets", "state", "large state"
 SUBSCRIBER, ABSENT, SHARED = "subscriber", "absent", "shared"
+SOURCE, CURSOR = "source", "cursor"
 BASE = "base"  # the name of the record of shared objects that the numbered ones follow
 STREAMS = "fabric", "", "streams"  # kind, channel and name: a number above those of all streams
 
@@ -42,6 +45,7 @@ class Derivation(msgspec.Struct, frozen=True):
     returning: bool = False
     stopped: bool = False
     replay: Replay | None = None
+    sink: ConnectorSpec | None = None
 
 
 class Declaration(msgspec.Struct, frozen=True):
@@ -52,6 +56,16 @@ class Declaration(msgspec.Struct, frozen=True):
     routing: str = DIRECT
     order: Ordering = BY_SUPPLIER
     derivation: Derivation | None = None
+
+
+class StoredSource(msgspec.Struct, frozen=True):
+    spec: ConnectorSpec
+    type: TypeDescription
+    at: str  # where it is to run
+    local: bool = False  # only in the process that adds it
+    paused: bool = False
+    keep: bool = False
+    outcome: Activity | None = None  # once it has finished or failed
 
 
 class Output(msgspec.Struct, frozen=True):

@@ -20,7 +20,7 @@ from activebroker.protocol.orders import (
     OpenFlow,
     Undeploy,
 )
-from activebroker.protocol.specs import NOWHERE, Offsets, later
+from activebroker.protocol.specs import NOWHERE, Offsets, later, of_suppliers
 
 NEVER = (sys.maxsize, 0)  # an offset after all others
 
@@ -103,6 +103,9 @@ class Wiring:
                     served[subscriber] = NEVER  # the supplier may not have heard what it wants
             else:
                 since = later(since, _served_after(flow))
+                if flow.outlet.source:  # it may read again what was before the subscriber came
+                    came = channel.subscribers.get(subscriber, {})
+                    since = began = later(since, of_suppliers(came, [flow.outlet.supplier or ""]))
             calls.append((flow.outlet.node, OpenFlow(flow.spec(since=since, began=began))))
         self.expect(flows)
         # A source may be lost meanwhile: the consumer's request does not fail for that. It waits

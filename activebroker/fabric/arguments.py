@@ -6,15 +6,17 @@ from activebroker.core.encoding import exactly
 from activebroker.core.errors import InvalidName, InvalidOption, check_text
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.requests import Derive
+from activebroker.protocol.sources import AddSource
 
 NAMES = ("name", "channel", "supplier", "at", "to")  # fields of requests with names from users
+OPTIONAL = ((Derive, "name"), (AddSource, "at"))
 
 
 def check_request(body: CallBody) -> None:
     """Raise InvalidName or InvalidOption unless the request arrives as it is at any other node."""
     for field in body.__struct_fields__:
         value = getattr(body, field)
-        if field in NAMES and not (isinstance(body, Derive) and field == "name" and value is None):
+        if field in NAMES and not (value is None and (type(body), field) in OPTIONAL):
             check_text(value, field)
         elif field == "consumers":
             for each in value or ():

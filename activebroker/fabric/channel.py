@@ -21,6 +21,7 @@ from activebroker.fabric import groups, parameters
 from activebroker.fabric.batches import NumberedBatch
 from activebroker.fabric.bound import Bound
 from activebroker.fabric.callbacks import check_callback
+from activebroker.fabric.connectors import SinkHandle, SourceHandle, add_sink, add_source
 from activebroker.fabric.letters import DeadLetters
 from activebroker.fabric.membership import PATIENCE, PUBLISHING, Described, Membership
 from activebroker.fabric.since import Since, place, starts, wanted
@@ -32,6 +33,7 @@ from activebroker.filters.analysis import analyse_next
 from activebroker.filters.each import Each, pack_each
 from activebroker.filters.filter import Everything
 from activebroker.filters.succession import Migrate
+from activebroker.io import Sink, Source
 from activebroker.matching import EVERYTHING
 from activebroker.node.member import EVERY, Options
 from activebroker.protocol.requests import (
@@ -88,7 +90,8 @@ class Channel(Bound):
 
     @property
     def errors(self) -> DeadLetters:
-        """The events that this channel's filter lost by raising, with their tracebacks."""
+        """The events that this channel's filter lost by raising, with their tracebacks; or the bad
+        records of its sources."""
         letters = self._membership.failures(self.name)
         letters.own |= self._derived is not None or self.parent is None
         return letters
@@ -116,6 +119,49 @@ class Channel(Bound):
             return membership.remember(Supplier(membership, self.name, name, buffer))
 
         return membership.steadily(open_supplier)
+
+    def add_source(
+        self,
+        source: str | PathLike[str] | Source,
+        /,
+        *,
+        at: str | None = None,
+        name: str | None = None,
+        paused: bool = False,
+        keep: bool = False,
+        **options: Any,
+    ) -> SourceHandle:
+        """Read a file, a topic or another system into this channel.
+
+        `source` is a path, a URL such as "kafka://host:9092/orders", or an `io.Source`.
+        `options` join those of the URL. It reads only what the channel's subscribers want, and
+        nothing while there are none, or while it is `paused`. Bad records go to `errors`.
+
+        It runs at the broker `at`, until it is closed; or, by default, in this process. The same
+        call, or one with its `name`, finds it again, with its positions. With `keep`, its streams
+        stay open when it has ended, as for `supplier`.
+
+        Raises InvalidOption, UnknownPlace, NameTaken, Closed, and ConnectorFailed if it cannot
+        begin. A server that is away is retried, and shown in its `status`.
+        """
+        given = source, at, name, paused, keep, options
+        return add_source(self._membership, self.name, self.type, *given)
+
+    def add_sink(
+        self,
+        sink: str | PathLike[str] | Sink,
+        /,
+        *,
+        at: str | None = None,
+        name: str | None = None,
+        **options: Any,
+    ) -> SinkHandle:
+        """Write this channel's events to a file, a topic or another system.
+
+        `sink` is a path, a URL, or an `activebroker.io.Sink`. While it is slow or away, suppliers
+        wait. The other arguments and the errors are those of `add_source`.
+        """
+        return add_sink(self._membership, self.name, self.type, sink, at, name, options)
 
     def publish_once(
         self,

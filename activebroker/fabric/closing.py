@@ -88,6 +88,10 @@ class Publishing(Closing):
         """Publish no more, without waiting."""
 
 
+class LastClosing(Closing):
+    """Takes what was published, and so is closed after all suppliers."""
+
+
 def _share(error: BaseException) -> float:
     """Half of the time left for the blocks that an error leaves: there may be more of them."""
     now = time.monotonic()

@@ -27,6 +27,7 @@ from activebroker.fabric.balancing import Balancing
 from activebroker.fabric.bound import Bound
 from activebroker.fabric.channel import Channel
 from activebroker.fabric.closing import Closing
+from activebroker.fabric.connectors import SinkHandle, SourceHandle, find
 from activebroker.fabric.hosting import EmbeddedHost, Host, JoinedHost
 from activebroker.fabric.joining import derive_from
 from activebroker.fabric.membership import PATIENCE, Membership
@@ -169,6 +170,10 @@ class Fabric(Closing, Bound):
         """
         seconds = None if keep else self._membership.lease if lease is None else lease
         return derive_from(self._membership, parents, filter, at, name, seconds, since)
+
+    def connector(self, name: str) -> SourceHandle | SinkHandle:
+        """The source or sink of a name, from any process. Raises UnknownConnector."""
+        return find(self._membership, name)
 
     def status(self, *, timeout: float = PATIENCE) -> dict[str, Any]:
         """Members, channels, and every node's counters, as plain data."""

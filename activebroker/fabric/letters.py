@@ -54,9 +54,21 @@ class DeadLetter(Failure, frozen=True, dict=True):
         make: Callable[[], Event] | None = vars(self).get("_make")
         return None if make is None else make()
 
+    @property
+    def record(self) -> bytes | None:
+        """A source's bad record, as it was read; None if it is none, or has more than 4 MiB."""
+        record: bytes | None = vars(self).get("_record")
+        return record
+
+    @property
+    def origin(self) -> str:
+        """The file or topic of a source's bad record, with its line or offset; else empty."""
+        origin: str = vars(self).get("_origin", "")
+        return origin
+
     def as_dict(self) -> dict[str, Any]:
-        """Its fields, which are strings, integers and booleans."""
-        return structs.asdict(self)
+        """Its fields, which are strings, integers and booleans; and `origin`, if it has one."""
+        return structs.asdict(self) | ({"origin": self.origin} if self.origin else {})
 
 
 class DeadLetters(FailureLog):
@@ -196,6 +208,7 @@ class DeadLetters(FailureLog):
         letter = DeadLetter(
             *about, *texts, each.number, bool(each.type), each.number in page.doubted
         )
+        vars(letter).update(_record=each.record, _origin=each.origin)
         if each.type:
             vars(letter)["_make"] = partial(self._event, each, page.types[each.type])
         return letter

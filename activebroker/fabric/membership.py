@@ -30,6 +30,7 @@ from activebroker.fabric.arguments import check_request
 from activebroker.fabric.closing import (
     CLOSING,
     Closing,
+    LastClosing,
     Publishing,
     deadline,
     time_left,
@@ -104,6 +105,7 @@ class Membership:
         self._program: Program[EventQueue, PublishBuffer] = Program()
         self._stalls = Stalls(self._program, lambda: self._runtime, host.signing_key)
         self._open: dict[int, Closing] = {}
+        self._connectors: dict[str, Closing] = {}  # by name: what ends those of this process
         self._inlets = itertools.count(secrets.randbits(60))
         self._names = itertools.count(1)
         self._spark = SparkPlaces(self, host)
@@ -128,6 +130,11 @@ class Membership:
     def address(self) -> str | None:
         """The address for `connect(address, key)`; None for an embedded fabric."""
         return self._host.address
+
+    @property
+    def is_durable(self) -> bool:
+        """Whether the fabric has data directories."""
+        return self._runtime.data_id is not None
 
     def status(self, timeout: float = PATIENCE) -> Status:
         status: Status = self.request(ReportStatus(), timeout)
@@ -371,6 +378,12 @@ class Membership:
     def forget(self, each: Closing) -> None:
         self._open.pop(id(each), None)
 
+    def remember_connector(self, name: str, release: Closing) -> None:
+        self._connectors[name] = release
+
+    def forget_connector(self, name: str) -> None:
+        self._connectors.pop(name, None)
+
     # --- the end ------------------------------------------------------------------------------
 
     def close(self, first: Iterable[Closing]) -> None:
@@ -387,7 +400,8 @@ class Membership:
         time_here = time_left(CLOSING)
         try:
             # Suppliers come later, when consumers have taken what was published.
-            others = [e for e in (*first, *self._open.values()) if not isinstance(e, Publishing)]
+            opened = *first, *self._connectors.values(), *self._open.values()
+            others = [each for each in opened if not isinstance(each, Publishing | LastClosing)]
             failed = self._close_each(others, time_here * 0.2)
             failures += [each for each in failed if not isinstance(each, ActiveBrokerError)]
             suppliers = [each for each in list(self._open.values()) if isinstance(each, Publishing)]
@@ -397,6 +411,8 @@ class Membership:
             failed = self._close_each(suppliers, time_here * 0.2 if drained else 0.0)
             # If all was delivered, a late answer of the directory costs no event.
             failures += [e for e in failed if not (drained and isinstance(e, DeadlineExceeded))]
+            sinks = [each for each in opened if isinstance(each, LastClosing)]
+            failures += self._close_each(sinks, PUBLISHING if drained else 0.0)
             with within(time_here * 0.2):
                 if drained:
                     self._runtime.wait_drained(CLOSING, deadline())

@@ -8,7 +8,7 @@ from typing import Literal
 from activebroker.events import EventType
 from activebroker.io.url import Url
 
-Guarantee = Literal["exactly once", "at least once", "at most once"]
+Guarantee = Literal["exactly once", "at least once", "at most once", "best effort"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,8 +36,10 @@ class Connector:
     guarantee: Guarantee = "at least once"
     portable = True  # False: it needs its machine, so it waits for its broker instead of recovering
 
-    def __init__(self, url: Url) -> None:
-        self.url = url
+    url = Url("python")  # of an instance that is made without one
+
+    def __init__(self, url: Url | None = None) -> None:
+        self.url = url or self.url
 
     def close(self) -> None:
         """Release all that `open` has taken, and commit nothing. Also called if `open` raised."""

@@ -66,3 +66,6 @@ class Source(Connector, ABC):
     def commit(self, positions: Mapping[str, Position]) -> None:
         """No crash can lose the records before these positions: acknowledge them to the server.
         The positions are those of `Records` that were read since `open`."""
+
+    def remove(self) -> None:
+        """The source is closed for good while it is open: delete what the server keeps for it."""

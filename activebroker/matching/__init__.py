@@ -3,7 +3,15 @@
 from typing import TYPE_CHECKING
 
 from activebroker.core.deprecated import former_names
-from activebroker.matching.chunk import COUNTED, Chunk, doubted, received, renumbered, split
+from activebroker.matching.chunk import (
+    COUNTED,
+    Chunk,
+    cut_short,
+    doubted,
+    received,
+    renumbered,
+    split,
+)
 from activebroker.matching.index import Index, Selected
 from activebroker.matching.interest import EVERYTHING, Interest, union
 from activebroker.matching.selection import Audience, Selection, select
@@ -17,6 +25,7 @@ __all__ = [
     "Interest",
     "Selected",
     "Selection",
+    "cut_short",
     "doubted",
     "received",
     "renumbered",

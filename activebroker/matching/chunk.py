@@ -62,6 +62,13 @@ def renumbered(chunk: Chunk, upto: tuple[int, int]) -> Chunk:
     return Chunk(chunk.batch, chunk.certain, upto, chunk._buffers)
 
 
+def cut_short(chunk: Chunk, upto: tuple[int, int]) -> Chunk:
+    """The same rows with an earlier offset, which is after all of them."""
+    if upto == chunk.upto:
+        return chunk
+    return Chunk(chunk.batch, chunk.certain, upto, chunk._buffers, chunk.rows)
+
+
 def doubted(chunk: Chunk) -> Chunk:
     """The same events, not `certain`: the filter has to see them."""
     return Chunk(chunk.batch, False, chunk.upto, chunk._buffers, chunk._rows)
@@ -81,7 +88,7 @@ def split(chunk: Chunk, since: tuple[int, int], by_seq: bool) -> tuple[Chunk | N
     if after.all():
         return None, chunk
     if not after.any():
-        return chunk, None
+        return cut_short(chunk, since), None
     first = int(np.argmax(after))  # the counts go up
     before, rest = batch.slice(0, first), batch.slice(first, batch.num_rows - first)
     return (

@@ -23,6 +23,7 @@ from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.frame import Buffers
 from activebroker.protocol.messages import FailuresReported
 from activebroker.protocol.portions import Help
+from activebroker.protocol.sources import SourceOrder
 from activebroker.protocol.specs import Had, Offset, Offsets, Since, StageSpec
 from derivation.protocol import State
 
@@ -196,6 +197,14 @@ class RunStage(Struct, frozen=True):
     news: News | None = None  # merge these into its shared objects instead
     large: bool = False  # its state is saved in blocks, some of which may be written early
     only: str = ""  # of the filters of `derive_each`, the one that gets the items
+    spans: tuple[tuple[str, Offset], ...] = ()  # for a sink: each batch's stream, and its offset
+
+
+class DriveSource(Struct, frozen=True):
+    """Carry out an order for a source. `SourceDriven` answers."""
+
+    number: int
+    order: SourceOrder
 
 
 class OpenLog(Struct, frozen=True):
@@ -341,6 +350,7 @@ Effect = (
     | EndSupplier
     | Depart
     | ResumeOutlet
+    | DriveSource
     | LoadStage
     | RunStage
     | OpenLog

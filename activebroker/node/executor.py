@@ -59,6 +59,7 @@ from activebroker.node.inputs import (
     WorkDone,
 )
 from activebroker.node.logwriter import LogWriter
+from activebroker.node.sinkwriter import SinkWriter
 from activebroker.node.store import Store
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.specs import StageSpec
@@ -68,7 +69,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 _PACKAGE = __file__.rpartition("node")[0]
 
-MakeRunner = Callable[[Payload, Envelope, StageSpec], Runner | LogWriter]
+MakeRunner = Callable[[Payload, Envelope, StageSpec], Runner | LogWriter | SinkWriter]
 Unpack = Callable[[Envelope], Payload]
 Work = RunStage | RestoreStage | SnapshotStage | ChangeFilter | OpenLog | AppendLog | ReadLog
 Answer = (
@@ -107,7 +108,7 @@ class Executor:
         self.spec = spec
         self._unpack = unpack
         self._engines = engines
-        self._runner: Runner | LogWriter | None = None
+        self._runner: Runner | LogWriter | SinkWriter | None = None
         self._replicas: Replicas | None = None
         self._payload: Payload | None = None
         self._stands_in = False  # the payload is that of its successor
@@ -161,6 +162,8 @@ class Executor:
             return []
         if isinstance(runner, LogWriter):
             return self._log(runner, work)
+        if isinstance(runner, SinkWriter):
+            return self._sink(runner, work)
         match work:
             case RunStage(_, items, idle, end, interception, news):
                 if news is not None:
@@ -227,7 +230,7 @@ class Executor:
     def _succeed(self, old: Executor, running: FilterRunner, saves: bool) -> Taken:
         """Continue the streams of the version before. Returns a snapshot, if the stage `saves`."""
         runner, before, after = self._runner, old.spec.envelope, self.spec.envelope
-        assert runner is not None and not isinstance(runner, LogWriter)
+        assert runner is not None and not isinstance(runner, LogWriter | SinkWriter)
         assert old._payload and before and self._payload and after
         self._payload.make()  # even if no instance is needed yet
         migration = Migration(old._payload, before, self._payload, after, old._stands_in)
@@ -322,7 +325,7 @@ class Executor:
     def _restore_by_successor(self, state: dict[str, State]) -> list[Answer]:
         """The old code cannot read its state; the new code may have what that refers to."""
         self._stands_in = True
-        if self.load().error is not None or isinstance(self._runner, LogWriter | None):
+        if self.load().error is not None or isinstance(self._runner, LogWriter | SinkWriter | None):
             return []
         self._unrestored = ""
         return self._restore(self._runner, state)
@@ -343,6 +346,22 @@ class Executor:
                 except BaseException as error:  # noqa: BLE001 - as above
                     return [LogRead(stage, flow, 0, error=flatten(_of_the_log(error)))]
         return []  # it has no state
+
+    def _sink(self, sink: SinkWriter, work: Work) -> list[Answer]:
+        """Write to a sink, or commit."""
+        match work:
+            case RunStage(stage, items):
+                result = sink.finish() if work.end else sink.write(items, work.spans)
+                result.rows = failed_rows(result.failures, items) if result.failures else []
+                return [WorkDone(stage, result)]
+            case SnapshotStage(stage):
+                sink.commit()
+                return [StateSnapshotted(stage, {})]
+        return []  # it has no state
+
+    @property
+    def sink(self) -> SinkWriter | None:
+        return self._runner if isinstance(self._runner, SinkWriter) else None
 
     def close(self) -> None:
         if self._next is not None:

@@ -21,6 +21,7 @@ from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.portions import PortionRun
 from activebroker.protocol.specs import Offsets
+from activebroker.protocol.status import Activity
 from derivation.protocol import Error, State
 
 
@@ -62,6 +63,27 @@ class BatchPublished(Struct, frozen=True):
 
     outlet: int
     batch: Batch
+
+
+class RecordsRead(Struct, frozen=True):
+    """A source has read a partition up to a sequence number. `batch` has the records that may be
+    wanted, if there are any; the outlet must be ready."""
+
+    outlet: int
+    batch: Batch | None
+    seq: int
+
+
+class SourceDriven(Struct, frozen=True):
+    """The answer to `DriveSource`."""
+
+    number: int
+
+
+class ConnectorReported(Struct, frozen=True):
+    id: str
+    activity: Activity
+    last: bool = False  # it has ended at this node
 
 
 class BacklogTaken(Struct, frozen=True):
@@ -250,6 +272,9 @@ Input = (
     | PeerEnded
     | PeerAbsent
     | BatchPublished
+    | RecordsRead
+    | SourceDriven
+    | ConnectorReported
     | BacklogTaken
     | SupplierDrained
     | BatchConsumed

@@ -56,6 +56,7 @@ from activebroker.node.inputs import (
     BatchPublished,
     BlockRead,
     BlockStored,
+    ConnectorReported,
     DataStored,
     FrameArrived,
     HelpGiven,
@@ -69,7 +70,9 @@ from activebroker.node.inputs import (
     PeerEnded,
     PeerHeard,
     PeerHungUp,
+    RecordsRead,
     RequestMade,
+    SourceDriven,
     StageChanged,
     StageLoaded,
     StateFailed,
@@ -197,6 +200,10 @@ class Node:
                 self._frame_arrived(decode(input.head), input.buffers, input.source)
             case BatchPublished():
                 self.outlets.publish(input.outlet, Chunk(input.batch))
+            case RecordsRead(outlet, batch, seq):
+                self.outlets.read(outlet, None if batch is None else Chunk(batch), seq)
+            case SourceDriven() | ConnectorReported():
+                self.orders.connectors.driver_answered(input)
             case PeerHeard(peer):
                 self.peers.heard(peer, now)
             case PeerHungUp(peer):

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, assert_never
 
+from msgspec.structs import replace
+
 from activebroker.core.errors import Cause, PayloadRefused, Unreachable
 from activebroker.directory.context import Done
 from activebroker.filters import Failure
 from activebroker.node.backlogs import Backlogs
+from activebroker.node.connectors import Connectors
 from activebroker.node.counters import counters
 from activebroker.node.dataplane.appending import LogStage
 from activebroker.node.dataplane.inlets import Inlets
@@ -73,6 +76,7 @@ from activebroker.protocol.orders import (
     SwitchOrder,
     Undeploy,
 )
+from activebroker.protocol.sources import ReportConnector, SourceOrder
 from activebroker.protocol.specs import StageSpec
 from activebroker.protocol.status import NodeStatus
 
@@ -100,6 +104,7 @@ class Orders:
         self._peers = peers
         self.switches = Switches(plane, inlets)
         self.backlogs = Backlogs(plane)
+        self.connectors = Connectors(plane.context)
         self._lookups = Lookups(plane)
         self.deploying: dict[int, Done] = {}
         self._unconnected: dict[int, None] = {}  # stages that wait for `StartStage`
@@ -109,6 +114,8 @@ class Orders:
         match order:
             case _ if isinstance(order, SwitchOrder):
                 self.switches.carry_out(order, done)
+            case _ if isinstance(order, SourceOrder):
+                self.connectors.carry_out(order, done)
             case Deploy(spec):
                 self._deploy(spec, done)
             case CopyAhead():
@@ -184,12 +191,14 @@ class Orders:
 
     def _answer(self, order: Order) -> Any:
         """Carry out an order at once; return the answer."""
-        assert not isinstance(order, FeedLetters)
+        assert not isinstance(order, FeedLetters | SourceOrder)
         assert not isinstance(order, Deploy | CopyAhead | ChangeStage | AwaitBacklog | SwitchOrder)
         assert not isinstance(order, LocateInLog | AwaitLogEnd)
         match order:
             case OpenOutlet(outlet, channel, supplier, stream, again):
-                self._outlets.open(outlet, channel, supplier, stream, again)
+                opened = self._outlets.open(outlet, channel, supplier, stream, again)
+                if order.source:
+                    opened.serve_source(order.seq)
             case CloseOutlet(outlet, finished):
                 self._close_outlet(outlet, finished)
             case OpenFlow(spec):
@@ -246,7 +255,10 @@ class Orders:
                 return NodeStatus()
             case ReportNode():
                 used = self._stages.cpu_seconds, self._context.cpu_seconds
-                return counters(self._plane, self._moves, self._peers, *used)
+                found = counters(self._plane, self._moves, self._peers, *used)
+                return replace(found, connectors=dict(self.connectors.activities))
+            case ReportConnector(id):
+                return self.connectors.activities.get(id)
             case ReportStory(move):
                 return {"now": self._context.now, "parts": self._moves.story(move)}
             case _:

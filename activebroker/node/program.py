@@ -38,6 +38,7 @@ from activebroker.protocol.requests import (
     StartReplay,
     Subscribe,
 )
+from activebroker.protocol.sources import AddSource, ChangeSource
 from activebroker.protocol.specs import ChannelInfo, Since
 
 log = logging.getLogger(__name__)
@@ -112,6 +113,7 @@ class Program(Generic[S, P]):
         self._found: dict[str, OpenChannel] = {}  # creates a channel that was opened by name
         self._derived: dict[str, Derive] = {}  # parents before children
         self._parents: dict[str, str | None] = {}  # the first of several
+        self._sources: dict[str, AddSource] = {}  # that run in this process
         self._trees: dict[tuple[str, str], Distribute] = {}  # by channel and supplier
 
     def answered(self, body: CallBody, result: Any, error: ActiveBrokerError | None) -> None:
@@ -144,6 +146,10 @@ class Program(Generic[S, P]):
             case Reconfigure(channel, envelope) if channel in self._derived:
                 now = replace(self._derived[channel], envelope=envelope)
                 self._derived[channel] = replace(now, branches=body.branches or now.branches)
+            case AddSource(at=None):
+                self._sources[body.spec.name] = replace(body, again=True)
+            case ChangeSource(_, name) if body.removed or body.place == "":
+                self._sources.pop(name, None)
             case OpenSupplier(channel, supplier):
                 self._trees.pop((channel, supplier), None)  # of an earlier one with this name
             case Distribute(channel, supplier):
@@ -227,6 +233,10 @@ class Program(Generic[S, P]):
             node.publish_to(outlet, publisher)
             if (tree := self._trees.get(names)) and (error := (yield from _ask(tree)).error):
                 log.error("%s", error)
+        for name, adding in list(self._sources.items()):
+            if error := (yield from _ask(adding)).error:
+                log.error("source %r does not continue: %s", name, error)
+                self._sources.pop(name, None)
 
     def _used(self) -> set[str]:
         """The channels that its suppliers, subscriptions and filters need."""

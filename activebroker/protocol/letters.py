@@ -30,11 +30,13 @@ class Letter(msgspec.Struct, frozen=True):
     type: str = ""  # the event's fingerprint; empty if the event is not kept
     event: bytes = b""  # a batch of one row
     number: int = 0  # which the directory gives it
+    record: bytes | None = None  # of a source, as it was read, unless it is too large
+    origin: str = ""  # where that was
 
     @property
     def nbytes(self) -> int:
-        texts = self.filter, self.supplier, self.error, self.traceback, self.content
-        return len(self.event) + sum(map(len, texts))
+        texts = self.filter, self.supplier, self.error, self.traceback, self.content, self.origin
+        return len(self.event) + len(self.record or b"") + sum(map(len, texts))
 
 
 class Failed(msgspec.Struct, frozen=True):

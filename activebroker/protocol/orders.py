@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from activebroker.filters import Envelope
 from activebroker.matching import Interest
 from activebroker.protocol.letters import FeedLetters
+from activebroker.protocol.sources import ReportConnector, SourceOrder
 from activebroker.protocol.specs import (
     FlowSpec,
     Horizon,
@@ -35,6 +36,8 @@ class OpenOutlet(Request, frozen=True):
     supplier: str
     stream: int  # the number of its stream, higher than those of all streams before, in any fabric
     again: bool = False  # go on with the supplier's stream of the node before, if it had one
+    source: bool = False  # see `OpenSupplier`
+    seq: int | None = None
 
 
 class CloseOutlet(Request, frozen=True):
@@ -367,6 +370,8 @@ SwitchOrder = BeginSwitch | SendMarks | AwaitMarks | OpenGate | EndSwitch | Admi
 # Calls of the directory to a member.
 Order = (
     SwitchOrder
+    | SourceOrder
+    | ReportConnector
     | ReportNode
     | ReportLog
     | LocateInLog

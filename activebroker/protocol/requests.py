@@ -7,8 +7,10 @@ from activebroker.filters import Envelope
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.groups import GroupRequest
 from activebroker.protocol.letters import DiscardLetters, ReadLetters, ReplayLetters
+from activebroker.protocol.sources import AddSource, ChangeSource, CommitSource, DescribeConnector
 from activebroker.protocol.specs import (
     ChannelInfo,
+    ConnectorSpec,
     FilterInfo,
     Had,
     LogInfo,
@@ -64,6 +66,7 @@ class OpenChannel(Request, frozen=True):
 
 class CloseChannel(Request, frozen=True):
     name: str
+    discards: bool = False  # of a sink: at once, without what it has yet to write
 
 
 class OpenSupplier(Request, frozen=True):
@@ -72,6 +75,8 @@ class OpenSupplier(Request, frozen=True):
     node: str
     stream: int | None = None  # the number of its stream; None: the directory chooses a new one
     again: bool = False  # it was open when its process lost the fabric, and its stream goes on
+    source: bool = False  # it is a partition of a source
+    seq: int | None = None  # it continues `stream` from there; subscribers may have had more
 
 
 class CloseSupplier(Request, frozen=True):
@@ -155,6 +160,7 @@ class Derive(Request, frozen=True):
     again: bool = False  # its process has joined again, and restores what it had
     since: dict[str, Since] = {}  # by parent: feed the filter from its log, from there on
     started: bool = False  # those replays do not wait for a consumer
+    sink: ConnectorSpec | None = None  # write the channel's events there
 
     answer = ChannelInfo
 
@@ -259,6 +265,8 @@ Question = (
     | ReadShared
     | ReadLetters
     | DescribeFilter
+    | CommitSource
+    | DescribeConnector
 )
 
 # Requests that the directory carries out one after another.
@@ -284,6 +292,8 @@ ChangeRequest = (
     | ReplayLetters
     | DiscardLetters
     | Reconfigure
+    | AddSource
+    | ChangeSource
 )
 
 

@@ -21,6 +21,7 @@ UNPLACED = ""  # instead of a node's name: the place of a filter that waits for 
 DIRECT = "direct"  # the routing policy in which every outlet feeds its subscribers itself
 REGISTRAR = "registrar"  # the node with the directory, where brokers replicate that
 LOG = "log"  # the engine of the stage that keeps a channel's events on disk
+SINK = "sink"  # and of the stage that writes them to another system
 
 Ordering = Literal["supplier", "causal"]  # of a channel's events
 BY_SUPPLIER: Final = "supplier"
@@ -83,6 +84,22 @@ class LogSpec(msgspec.Struct, frozen=True):
     segment_bytes: int
     keep_bytes: int | None = None
     keep_seconds: float | None = None
+
+
+class ConnectorSpec(msgspec.Struct, frozen=True):
+    """A source or a sink. It is stored, with its passwords."""
+
+    name: str
+    id: str  # see `io.Context`
+    url: str  # without passwords
+    settings: bytes  # the `io.Url`, as JSON; empty if the program has given an instance
+    guarantee: str = ""
+    portable: bool = True
+    code: bytes = b""  # a pickle of that instance, if it is shipped; and of a source's event class
+    python: str = ""  # which has pickled it
+
+    def __repr__(self) -> str:
+        return f"<connector {self.name!r} of {self.url}>"
 
 
 class LogInfo(msgspec.Struct, frozen=True):
@@ -233,7 +250,7 @@ class StageSpec(msgspec.Struct, frozen=True):
 
     id: int
     channel: str
-    engine: str  # "python", "spark" or `LOG`
+    engine: str  # "python", "spark", `LOG` or `SINK`
     envelope: Envelope | None  # None at a relay, which forwards what it gets
     owner: str  # the node that derived the channel, and is told of failures
     recovers: bool = False  # if its node is lost, it goes on elsewhere
@@ -253,6 +270,8 @@ class StageSpec(msgspec.Struct, frozen=True):
     # The stage has no flows, and only takes its state to this envelope; see `directory/revival.py`.
     successor: Envelope | None = None
     durable: bool = False  # its fabric has data directories
+    sink: ConnectorSpec | None = None
+    opens: bool = False  # its sink is new, so no other place has it open
 
     @property
     def makes(self) -> str:

@@ -64,6 +64,34 @@ class BlockStatus(msgspec.Struct, frozen=True):
     received: int = 0
 
 
+class Activity(msgspec.Struct, frozen=True, kw_only=True):
+    """What a source or sink does. It counts from its start at its node. It may be stored."""
+
+    # starting, waiting, running, retrying, failed, finished; paused; closed before it finished.
+    state: str = "starting"
+    error: str = ""
+    cause: str = ""  # of a ConnectorFailed
+    guarantee: str = ""
+    failed: int = 0  # bad records, or refused events
+    written: int = 0
+    read: int = 0
+    parsed: int = 0  # whole, since they may be wanted
+    partitions: int = 0
+    predicate: str = ""  # what its subscribers want
+    lag: int | None = None
+    progress: float | None = None
+    run: int = 0  # of a source: see `StartSource`; 0 while it runs nowhere
+
+
+class ConnectorStatus(Activity, frozen=True, kw_only=True):
+    name: str
+    kind: str  # source or sink
+    channel: str
+    url: str
+    at: str
+    id: str
+
+
 class NodeStatus(msgspec.Struct, frozen=True):
     """A node's own counters, or why it did not tell them."""
 
@@ -75,6 +103,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     links: dict[str, LinkStatus] = {}  # by peer
     blocks: BlockStatus = BlockStatus()
     error: str | msgspec.UnsetType = msgspec.UNSET
+    connectors: dict[str, Activity] = {}  # by id
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
@@ -223,6 +252,7 @@ class Status(msgspec.Struct, frozen=True):
     blocks: BlockStatus = BlockStatus()  # of the directory
     data: DataStatus | None = None
     groups: list[GroupStatus] = []
+    connectors: list[ConnectorStatus] = []
 
 
 def why_not_stored(status: Status, channel: str) -> str:

@@ -69,6 +69,7 @@ class PublishBuffer:
         first_seq: int = 0,
     ) -> None:
         self.stream = stream
+        self.outlet = 0  # by which its events leave
         self.keep = False  # its stream gets no end when it is closed
         self.channel = channel
         self.supplier = supplier

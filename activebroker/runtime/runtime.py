@@ -30,6 +30,7 @@ from activebroker.core.errors import (
 )
 from activebroker.directory.deaths import Budget
 from activebroker.events import TypeRegistry
+from activebroker.filters import Envelope, Payload
 from activebroker.node.dataplane.failing import instead
 from activebroker.node.dataplane.subscribers import WINDOW
 from activebroker.node.effects import (
@@ -40,6 +41,7 @@ from activebroker.node.effects import (
     Deliver,
     Depart,
     DrainSupplier,
+    DriveSource,
     DropBlocks,
     Effect,
     EndSubscription,
@@ -85,12 +87,16 @@ from activebroker.node.inputs import (
 )
 from activebroker.node.node import Node
 from activebroker.node.registrar.node import ReplicatedNode
+from activebroker.node.sinkwriter import SinkWriter
 from activebroker.node.store import Store
 from activebroker.protocol.copies import Head
 from activebroker.protocol.messages import CallBody, FailuresReported
 from activebroker.protocol.portions import Help
 from activebroker.protocol.requests import ClaimName, Unsubscribe
-from activebroker.protocol.specs import REGISTRAR, DataId, Member, Offsets
+from activebroker.protocol.specs import REGISTRAR, SINK, DataId, Member, Offsets, StageSpec
+from activebroker.runtime.connectors.partition import Partition
+from activebroker.runtime.connectors.readers import Readers
+from activebroker.runtime.connectors.target import SinkTarget
 from activebroker.runtime.data import DataWriter, load
 from activebroker.runtime.draining import drained, progress
 from activebroker.runtime.helping import Helping
@@ -164,6 +170,7 @@ class Runtime:
         self.name = member.name
         self.registry = TypeRegistry() if succession is None else succession.registry
         self.transport = transport
+        self._key = key
         self.failure: BaseException | None = None  # what ended the node, if not `stop`
         self.dismissed = False  # whether its process is to leave the fabric, and to end
         before = None if succession is None else succession.before
@@ -205,6 +212,7 @@ class Runtime:
         self._disowned = False
         self._ended: ActiveBrokerError | None = None  # what every call gets from then on
         self._supplies = Supplies()
+        self._readers = Readers(self, key, self._connected)
         self._replies = Replies()
         self._timers = Timers()
         self._subscriptions = Subscriptions(self.registry, self._timers)
@@ -219,9 +227,16 @@ class Runtime:
         _RUNNING.add(self)
 
     def _engines(self, own: dict[str, MakeRunner], helpers: Sequence[str]) -> dict[str, MakeRunner]:
+        own = {**own, SINK: self._sink_writer}
         if not helpers:
             return own
         return {**own, "python": Crew(helpers, self.member, self._ask_helper, self.registry).runner}
+
+    def _sink_writer(self, payload: Payload, envelope: Envelope, stage: StageSpec) -> SinkWriter:
+        assert stage.sink is not None
+        place = self._key, self.name
+        target = SinkTarget(stage.sink, payload.input, place, self.post, stage.opens)
+        return SinkWriter(stage, target)
 
     def _not_started(self, error: RuntimeError) -> Unreachable:
         self.transport.close()
@@ -320,6 +335,12 @@ class Runtime:
         elif buffer.last_sync is not None:
             _result(buffer.last_sync, patience, late, buffer=buffer)
 
+    def ask_sync(self, buffer: PublishBuffer) -> Future[Any]:
+        """`sync`, without waiting."""
+        if buffer.last_sync is not None:
+            return buffer.last_sync
+        return self._ask(lambda id: SyncAsked(id, buffer.outlet))[1]
+
     def claim(self, claim: Claim, told: Told) -> None:
         """Claim a name at the directory, for a process that is about to join.
 
@@ -342,7 +363,7 @@ class Runtime:
 
     def publish_to(self, outlet: int, buffer: PublishBuffer) -> None:
         """Let a buffer's events leave by an outlet that the directory has opened."""
-        self._supplies.buffers[outlet] = buffer
+        self._supplies.buffers[outlet], buffer.outlet = buffer, outlet
         if self._ended is not None:  # as in `request`
             buffer.fail(self._why_ended(), 0)
         else:
@@ -444,6 +465,7 @@ class Runtime:
         """Run the loop, then the parts of the end, each even if an earlier one fails."""
         closing = (
             *([self._writer.close] if self._writer else []),
+            self._readers.close,
             self._workers.close,
             self._helping.close,
             self._blocks.close,
@@ -560,6 +582,10 @@ class Runtime:
         for input in self._supplies.take(id, outlet):
             self._handle(input)
 
+    def _connected(self, partition: Partition) -> None:
+        if (outlet := self._node.plane.outlets.get(partition.outlet)) is not None:
+            partition.see(outlet, connected=True)
+
     def _perform(self, effect: Effect) -> None:
         match effect:
             case Transmit():
@@ -581,6 +607,8 @@ class Runtime:
             case StoreData(body):
                 assert self._writer is not None  # the directory asks only those that have one
                 self._writer.store(body)
+            case DriveSource():
+                self._readers.drive(effect)
             case GiveHelp():
                 self._helping.give(effect)
             case Depart(legacy):

@@ -10,6 +10,7 @@ from activebroker.core.errors import ActiveBrokerError, Closed
 from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.effects import DrainSupplier, EndSupplier, Legacy, TakeBacklog
 from activebroker.node.inputs import BacklogTaken, BatchPublished, Input, SupplierDrained
+from activebroker.runtime.connectors.partition import Partition
 from activebroker.runtime.publishing import PublishBuffer
 from activebroker.runtime.sizing import LONGEST, rows_wanted
 
@@ -49,7 +50,9 @@ class Supplies:
         """Yield the batches of a buffer while its outlet is ready. The node has to handle each
         before the next is asked for."""
         buffer = self.buffers.get(id)
-        if outlet is not None and buffer is not None:
+        if outlet is not None and isinstance(buffer, Partition):
+            yield from buffer.inputs(outlet)
+        elif outlet is not None and buffer is not None:
             published, began, used = buffer.published, time.monotonic(), time.thread_time()
             until = began + LONGEST
             while outlet.ready and (batch := buffer.take()) is not None:

@@ -19,7 +19,7 @@ from activebroker.runtime.pool import POOL, Strand
 from activebroker.runtime.spilling import Spilling
 
 Post = Callable[[Input], None]
-CLOSING = 2.0  # seconds that the end of a node waits for its logs to be closed
+CLOSING = 2.0  # seconds that the end of a node waits for its logs and sinks to be closed
 
 
 class Workers:
@@ -45,6 +45,8 @@ class Workers:
         executor = Executor(spec, self._unpack, self._engines, self._store)
         worker = self._stages[spec.id] = _Worker(executor, self._post)
         worker.strand.do(lambda: self._post(executor.load()))
+        if spec.opens:
+            worker.strand.do(lambda: executor.sink.prepare() if executor.sink else None)
 
     def do(self, work: Work) -> None:
         """Queue a piece of work of a stage."""
@@ -65,8 +67,10 @@ class Workers:
 
     def unload(self, stage: int) -> None:
         if (worker := self._stages.pop(stage, None)) is not None:
+            if (sink := worker.executor.sink) is not None:
+                sink.target.interrupt()
             worker.strand.end(worker.close)
-            if worker.executor.spec.log is not None:
+            if worker.executor.spec.log or worker.executor.spec.sink:
                 self._closing = [*(e for e in self._closing if not e.is_set()), worker.closed]
 
     def close(self) -> None:

@@ -11,6 +11,7 @@ from activebroker.node.effects import (
     AppendLog,
     ChangeFilter,
     Deliver,
+    DriveSource,
     Effect,
     GiveHelp,
     LoadStage,
@@ -27,6 +28,7 @@ from activebroker.node.inputs import (
     Input,
     LogAppended,
     LogRead,
+    SourceDriven,
     StageChanged,
     StageLoaded,
     StateFailed,
@@ -63,6 +65,8 @@ def instead(
             return [failed, StateSnapshotted(stage, {})]
         case ChangeFilter(stage):
             return [StageChanged(stage, {}, text)]
+        case DriveSource(number):
+            return [SourceDriven(number)]
         case GiveHelp():
             return [HelpGiven(effect, error=ActiveBrokerError(text))]
     return None

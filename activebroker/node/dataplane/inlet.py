@@ -316,8 +316,13 @@ class Inlet:
                 if known is not None:
                     self.dropped.append((flow, known.nbytes))
                 if new is None:
+                    if flow.recovers:  # a relay waits for the acknowledgement of this offset
+                        self.took({item.batch.supplier: item.upto})
                     continue
                 item = new
+            if flow.repeats and isinstance(item, StreamEnded) and self._has_end(item):
+                self.dropped.append((flow, 0))
+                continue
             free.append((flow, item))
             if isinstance(item, Mark):
                 if item.supplier is None:
@@ -347,6 +352,10 @@ class Inlet:
         had = self.received.get(supplier_of(item), NOWHERE)
         may_repeat = flow.supplier is not None or not flow.recovers
         return may_repeat and is_numbered(had) and item.upto <= had
+
+    def _has_end(self, end: StreamEnded) -> bool:
+        """Whether a source repeats the end of a stream."""
+        return end.upto == self.received.get(end.supplier)
 
     def _lose(self, flow_id: int) -> None:
         self._lost.add(flow_id)

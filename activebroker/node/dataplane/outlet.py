@@ -21,6 +21,7 @@ from activebroker.matching import (
     COUNTED,
     Chunk,
     Interest,
+    cut_short,
     doubted,
     renumbered,
     select,
@@ -84,6 +85,8 @@ class Outlet:
         self.spared: dict[int, None] = {}  # flows whose inlets went before they were opened
         self.beside: dict[str, Outlet] = {}  # by subscriber, the outlets of stages at this node
         self.has_retained = False  # it has had a subscriber for which events are retained
+        # Of a source, which commits what is acknowledged: so all subscribers acknowledge.
+        self.is_source = False
         self._finishing: dict[int, Offsets] = {}  # flows that end when the outlet has come so far
         self._carry = carry
         # Only these flows may wait for credit, and only these subscribers have too much retained.
@@ -412,6 +415,12 @@ class Outlet:
         }
         self.offsets[self.supplier] = at
 
+    def serve_source(self, seq: int | None) -> None:
+        """Let it be a source's; one that reads again from a sequence number, if that is given."""
+        self.is_source = True
+        if seq is not None:
+            self.go_on((self.stream, seq), {})
+
     def began(self, subscriber: str, served: bool = False) -> Offset | None:
         """Where a supplier's stream was when a subscriber came. None if the subscriber was not
         served before the supplier joined its fabric again, unless the directory says that it was
@@ -507,6 +516,10 @@ class Outlet:
             self._put(subscriber, supplier, after)
 
     def _put(self, subscriber: Subscriber, supplier: str, item: Chunk | StreamEnded) -> None:
+        if self.is_source and isinstance(item, Chunk):
+            # A source repeats its events in other batches. A subscriber that drops all of one would
+            # never acknowledge an offset beyond it.
+            item = cut_short(item, (item.upto[0], item.batch.last_seq + 1))
         subscriber.sent[supplier] = item.upto
         if subscriber.retains:
             self._retain(subscriber, supplier, item)

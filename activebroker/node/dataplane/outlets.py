@@ -116,7 +116,7 @@ class Outlets:
         if outlet.supplier is not None:
             if finished or not keep:
                 outlet.end_stream(outlet.supplier)
-            if is_batch(outlet.offsets.get(outlet.supplier, NOWHERE)):
+            if outlet.is_source or is_batch(outlet.offsets.get(outlet.supplier, NOWHERE)):
                 outlet.hurry()  # its publisher waits, and after their end flows carry nothing
         outlet.end(finished)
         self._context.effects.append(EndSupplier(id, finished))
@@ -142,7 +142,7 @@ class Outlets:
         before = {} if outlet is None else dict(outlet.offsets)
         # A log takes what the supplier publishes again, even after its own recovery.
         earlier = outlet.before.get(spec.subscriber) if outlet and spec.stores else None
-        retains = retains or spec.recovers
+        retains = retains or spec.recovers or (outlet is not None and outlet.is_source)
         tracks = outlet is not None and (retains or outlet.tracks)
         stage = self._plane.stages.get(spec.outlet)
         opened = FlowOpened(
@@ -249,6 +249,8 @@ class Outlets:
         if (outlet := self._plane.outlets.get(outlet_id)) is None:
             return {}
         outlet.set_predicate(subscriber, interest)
+        if outlet.is_source:
+            self._plane.touch(outlet_id)
         return dict(outlet.offsets)
 
     def skip(self, outlet_id: int, subscriber: str, upto: Offsets) -> None:
@@ -290,6 +292,13 @@ class Outlets:
         self.syncs.published(outlet, chunk.batch.first_seq)
         outlet.emit(chunk)
         self._wait_if_blocked(outlet)
+
+    def read(self, outlet_id: int, chunk: Chunk | None, seq: int) -> None:
+        """See `RecordsRead`."""
+        if chunk is not None:
+            self.publish(outlet_id, chunk)
+        outlet = self._plane.outlets[outlet_id]
+        outlet.offsets[outlet.supplier or ""] = outlet.stream, seq
 
     def fail_syncs(self, error: Callable[[], ActiveBrokerError]) -> None:
         """Nothing more will be acknowledged."""
@@ -359,6 +368,8 @@ class Outlets:
         if outlet.id in self.blocked and outlet.ready:
             del self.blocked[outlet.id]
             self._context.effects.append(ResumeOutlet(outlet.id))
+        elif outlet.is_source and outlet.subscribers.take_change():
+            self._context.effects.append(ResumeOutlet(outlet.id))  # it may want other records
 
     def remove(self, id: int) -> None:
         """Remove an outlet that has ended and has nothing more to send."""

@@ -33,7 +33,7 @@ MESSAGES, MESSAGES_A_SECOND = 100, 10
 Lost = tuple[Failure, Row | None]
 
 
-class _Bucket:
+class Bucket:
     """A token bucket."""
 
     def __init__(self, size: float, rate: float) -> None:
@@ -62,7 +62,7 @@ class Posting:
         self._spec = spec
         self._spans: dict[tuple[str, int], _Span] = {}  # by the name and the number of the stream
         self._lost: deque[tuple[_Span, Lost]] | None = None
-        self._buckets: tuple[_Bucket, _Bucket, _Bucket] | None = None  # most stages never fail
+        self._buckets: tuple[Bucket, Bucket, Bucket] | None = None  # most stages never fail
 
     def __bool__(self) -> bool:
         return bool(self._spans)
@@ -93,9 +93,9 @@ class Posting:
         if self._lost is None:
             return None
         self._buckets = messages, letters, nbytes = self._buckets or (
-            _Bucket(MESSAGES, MESSAGES_A_SECOND),
-            _Bucket(MOST_LETTERS, LETTERS_A_SECOND),
-            _Bucket(MOST_BYTES, BYTES_A_SECOND),
+            Bucket(MESSAGES, MESSAGES_A_SECOND),
+            Bucket(MOST_LETTERS, LETTERS_A_SECOND),
+            Bucket(MOST_BYTES, BYTES_A_SECOND),
         )
         for bucket in self._buckets:
             bucket.refill(now)

@@ -166,7 +166,7 @@ class Stage:
     @property
     def exact(self) -> bool:
         """Whether the predicate alone decides, so that the filter need not run."""
-        return self.spec.envelope is None or self.spec.envelope.exact
+        return self.spec.envelope is None or (self.spec.envelope.exact and not self.spec.sink)
 
     @property
     def stateless(self) -> bool:
@@ -385,7 +385,7 @@ class Stage:
             self._end(retains=True)
         elif self.outlet.ready and (self.inlet.complete or self.inlet.error):
             # After a failure no end hook runs: the filter has not seen all events.
-            if self.inlet.failure is None and not self.exact:
+            if (self.inlet.failure is None or self.spec.sink) and not self.exact:
                 if self.replica is not None and not self.replica.may_run():
                     return None
                 self._enter(StageState.ENDING)
@@ -591,6 +591,7 @@ class Stage:
         """The next items that need the filter, up to a bound, as one piece of work."""
         self._enter(StageState.WORKING)  # first of all, so that the stage is `busy` throughout
         items: list[Batch | str] = []
+        spans: list[tuple[str, Offset]] = []
         taken, events = 0, 0
         # A Spark job has a high fixed cost: it gets all there is.
         all_there_is = self.spec.engine == "spark"
@@ -613,6 +614,8 @@ class Stage:
                 self.taken_events += item.batch.num_rows
                 self.python_events += item.batch.num_rows
                 items.append(as_published(item.batch))
+                if self.spec.sink is not None:
+                    spans.append((supplier_of(item), item.upto))
                 if self.intercepting is not None:
                     self.intercepting.saw(item)
                 self.inbox.give_back(flow, item)
@@ -624,7 +627,9 @@ class Stage:
             if self._stream_ended is not None:
                 break
         self._bytes_in_hand = taken
-        return RunStage(self.spec.id, tuple(items), large=bool(self.saving.blocks))
+        return RunStage(
+            self.spec.id, tuple(items), large=bool(self.saving.blocks), spans=tuple(spans)
+        )
 
     def _most_events(self) -> float:
         """How many events a piece of work may hold. A long one holds up hand-overs and checkpoints,

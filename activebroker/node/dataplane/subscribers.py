@@ -135,17 +135,35 @@ class Subscribers(Indexed[str, Subscriber]):
         super().__init__(_labels)
         self._audience: Audience | None = None  # made when it is first needed
         self._arrivals = itertools.count()
+        self.version = self._told = 0  # it rises with each change
 
     def __setitem__(self, name: str, subscriber: Subscriber) -> None:
         subscriber.rank = self.data[name].rank if name in self.data else next(self._arrivals)
         super().__setitem__(name, subscriber)
+        self.version += 1
         if self._audience is not None:
             self._audience.add(name, subscriber.interest)
 
     def __delitem__(self, name: str) -> None:
         super().__delitem__(name)
+        self.version += 1
         if self._audience is not None:
             self._audience.remove(name)
+
+    def take_change(self) -> bool:
+        """Whether they have changed since the last call."""
+        told, self._told = self._told, self.version
+        return told != self.version
+
+    def interests(self, most: int) -> tuple[Interest, ...]:
+        """What those want that are still served; everything, if they differ in too many ways."""
+        distinct: dict[Interest, None] = {}
+        for each in self.data.values():
+            if not each.closed:
+                distinct[each.interest] = None
+            if len(distinct) > most or EVERYTHING in distinct:
+                return (EVERYTHING,)
+        return tuple(distinct)
 
     def served_last_by(self, flow_id: int) -> list[Subscriber]:
         return self.under(flow_id)

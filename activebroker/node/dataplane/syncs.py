@@ -111,7 +111,7 @@ class Syncs:
 
     def _add(self, id: int | None, outlet: Outlet) -> None:
         upto, closing = _published(outlet), self._closing.get(outlet.id, {})
-        if outlet.has_end and not is_batch((outlet.stream, upto)):
+        if outlet.has_end and not (outlet.is_source or is_batch((outlet.stream, upto))):
             upto -= 1  # the end is no event
         logs = {name for name, first in closing.items() if first < upto}
         wait = _Wait(id, upto, Passage(self._plane, outlet), logs)
@@ -266,10 +266,12 @@ def _published(outlet: Outlet) -> int:
 
 
 def _acknowledged(outlet: Outlet) -> int:
-    """How far a supplier's stream is acknowledged. The end of a numbered batch is a part of it."""
+    """How far a supplier's stream is acknowledged. The end of a numbered batch is a part of it, as
+    is that of a source."""
     supplier = outlet.supplier or ""
     at = outlet.offsets.get(supplier, NOWHERE)
-    if is_batch(at) and not outlet.is_past(supplier, at):
+    ends = is_batch(at) or (outlet.is_source and outlet.has_end)
+    if ends and not outlet.is_past(supplier, at):
         return min(outlet.acknowledged, at[1] - 1)
     return outlet.acknowledged
 

@@ -1,0 +1,340 @@
+"""The sources and sinks of channels, as their users hold them."""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from os import PathLike
+from typing import Any, TypeVar
+
+import msgspec
+
+from activebroker.core.errors import (
+    Closed,
+    ConnectorFailed,
+    DeadlineExceeded,
+    InvalidOption,
+    UnknownChannel,
+    UnknownConnector,
+    UnknownPlace,
+    check_text,
+)
+from activebroker.core.names import fitted
+from activebroker.directory.parts import CONSUMER, FIXED_PLACES
+from activebroker.events import EventType, describe
+from activebroker.fabric.bound import Bound
+from activebroker.fabric.closing import CLOSING, Closing, LastClosing, time_left
+from activebroker.fabric.letters import DeadLetters
+from activebroker.fabric.membership import Membership
+from activebroker.filters import FilterSpec, analyse, pack
+from activebroker.filters.filter import Everything
+from activebroker.filters.payload import signed
+from activebroker.io import Connector, Sink, Source, Url
+from activebroker.io.schemes import sink_at, source_at
+from activebroker.protocol.requests import CloseChannel, Derive
+from activebroker.protocol.sources import AddSource, ChangeSource, DescribeConnector
+from activebroker.protocol.specs import ConnectorSpec
+from activebroker.protocol.status import ConnectorStatus
+from activebroker.runtime.connectors import instances
+
+STARTING = 15.0  # seconds that adding a connector waits for its first attempt
+FIRST_LOOK, LAST_LOOK = 0.002, 0.1  # seconds between two looks at its status
+Given = str | PathLike[str] | Connector
+C = TypeVar("C", bound=Connector)
+
+
+class _Handle(Closing, Bound):
+    def __init__(self, membership: Membership, name: str, channel: str) -> None:
+        self.name = name
+        self.channel = channel
+        self._membership = membership
+
+    def status(self) -> dict[str, Any]:
+        """Its place, state, error and counters, as plain data. Raises UnknownConnector."""
+        status: dict[str, Any] = msgspec.to_builtins(self._status())
+        return status
+
+    def _status(self) -> ConnectorStatus:
+        status: ConnectorStatus = self._membership.request(DescribeConnector(self.name))
+        return status
+
+    def _until(
+        self, done: Callable[[ConnectorStatus], bool], timeout: float | None, what: str
+    ) -> ConnectorStatus:
+        end = time.monotonic() + time_left(math.inf if timeout is None else timeout)
+        pause = FIRST_LOOK
+        while not done(status := self._status()):
+            if (left := end - time.monotonic()) <= 0:
+                why = f": {status.error}" if status.error else "."
+                raise DeadlineExceeded(
+                    f"{status.kind.capitalize()} {self.name!r} has not {what} in time. It is "
+                    f"{status.state} at {status.at!r}{why}"
+                )
+            time.sleep(min(pause, left))
+            pause = min(1.3 * pause, LAST_LOOK)
+        return status
+
+    def _started(self) -> ConnectorStatus | None:
+        """Wait for its first attempt. Returns its status if that has failed."""
+        with suppress(DeadlineExceeded):  # its server may be slow
+            status = self._until(lambda each: each.state != "starting", STARTING, "started")
+            return status if status.state == "failed" else None
+        return None
+
+    def _raise(self, status: ConnectorStatus | None) -> None:
+        if status is not None and status.state == "failed":
+            text = f"{status.kind.capitalize()} {self.name!r} has failed: {status.error}"
+            raise ConnectorFailed(text, cause=status.cause, name=self.name)
+
+    def _forget(self) -> None:
+        """It runs in this process no more."""
+        self._membership.forget_connector(self.name)
+        instances.OWN.pop(_key(self._membership, self.name), None)
+
+    @property
+    def _address(self) -> str | None:
+        return self._membership.address
+
+
+class SourceHandle(_Handle):
+    """A source of a channel. Get it from `channel.add_source`, or `fabric.connector`."""
+
+    def pause(self, timeout: float = 30.0) -> None:
+        """Stop reading, commit, and disconnect. Raises Closed, DeadlineExceeded."""
+        self._change(paused=True)
+        self._until(lambda each: each.state in ("paused", "finished", "failed"), timeout, "paused")
+
+    def resume(self) -> None:
+        """Continue from the committed positions, also after it has finished or failed. Raises
+        Closed, and ConnectorFailed if it fails at once."""
+        self._change(paused=False)
+        self._raise(self._started())
+
+    def move(self, to: str, *, timeout: float = 30.0) -> None:
+        """Continue at another broker. Raises UnknownPlace, MoveFailed, DeadlineExceeded."""
+        check_text(to, "to")
+        self._change(place=to)
+        self._until(lambda each: each.at == to and each.state != "starting", timeout, "moved")
+
+    def wait(self, timeout: float | None = None) -> None:
+        """Wait until the source has ended, and all its events are acknowledged.
+
+        Raises ConnectorFailed, DeadlineExceeded, and UnknownConnector if it was closed.
+        """
+        self._raise(
+            self._until(lambda each: each.state in ("finished", "failed"), timeout, "ended")
+        )
+
+    def close(self) -> None:
+        """Remove the source, with its positions. What it has published is still delivered."""
+        with suppress(Closed, UnknownConnector):
+            self._change(removed=True)
+            self._until(lambda each: False, 2 * CLOSING, "stopped")
+        self._forget()
+
+    def _change(self, **changes: Any) -> None:
+        self._membership.request(ChangeSource(self.channel, self.name, **changes))
+
+    def __repr__(self) -> str:
+        return f"<source {self.name!r} of channel {self.channel!r}>"
+
+
+class SinkHandle(_Handle):
+    """A sink of a channel. Get it from `channel.add_sink`, or `fabric.connector`."""
+
+    @property
+    def errors(self) -> DeadLetters:
+        """The events that the sink has refused."""
+        return self._membership.failures(self.name)
+
+    def move(self, to: str, *, timeout: float = 30.0) -> None:
+        """Continue at another broker. Raises UnknownPlace, MoveFailed."""
+        self._membership.move(self.name, to, timeout)
+
+    def wait(self, timeout: float | None = None) -> None:
+        """Wait until its channel is closed, and the output is complete.
+
+        Raises ConnectorFailed, DeadlineExceeded.
+        """
+        self._raise(
+            self._until(lambda each: each.state in ("finished", "failed"), timeout, "ended")
+        )
+
+    def close(self, *, discard: bool = False, timeout: float | None = 60.0) -> None:
+        """Write what was published, complete the output, and remove the sink. Raises as `wait`
+        does; the sink then keeps trying as long as its process lives.
+
+        With `discard` it ends at once, without the events that it has not committed.
+        """
+        try:
+            with suppress(Closed, UnknownChannel):
+                if discard:
+                    self._membership.request(CloseChannel(self.name, discards=True))
+                    return
+                self._membership.close_channel(CloseChannel(self.name))
+            with suppress(Closed, UnknownConnector):
+                if not discard:
+                    self.wait(timeout)
+        finally:
+            self._forget()
+
+    def __repr__(self) -> str:
+        return f"<sink {self.name!r} of channel {self.channel!r}>"
+
+
+class _SourceRelease(Closing):
+    """Stops a source of this process when the fabric is closed, and keeps its positions."""
+
+    def __init__(self, source: SourceHandle) -> None:
+        self._source = source
+
+    def close(self) -> None:
+        source = self._source
+        try:
+            with suppress(Closed, UnknownConnector):
+                source._change(place="")
+                source._until(lambda each: not each.run, CLOSING, "stopped")
+        finally:
+            source._forget()
+
+
+class _SinkRelease(LastClosing):
+    """Completes the output of a sink that ends with the fabric."""
+
+    def __init__(self, sink: SinkHandle, completes: bool) -> None:
+        self._sink, self._completes = sink, completes
+
+    def close(self) -> None:
+        if self._completes:
+            self._sink.close()
+        self._sink._forget()
+
+
+def find(membership: Membership, name: str) -> SourceHandle | SinkHandle:
+    """See `Fabric.connector`."""
+    found: ConnectorStatus = membership.request(DescribeConnector(name))
+    return (SourceHandle if found.kind == "source" else SinkHandle)(membership, name, found.channel)
+
+
+def add_source(
+    membership: Membership,
+    channel: str,
+    type: EventType,
+    given: Given,
+    at: str | None,
+    name: str | None,
+    paused: bool,
+    keep: bool,
+    options: Mapping[str, Any],
+) -> SourceHandle:
+    """See `Channel.add_source`."""
+    for flag, value in (("paused", paused), ("keep", keep)):
+        if not isinstance(value, bool):
+            raise InvalidOption(f"{flag} is True or False, got {value!r}.")
+    source, url = _connector(given, options, at, Source, source_at)
+    spec = _spec(membership, f"{channel}.from", name, source, url, at, type)
+    adding = AddSource(channel, spec, describe(type), membership.node, at, paused, keep)
+    id = _added(membership, spec, source, at, lambda: membership.request(adding))
+    handle = SourceHandle(membership, spec.name, channel)
+    if at is None:
+        membership.remember_connector(spec.name, _SourceRelease(handle))
+    failed = handle._started()
+    if failed is not None and id == spec.id and not failed.read:  # else it has positions
+        handle.close()
+    handle._raise(None if failed is None or failed.read else failed)
+    return handle
+
+
+def add_sink(
+    membership: Membership,
+    channel: str,
+    type: EventType,
+    given: Given,
+    at: str | None,
+    name: str | None,
+    options: Mapping[str, Any],
+) -> SinkHandle:
+    """See `Channel.add_sink`."""
+    sink, url = _connector(given, options, at, Sink, sink_at)
+    spec = _spec(membership, f"{channel}.to", name, sink, url, at, None)
+    everything, key = FilterSpec.of(Everything), membership.signing_key
+    envelope = pack(everything, type, analyse(everything, type), key=key)
+    effects = {"stateful": True, "only_looks": False, "in_step": False, "outputs": None}
+    envelope = signed(envelope, key, name="sink", shared=True, **effects)
+    is_embedded = membership.address is None
+    lease = None if at is not None or is_embedded else 0.0
+    place = at or CONSUMER
+    adding = Derive(channel, spec.name, envelope, place, membership.node, lease, sink=spec)
+    is_new = _added(membership, spec, sink, at, lambda: membership.request(adding).later is None)
+    handle = SinkHandle(membership, spec.name, channel)
+    if at is None or is_embedded:
+        completes = not (is_embedded and membership.is_durable)
+        membership.remember_connector(spec.name, _SinkRelease(handle, completes))
+    if is_new and (failed := handle._started()) is not None:
+        handle.close(discard=True)
+        handle._raise(failed)
+    return handle
+
+
+def _connector(
+    given: Given, options: Mapping[str, Any], at: str | None, kind: Any, make: Callable[[Url], C]
+) -> tuple[C, Url | None]:
+    """The connector, and the URL of which it is made."""
+    if at in FIXED_PLACES:
+        raise UnknownPlace(f"at is a broker's name, or None for this process; got {at!r}.")
+    if isinstance(given, str | PathLike):
+        url = Url.parse(given, **options)
+        return make(url.expanded() if at is None else url), url
+    if not isinstance(given, kind) or options:
+        raise InvalidOption(
+            f"Expected a URL or a path with options, or a {kind.__name__} without any; got a "
+            f"{type(given).__name__}{' with options' * bool(options)}."
+        )
+    instance: C = given
+    return instance, None
+
+
+def _spec(
+    membership: Membership,
+    stem: str,
+    name: str | None,
+    connector: Connector,
+    url: Url | None,
+    at: str | None,
+    type: EventType | None,
+) -> ConnectorSpec:
+    """Without a name, the same call gives the same one."""
+    if name is None:
+        same = ascii(
+            (str(url or connector.url), connector.__class__.__name__, at or membership.node)
+        )
+        name = fitted(
+            f"{stem}-{connector.url.scheme}-{hashlib.sha256(same.encode()).hexdigest()[:8]}"
+        )
+    check_text(name, "name")
+    return instances.describe(name, connector, url, at is None, type)
+
+
+def _added(
+    membership: Membership,
+    spec: ConnectorSpec,
+    connector: Connector,
+    at: str | None,
+    add: Callable[[], Any],
+) -> Any:
+    """Ask for a connector, whose instance this process has ready meanwhile."""
+    key = _key(membership, spec.name)
+    is_first = at is None and not spec.settings and instances.OWN.setdefault(key, connector)
+    try:
+        return add()
+    except BaseException:
+        if is_first is connector:
+            del instances.OWN[key]
+        raise
+
+
+def _key(membership: Membership, name: str) -> tuple[bytes, str, str]:
+    return membership.signing_key, membership.node, name

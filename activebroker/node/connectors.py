@@ -1,0 +1,42 @@
+"""A node's part in sources and sinks, whose I/O is its driver's."""
+
+from __future__ import annotations
+
+import itertools
+
+from activebroker.directory.context import Done
+from activebroker.node.context import Context
+from activebroker.node.effects import DriveSource
+from activebroker.node.inputs import ConnectorReported, SourceDriven
+from activebroker.protocol.sources import SourceOrder
+from activebroker.protocol.status import Activity
+
+ENDED_KEPT = 100  # connectors that have ended here, and can still be asked about
+
+
+class Connectors:
+    """Passes orders for sources to the driver, and knows what each connector last reported."""
+
+    def __init__(self, context: Context) -> None:
+        self.activities: dict[str, Activity] = {}  # by id
+        self._context = context
+        self._ended: dict[str, None] = {}
+        self._orders: dict[int, Done] = {}
+        self._count = 0
+
+    def carry_out(self, order: SourceOrder, done: Done) -> None:
+        self._count += 1
+        self._orders[self._count] = done
+        self._context.effects.append(DriveSource(self._count, order))
+
+    def driver_answered(self, answer: SourceDriven | ConnectorReported) -> None:
+        if isinstance(answer, SourceDriven):
+            if (done := self._orders.pop(answer.number, None)) is not None:
+                done(None, None)
+            return
+        self.activities[answer.id] = answer.activity
+        self._ended.pop(answer.id, None)
+        if answer.last:
+            self._ended[answer.id] = None
+            for id in list(itertools.islice(self._ended, max(0, len(self._ended) - ENDED_KEPT))):
+                del self._ended[id], self.activities[id]

@@ -1,0 +1,112 @@
+"""The calls about sources: of users and of a source's node to the directory, and back."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from activebroker.events import TypeDescription
+from activebroker.protocol.letters import MOST_LETTERS, Letter
+from activebroker.protocol.specs import ConnectorSpec, Count, Request
+from activebroker.protocol.status import Activity, ConnectorStatus
+
+NEW = 0  # instead of a stream: the directory begins one
+
+
+class Cursor(msgspec.Struct, frozen=True):
+    """How far a partition is acknowledged. It is also the value of a record."""
+
+    position: bytes = b""  # the connector's own, as MessagePack; empty if it has none
+    # Of a source that is exactly once, while the partition has a stream: its number, and the
+    # sequence number at that position.
+    stream: Count | None = None
+    seq: Count = 0
+    ending: bool = False  # the stream ends there, and subscribers may have had that end
+
+    def begun(self, stream: int) -> Cursor:
+        """With this stream, if it asks for a new one."""
+        return msgspec.structs.replace(self, stream=stream) if self.stream == NEW else self
+
+
+class AddSource(Request, frozen=True):
+    """Add a source to a channel, or find it there. The answer is its id."""
+
+    channel: str
+    spec: ConnectorSpec
+    type: TypeDescription
+    node: str
+    at: str | None = None  # None: at `node`, as long as that process lives
+    paused: bool = False
+    keep: bool = False  # its streams get no end when it has ended
+    again: bool = False  # its process has joined again: only find it
+
+    answer = str
+
+
+class ChangeSource(Request, frozen=True):
+    """Say what a source is to do. It follows after the answer."""
+
+    channel: str
+    name: str
+    paused: bool | None = None  # False also restarts one that has finished or failed
+    place: str | None = None  # a broker; empty: its process leaves
+    removed: bool = False
+
+
+class CommitSource(Request, frozen=True):
+    """Store the cursors of partitions, with the bad records before them; None deletes one. The
+    answer is the number that stands for `NEW`. A repetition changes nothing."""
+
+    name: str
+    run: int
+    number: int  # rises in a run
+    cursors: dict[str, Cursor | None] = {}
+    failed: Count = 0
+    letters: Annotated[tuple[Letter, ...], msgspec.Meta(max_length=MOST_LETTERS)] = ()
+    outcome: Activity | None = None  # if the source has finished or failed
+
+    answer = int
+
+
+class DescribeConnector(Request, frozen=True):
+    """Answer with the status of a source or a sink."""
+
+    name: str
+
+    answer = ConnectorStatus
+
+
+class StartSource(Request, frozen=True):
+    """Directory to a node: read a source from these cursors."""
+
+    channel: str
+    spec: ConnectorSpec
+    type: TypeDescription
+    run: int  # tells this start from all others
+    cursors: dict[str, Cursor]
+    keep: bool = False
+
+
+class StopSource(Request, frozen=True):
+    """Answer when a source has committed what it can, and has closed its suppliers."""
+
+    run: int
+    ends: bool = False  # its streams, too
+
+
+class AwaitDemand(Request, frozen=True):
+    """Answer when a source reads all that its subscribers want now, or cannot read at all."""
+
+    run: int
+
+
+class ReportConnector(Request, frozen=True):
+    """Answer with what the source or sink of this id does at the node, or last did."""
+
+    id: str
+
+    answer = Activity | None
+
+
+SourceOrder = StartSource | StopSource | AwaitDemand

@@ -1,0 +1,1 @@
+"""Drives sources and sinks: their threads, their retries, and the commits of a source."""

@@ -1,0 +1,59 @@
+"""Makes the description of a source or sink, and at its place the connector of that."""
+
+from __future__ import annotations
+
+import secrets
+import sys
+from typing import Any
+
+import msgspec
+
+from activebroker.core.errors import ConnectorFailed, InvalidOption, error_line
+from activebroker.events import EventType
+from activebroker.filters.shipping import dumps, loads
+from activebroker.io import Connector, Url
+from activebroker.protocol.specs import ConnectorSpec
+
+PYTHON = "{}.{}".format(*sys.version_info)
+# The instances that programs have given for their own processes: by signing key, node and name.
+OWN: dict[tuple[bytes, str, str], Any] = {}
+
+
+def describe(
+    name: str, connector: Connector, url: Url | None, local: bool, type: EventType | None = None
+) -> ConnectorSpec:
+    """A connector that is made from `url`, or else is this very instance. A source at another
+    process needs the class of its events, with its aliases and validators. Raises InvalidOption."""
+    cls = None if type is None or type.generic or type.untyped else type.cls
+    shipped = cls, connector if url is None else None
+    try:
+        settings = b"" if url is None else msgspec.json.encode(url)
+        code = b"" if local or shipped == (None, None) else dumps(shipped)
+    except Exception as error:  # noqa: BLE001 - whatever pickling raises
+        what = "is not plain data, or cannot be pickled"
+        text = connector.url.scrubbed(f"An option or class of {name!r} {what}: {error_line(error)}")
+        raise InvalidOption(text) from None
+    about = name, secrets.token_hex(8), str(connector.url), settings, connector.guarantee
+    return ConnectorSpec(*about, connector.portable and not local, code, PYTHON)
+
+
+def unpack(spec: ConnectorSpec) -> tuple[type | None, Any]:
+    """The class of its events if that was shipped; and its instance, its URL, or None if its
+    program has the instance. Raises ConnectorFailed, InvalidOption."""
+    cls = instance = None
+    if spec.code and spec.python != PYTHON:
+        raise ConnectorFailed(
+            f"The classes of {spec.name!r} were packed by Python {spec.python}, and its broker "
+            f"runs {PYTHON}. Add it again with that version, or open its channel without a class."
+        )
+    if spec.code:
+        try:
+            cls, instance = loads(spec.code)
+        except Exception as error:  # noqa: BLE001 - user code
+            raise ConnectorFailed(
+                f"The classes of {spec.name!r} cannot be loaded at its broker: "
+                f"{error_line(error)}. Install what they import there."
+            ) from None
+    if spec.settings:
+        return cls, msgspec.json.decode(spec.settings, type=Url).expanded()
+    return cls, instance

@@ -1,0 +1,87 @@
+"""What a source or sink tells of itself, and how long it waits after a failure."""
+
+from __future__ import annotations
+
+import logging
+import random
+import time
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import replace
+
+from activebroker.core.errors import ActiveBrokerError, error_line, shortened
+from activebroker.io import Connector
+from activebroker.node.inputs import ConnectorReported, Input
+from activebroker.protocol.specs import ConnectorSpec
+from activebroker.protocol.status import Activity
+
+log = logging.getLogger(__name__)
+FIRST_WAIT, LONGEST_WAIT = 0.1, 5.0  # seconds between attempts; each is twice the one before
+HEALED = 10.0  # seconds without a failure after which the waits are short again
+
+
+class Monitor:
+    def __init__(self, spec: ConnectorSpec, post: Callable[[Input], None], run: int = 0) -> None:
+        self.activity = Activity(run=run)
+        self._spec = spec
+        self._post = post
+        self._wait, self._failed_at = FIRST_WAIT, 0.0
+        self._logged = ""
+        post(ConnectorReported(spec.id, self.activity))
+
+    def set(self, **changes: Any) -> None:
+        if (changed := replace(self.activity, **changes)) != self.activity:
+            self.activity = changed
+            self._post(ConnectorReported(self._spec.id, changed))
+
+    def works(self, state: str, **changes: Any) -> None:
+        self.set(state=state, error="", cause="", **changes)
+
+    def failed(self, error: Exception, connector: Connector | None, final: bool) -> float:
+        """Show an error, without passwords. Returns the seconds to wait before the next attempt."""
+        text, cause = _told(error, connector)
+        self.set(state="failed" if final else "retrying", error=text, cause=cause)
+        now = time.monotonic()
+        if now - self._failed_at > HEALED + self._wait:
+            self._wait, self._logged = FIRST_WAIT, ""
+        if text != self._logged:
+            how = "has failed" if final else "is retried"
+            log.warning("%r (%s) %s: %s", self._spec.name, self._spec.url, how, text)
+        wait, self._wait = self._wait, min(2 * self._wait, LONGEST_WAIT)
+        self._failed_at, self._logged = now, text
+        return wait * random.uniform(0.5, 1.0)
+
+    def outcome(self, error: Exception, connector: Connector | None) -> Activity:
+        """What a source stores that has failed. It is shown only then, with all that was read."""
+        text, cause = _told(error, connector)
+        log.warning("%r (%s) has failed: %s", self._spec.name, self._spec.url, text)
+        return replace(self.activity, state="failed", error=text, cause=cause)
+
+    def close(self, connector: Connector | None) -> None:
+        """Close a connector, whatever that raises."""
+        try:
+            if connector is not None:
+                connector.close()
+        except Exception as error:  # noqa: BLE001 - a client whose server is away
+            assert connector is not None
+            log.info("closing %r: %s", self._spec.name, connector.url.scrubbed(error_line(error)))
+
+    def end(self) -> None:
+        """It runs no more at this node."""
+        is_done = self.activity.state == "finished"
+        last = self.activity if is_done else replace(self.activity, state="closed")
+        self._post(ConnectorReported(self._spec.id, last, last=True))
+
+
+def is_final(error: Exception) -> bool:
+    """Whether only a person can repair what a connector has raised."""
+    return isinstance(error, ActiveBrokerError) and not isinstance(error, OSError)
+
+
+def _told(error: Exception, connector: Connector | None) -> tuple[str, str]:
+    """The text of an error, without passwords, and its cause."""
+    ours = isinstance(error, ActiveBrokerError)
+    text = str(error) if ours else error_line(error)
+    text = shortened(text if connector is None else connector.url.scrubbed(text))
+    return text, error.cause if isinstance(error, ActiveBrokerError) else ""

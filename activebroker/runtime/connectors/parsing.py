@@ -1,0 +1,85 @@
+"""Makes a batch, and dead letters, of the records that a source has read."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+from activebroker.core.errors import ConnectorFailed, shortened
+from activebroker.events import Batch, EventType
+from activebroker.events.batch import int_column
+from activebroker.io import Records
+from activebroker.matching import union
+from activebroker.matching.assumptions import contradicts
+from activebroker.protocol.letters import LARGEST_EVENT, Letter
+from activebroker.records import Decoded
+from activebroker.runtime.connectors.partition import Demand
+from predicate_extract import FALSE, TRUE, Predicate
+
+SHOWN = 200  # characters of a bad record
+
+
+def predicate_of(demand: Demand, type: EventType) -> Predicate:
+    """What has to be read of events of this type."""
+    if not demand:
+        return FALSE
+    wanted = union(sorted(demand, key=lambda each: (each.json, each.onward)))
+    return TRUE if contradicts(type.schema, wanted.assumes) else wanted.whole
+
+
+@dataclass(frozen=True, slots=True)
+class Numbered:
+    """Records with their sequence numbers: from `first` on, unless they have `seqs`."""
+
+    records: Records
+    supplier: str
+    first: int
+    seqs: npt.NDArray[np.int64] | None
+    after: int
+
+    @classmethod
+    def of(cls, records: Records, supplier: str, next_seq: int, repeats: bool) -> Numbered:
+        """`repeats`: the source is exactly once. Raises ConnectorFailed."""
+        given, count = records.seqs if repeats else None, len(records.block)
+        if given is None or not count:
+            return cls(records, supplier, next_seq, None, next_seq + count)
+        seqs = None if isinstance(given, int) else np.asarray(given, np.int64)
+        first = given if isinstance(given, int) else int(given[0])
+        ascends = seqs is None or (len(seqs) == count and (np.diff(seqs) > 0).all())
+        if first < next_seq or not ascends:  # subscribers would take them for repetitions
+            raise ConnectorFailed(
+                f"The records of {supplier!r} do not ascend: expected numbers from {next_seq:,} "
+                f"on, got {count:,} from {first:,}. If its data was replaced, close the source, "
+                "and add it again."
+            )
+        return cls(
+            records, supplier, first, seqs, int(first + count if seqs is None else seqs[-1] + 1)
+        )
+
+    def batch(self, decoded: Decoded, type: EventType) -> Batch | None:
+        rows, times = decoded.rows, self.records.times
+        if not len(rows):
+            return None
+        seqs = rows + self.first if self.seqs is None else self.seqs[rows]
+        if times is None:
+            stamps = np.full(len(rows), time.time_ns(), np.int64)
+        else:  # a source may look them up only when asked
+            stamps = np.fromiter(map(times.__getitem__, rows.tolist()), np.int64, len(rows))
+        arrays = [int_column(seqs), int_column(stamps), *decoded.columns]
+        columns = pa.RecordBatch.from_arrays(arrays, schema=type.batch_schema)
+        return Batch(self.supplier, type, columns)
+
+    def letter(self, decoded: Decoded, source: str, index: int) -> Letter:
+        bad = decoded.bad[index]
+        seq = self.first + bad.row if self.seqs is None else int(self.seqs[bad.row])
+        place = f"offset {seq}" if bad.line is None else f"line {bad.line}"
+        origin = ", ".join(filter(None, (self.records.origin, place)))
+        data = bytes(bad.data)
+        shown = data[: 4 * SHOWN].decode(errors="backslashreplace")[:SHOWN]
+        texts = shortened(f"EventRefused: {bad.reason}"), "", shown
+        kept = data if len(data) <= LARGEST_EVENT else None
+        return Letter(source, self.supplier, seq, *texts, record=kept, origin=origin)

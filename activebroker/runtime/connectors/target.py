@@ -1,0 +1,90 @@
+"""A sink as its stage writes to it: in a thread of the pool, which waits while the sink is away."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Sequence
+
+from activebroker.events import Batch, EventType
+from activebroker.io import Context, Sink, Url
+from activebroker.io.schemes import sink_at
+from activebroker.node.inputs import Input
+from activebroker.protocol.specs import ConnectorSpec
+from activebroker.runtime.connectors.instances import OWN, unpack
+from activebroker.runtime.connectors.monitor import FIRST_WAIT, Monitor, is_final
+
+
+class NotAdded(ConnectionError):
+    """A stored sink is an instance that only its program can give."""
+
+
+class SinkTarget:
+    """See `Target`. `place` is the signing key and the name of its node."""
+
+    def __init__(
+        self,
+        spec: ConnectorSpec,
+        type: EventType,
+        place: tuple[bytes, str],
+        post: Callable[[Input], None],
+        opens: bool,
+    ) -> None:
+        self._spec = spec
+        self._context = Context(spec.name, spec.id, type)
+        self._key = (*place, spec.name)
+        self._monitor = Monitor(spec, post)
+        self._gone = threading.Event()
+        self._sink: Sink | None = None
+        self._is_open = False
+        self._monitor.works("starting" if opens else "waiting")
+
+    def open(self) -> bytes | None:
+        if self._sink is None:
+            given = unpack(self._spec)[1] or OWN.get(self._key)
+            if given is None:
+                raise NotAdded("It waits for its program to add it again.")
+            self._sink = sink_at(given) if isinstance(given, Url) else given
+        self._is_open = True
+        mark = self._opened.open(self._context)
+        self._monitor.set(guarantee=self._opened.guarantee)
+        return mark
+
+    def write(self, batch: Batch) -> Sequence[tuple[int, str]]:
+        return self._opened.write(batch) or ()
+
+    def commit(self, mark: bytes) -> None:
+        self._opened.commit(mark)
+
+    def finish(self) -> None:
+        self._opened.finish()
+        self._shut()  # whoever waits for it may use the output next
+        self._monitor.works("finished")
+
+    def done(self, written: int, refused: int) -> None:
+        so_far = self._monitor.activity
+        counts = {"written": so_far.written + written, "failed": so_far.failed + refused}
+        self._monitor.works("running", **counts)
+
+    def failed(self, error: Exception) -> bool:
+        if isinstance(error, NotAdded):
+            self._monitor.set(state="retrying", error=str(error))
+            return not self._gone.wait(FIRST_WAIT)
+        self._shut()
+        return not self._gone.wait(self._monitor.failed(error, self._sink, is_final(error)))
+
+    def interrupt(self) -> None:
+        self._gone.set()
+
+    def close(self) -> None:
+        self._shut()
+        self._monitor.end()
+
+    @property
+    def _opened(self) -> Sink:
+        assert self._sink is not None
+        return self._sink
+
+    def _shut(self) -> None:
+        if self._is_open:
+            self._is_open = False
+            self._monitor.close(self._sink)
