@@ -1,5 +1,35 @@
 """Records as other systems have them, and their parsers, into which predicates are pushed."""
 
 from activebroker.records.block import BadRecord, Block, Decoded
+from activebroker.records.csv_rows import CsvRows
+from activebroker.records.csv_writer import CsvWriter
+from activebroker.records.encoders import json_lines, json_messages, plain_rows
+from activebroker.records.inference import infer
+from activebroker.records.inferred import describe_type, shape_of, type_from
+from activebroker.records.json_blocks import JsonLines, JsonMessages
+from activebroker.records.options import ReadOptions
+from activebroker.records.splitter import Splitter, splitter_for
+from activebroker.records.tables import Columns, Mappings, column_names
 
-__all__ = ["BadRecord", "Block", "Decoded"]
+__all__ = [
+    "BadRecord",
+    "Block",
+    "Columns",
+    "CsvRows",
+    "CsvWriter",
+    "Decoded",
+    "JsonLines",
+    "JsonMessages",
+    "Mappings",
+    "ReadOptions",
+    "Splitter",
+    "column_names",
+    "describe_type",
+    "infer",
+    "json_lines",
+    "json_messages",
+    "plain_rows",
+    "shape_of",
+    "splitter_for",
+    "type_from",
+]

@@ -1,0 +1,150 @@
+"""What the cells of a CSV file mean: numbers and dates as people write them, and legacy text."""
+
+from __future__ import annotations
+
+import math
+import re
+import unicodedata
+from datetime import datetime
+
+from activebroker.records.target import Unfit
+
+LIKELY_POINT = "?"  # as a decimal mark: 1.234 has a fraction, but 1,234 is ambiguous
+BOOLEANS = {"true": True, "false": False}
+
+_GROUPING = " '\u2019\u00a0\u202f"
+_NUMBERS = {
+    mark: re.compile(
+        rf"([-+\u2212]?)(\d+|[1-9]\d{{0,2}}([{other}{_GROUPING}])\d{{3}}(?:\3\d{{3}})*|(?=[{mark}]\d))"
+        rf"(?:[{mark}](\d+))?([eE][-+]?\d+)?",
+        re.ASCII,
+    ).fullmatch
+    for mark, other in (".,", ",.")
+}
+_INTEGER = re.compile(r"-?[1-9]\d{0,17}|0", re.ASCII).fullmatch
+_FRACTION = re.compile(r"-?(?:[1-9]\d{0,17}|0)\.\d+", re.ASCII).fullmatch
+# Codes that can be read as numbers: 007, +4930123, 555 123 456, 12E34, 192.168.100.200
+_CODE = re.compile(r"-?0\d.*|\+\d+|[\d ]+ \d+|\d+[eE]\d+|\d+(\.\d+){3}", re.ASCII).fullmatch
+
+_MONTHS = "january february march april may june july august september october november december"
+_MONTH = {name[:n]: at for at, name in enumerate(_MONTHS.split(), 1) for n in (3, 9)}
+_CLOCK = (
+    r"(?:,?[ T](?P<hour>\d\d?):(?P<minute>\d\d)(?P<second>:\d\d(?:\.\d+)?)?"
+    r"(?: ?(?P<half>[AP]M))?(?P<zone>Z|[+-]\d\d:\d\d)?)?"
+)
+_DATES = [
+    re.compile(day + _CLOCK, re.ASCII | re.IGNORECASE).fullmatch
+    for day in (
+        r"(?P<one>\d\d?)(?P<by>[-/.])(?P<two>\d\d?)(?P=by)(?P<year>\d{4})",
+        r"(?P<year>\d{4})(?P<by>[/.])(?P<month>\d\d?)(?P=by)(?P<day>\d\d?)",
+        r"(?P<day>\d\d?)[- ](?P<month>[a-z]{3,9})[- ](?P<year>\d{4})",
+        r"(?P<month>[a-z]{3,9}) (?P<day>\d\d?), (?P<year>\d{4})",
+    )
+]
+
+# What other encodings look like in Windows-1252: runs of accented letters, a symbol in a word, a
+# capital after a small letter.
+_NOT_WESTERN = re.compile(
+    r"[^\0-\x7f]{4}|[÷¤¦¨¬¯\xb8ƒ†‡\u02c6\u02dc‰Ÿ]|[A-Za-z][\u201a„]|[a-z][À-ÖØ-ÞŠŒŽ]"
+    r"|[³¹¼¾¥£§±¶”\u203a][a-z]"
+    r"|(?<![\w])[À-ÿ]{3}(?![A-Za-z])"
+).search
+
+
+def folded(name: str) -> str:
+    """A name without what people vary: letter case, spaces and punctuation."""
+    letters = "".join(filter(str.isalnum, unicodedata.normalize("NFKC", name).casefold()))
+    return letters or name
+
+
+def decoded(cell: bytes, guesses: bool) -> str:
+    """If it `guesses`, a cell that is not UTF-8 may be Western text in Windows-1252."""
+    try:
+        return cell.decode()
+    except UnicodeDecodeError:
+        text = cell.decode("cp1252", "replace")
+    if guesses and "\ufffd" not in text and not _NOT_WESTERN(text):
+        return text
+    raise Unfit(
+        f"{cell[:40]!r} is not valid in the file's encoding; give the option encoding, such as "
+        "encoding=cp1252, cp1251 or shift_jis"
+    )
+
+
+def number_with(cell: str, mark: str) -> str | None:
+    """The number as Python writes it, if the cell is one with this decimal mark."""
+    if (found := _NUMBERS[mark](cell)) is None:
+        return None
+    sign, whole, grouping, fraction, exponent = found.groups("")
+    whole = whole.replace(grouping, "") if grouping else whole or "0"
+    return f"{'-' if sign not in '+' else ''}{whole}{'.' * bool(fraction)}{fraction}{exponent}"
+
+
+def number(cell: str, mark: str) -> str | None:
+    """As `number_with`, where the mark may be unknown. Raises `Unfit` if that matters."""
+    if mark in _NUMBERS:
+        return number_with(cell, mark)
+    point, comma = number_with(cell, "."), number_with(cell, ",")
+    if point and comma and point != comma and (mark != LIKELY_POINT or "," in cell):
+        raise Unfit(
+            f"{cell!r} is ambiguous: give the option decimal='.' for {point}, or decimal=',' "
+            f"for {comma}"
+        )
+    return point or comma
+
+
+def natural_number(cell: str, mark: str) -> int | float | None:
+    """The number in a cell of no declared type; None if a number would lose a part of it."""
+    if _INTEGER(cell):
+        return int(cell)
+    if mark == "." and _FRACTION(cell):
+        return float(cell)
+    if len(cell) > 400 or _CODE(cell) or (text := number(cell, mark)) is None:
+        return None
+    if text.lstrip("-").isdigit():
+        return int(text) if abs(int(text)) < 2**63 else None
+    return float(text) if math.isfinite(float(text)) else None
+
+
+def mark_of(cell: str) -> str | None:
+    """The decimal mark that a number proves; "" if it has one that is ambiguous."""
+    if _INTEGER(cell) or _CODE(cell):
+        return None
+    point, comma = number_with(cell, "."), number_with(cell, ",")
+    if point == comma:
+        return None
+    return "" if point and comma else "." if point else ","
+
+
+def iso_date(cell: str, order: str) -> str | None:
+    """The ISO form of a date that is written otherwise. `order` is "dmy", "mdy", or "" if it is
+    unknown; raises `Unfit` if that matters."""
+    if (found := next(filter(None, (each(cell) for each in _DATES)), None)) is None:
+        return None
+    parts = found.groupdict()
+    if "one" not in parts:
+        return _iso(parts, parts["month"], parts["day"])
+    one, two = parts["one"], parts["two"]
+    forms = {"dmy": _iso(parts, two, one), "mdy": _iso(parts, one, two)}
+    if order or parts["by"] == ".":
+        return forms[order or "dmy"]
+    if None not in forms.values() and forms["dmy"] != forms["mdy"]:
+        raise Unfit(
+            f"{cell!r} is ambiguous: give the option dates=dmy for {forms['dmy']}, dates=mdy for "
+            f"{forms['mdy']}, or dates=text to leave it as it is"
+        )
+    return forms["dmy"] or forms["mdy"]
+
+
+def _iso(parts: dict[str, str], month: str, day: str) -> str | None:
+    hour, half = int(parts["hour"] or 0), (parts["half"] or "").upper()
+    if half:
+        hour = hour % 12 + 12 * (half == "PM") if 1 <= hour <= 12 else -1
+    try:
+        number = int(month) if month.isdigit() else _MONTH[month.lower()]
+        moment = datetime(int(parts["year"]), number, int(day), hour, int(parts["minute"] or 0))
+    except (KeyError, ValueError):
+        return None
+    if parts["hour"] is None:
+        return moment.date().isoformat()
+    return moment.isoformat(timespec="minutes") + (parts["second"] or ":00") + (parts["zone"] or "")

@@ -1,0 +1,201 @@
+"""The delimiter and the header of a CSV file, from its first lines."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from itertools import islice
+from typing import NamedTuple
+
+import msgspec
+
+from activebroker.core.errors import ConnectorFailed
+from activebroker.records import spans
+from activebroker.records.cells import decoded, iso_date, number_with
+from activebroker.records.csv_lexer import LINE_END, Grid, unquoted
+from activebroker.records.options import ReadOptions, delimiter_of, listed
+from activebroker.records.target import Unfit
+
+SAMPLE_LINES = 30
+MOST_COLUMNS = 16_384  # as in a spreadsheet
+_DELIMITERS = "\t;|,"  # of two that fit equally, the one that is rarer in text
+_SEP_LINE = re.compile(rb'"?sep=([^"\r\n])"?[ ,;\t]*[\r\n]', re.IGNORECASE).match
+_YEAR = re.compile(r"(19|20)\d\d").fullmatch
+_ISO_DATE = re.compile(r"\d{4}-\d\d-\d\d").match
+
+
+class Header(msgspec.Struct, frozen=True):
+    """`line` is that of the names, from 1, or 0; the first `skipped` lines hold no records."""
+
+    delimiter: str
+    names: list[str]
+    line: int
+    skipped: int
+
+
+class _Row(NamedTuple):
+    line: int
+    next_line: int
+    raw: list[bytes]  # its cells, without quotes; none if it is broken
+
+    @property
+    def filled(self) -> int:
+        return sum(map(bool, self.raw))
+
+    @property
+    def extent(self) -> int:
+        """Its width without the empty cells at its end."""
+        return max((at for at, cell in enumerate(self.raw, 1) if cell), default=0)
+
+    @property
+    def values(self) -> list[str]:
+        """The cells that are numbers or dates, and so hardly names."""
+        cells = (cell.decode(errors="replace") for cell in self.raw)
+        return [cell for cell in cells if _is_value(cell)]
+
+
+def find_header(
+    text: bytes, final: bool, format: str, options: ReadOptions, guesses: bool
+) -> Header | None:
+    """None if more of the file has to tell. Raises `ConnectorFailed`."""
+    stated = 0 if options.columns and options.header is None else options.header
+    most = SAMPLE_LINES + (stated or 0)
+    ends = [each.end() for each in islice(LINE_END.finditer(text, 0, spans.MOST_BYTES), most)]
+    enough = final or len(ends) == most or len(text) > spans.MOST_BYTES
+    is_all = final and len(ends) < most and len(text) <= spans.MOST_BYTES
+    sample = text if is_all else text[: ends[-1] if ends else 0]
+    declared = _SEP_LINE(sample)
+    if options.delimiter is not None:
+        delimiters = delimiter_of(options.delimiter)
+    elif declared and declared[1].isascii():
+        delimiters = declared[1].decode()
+    else:
+        delimiters = "\t" if format == "tsv" and b"\t" in sample else _DELIMITERS
+    first = stated or (2 if declared else 1)
+    tables = {each: _rows(sample, each, first, enough) for each in delimiters}
+    delimiter = max(tables, key=lambda each: _fit(tables[each], stated is not None))
+    if _fit(tables[delimiter], stated is not None) <= (0, 0) and len(delimiters) > 1:
+        delimiter = "\t" if format == "tsv" else ","
+    rows = tables[delimiter]
+    if not rows:
+        if len(text) > spans.MOST_BYTES:
+            raise ConnectorFailed(f"line {first}: {spans.TOO_LONG}")
+        if enough and len(ends) == most:
+            raise ConnectorFailed(f"the first {most} lines are empty; give the option header=LINE")
+        return None
+    if stated == 0:
+        names = listed(options.columns) if options.columns else [""] * len(rows[0].raw)
+        return Header(delimiter, _named(names), 0, first - 1)
+    if stated is None and not enough and not _is_plain(rows):
+        return None
+    row = rows[0] if stated else _header_row(rows)
+    names = listed(options.columns) if options.columns else _names(row, rows, guesses)
+    return Header(delimiter, _named(names), row.line, row.next_line - 1)
+
+
+def _rows(sample: bytes, delimiter: str, first: int, final: bool) -> list[_Row]:
+    """Those from a line on that are not empty."""
+    grid = Grid(sample, delimiter, final)
+    lines = [*(grid.first_lines + 1).tolist(), grid.lines + 1]
+    rows = []
+    for at, start in enumerate(grid.starts.tolist()):
+        if lines[at] < first:
+            continue
+        if grid.widths[at] > MOST_COLUMNS:
+            raise ConnectorFailed(f"line {lines[at]} has more than {MOST_COLUMNS:,} cells")
+        broken = start in grid.broken
+        cells = [] if broken else [unquoted(cell).strip() for cell in grid.cells(at)]
+        if broken or any(cells):
+            rows.append(_Row(lines[at], lines[at + 1], cells))
+    return rows
+
+
+def _width(rows: list[_Row]) -> int:
+    """That of most rows, among those with several cells."""
+    counts = Counter(len(row.raw) for row in rows if len(row.raw) > 1)
+    # Lines above the table may outnumber those in it, but they are narrower.
+    return max(counts, key=lambda width: (counts[width] * width, width), default=1)
+
+
+def _fit(rows: list[_Row], from_first: bool) -> tuple[int, int]:
+    """How well a delimiter divides the rows: whether there is a header for them, and how many have
+    the same width."""
+    if (width := _width(rows)) == 1 or (from_first and len(rows[0].raw) < 2):
+        return 0, 0
+    has_names = any(len(row.raw) >= max(2, width - 1) and not row.values for row in rows)
+    return has_names, sum(len(row.raw) == width for row in rows)
+
+
+def _is_plain(rows: list[_Row]) -> bool:
+    """Whether the first two rows leave no doubt that they are a header and a record."""
+    if len(rows) < 2:
+        return False
+    head, record = rows[:2]
+    is_sentence = head.extent == 1 and b" " in head.raw[0]
+    return (
+        len(head.raw) == len(record.raw)
+        and head.filled == head.extent >= max(1, record.extent)
+        and record.line == head.next_line
+        and not (head.values or is_sentence)
+        and _header_row(rows) is head
+    )
+
+
+def _header_row(rows: list[_Row]) -> _Row:
+    width = _width(rows)
+    full = max((row.extent for row in rows if len(row.raw) == width), default=1)
+    at = next((at for at, row in enumerate(rows) if _may_be_header(row, full)), 0)
+    while _is_above_header(rows[at:], full):
+        at += 1
+    head, below = rows[at], rows[at + 1 :]
+    if at and not _is_title(rows[at - 1], head, below):
+        head = rows[0]
+    if not head.raw:
+        raise ConnectorFailed(f"line {head.line}: a quote in the header is not closed")
+    if values := [cell for cell in head.values if not _YEAR(cell)]:
+        raise ConnectorFailed(
+            f"line {head.line} has {values[0][:40]!r} in the place of a column's name. Give the "
+            f"option header={head.line} if it is the header, header=LINE if another line is, or "
+            "columns=NAME,NAME if there is none"
+        )
+    return head
+
+
+def _may_be_header(row: _Row, full: int) -> bool:
+    """A few names may be missing, as that of the index in a table of pandas."""
+    enough = 3 * row.filled >= 2 * full or (row.extent == full and row.filled == full - 1)
+    return len(row.raw) >= full and enough
+
+
+def _is_above_header(rows: list[_Row], full: int) -> bool:
+    """Whether the first row is less of a header than the second, which has values below it."""
+    if len(rows) < 3 or (rows[0].filled >= full and not rows[0].values):
+        return False
+    return rows[1].filled >= full and not rows[1].values and bool(rows[2].values)
+
+
+def _is_title(above: _Row, head: _Row, below: list[_Row]) -> bool:
+    """Whether a row is no header itself. One column of `Smith, John` looks like two."""
+    if head.values and not all(map(_YEAR, head.values)):
+        return False
+    apart = above.next_line < head.line
+    return apart or any(row.values for row in below) or (above.filled == 1 and head.filled > 2)
+
+
+def _names(head: _Row, rows: list[_Row], guesses: bool) -> list[str]:
+    below = (row.extent for row in rows if row.line > head.line and len(row.raw) == len(head.raw))
+    try:
+        return [decoded(cell, guesses).strip() for cell in head.raw[: max([head.extent, *below])]]
+    except Unfit as unfit:
+        raise ConnectorFailed(f"line {head.line}: {unfit}") from None
+
+
+def _named(names: list[str]) -> list[str]:
+    if not names:
+        raise ConnectorFailed("a quote in the first row is not closed")
+    return [name or f"column_{at}" for at, name in enumerate(names, 1)]
+
+
+def _is_value(cell: str) -> bool:
+    is_number = number_with(cell, ".") or number_with(cell, ",")
+    return bool(is_number or _ISO_DATE(cell) or iso_date(cell, "dmy") or iso_date(cell, "mdy"))

@@ -1,0 +1,319 @@
+"""A block of CSV rows. Only the cells of the columns that are needed are looked at."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from activebroker.core.errors import shortened
+from activebroker.events.columns.json_text import dumps
+from activebroker.records import spans
+from activebroker.records.block import BadRecord
+from activebroker.records.cells import decoded, folded, number_with
+from activebroker.records.csv_header import Header
+from activebroker.records.csv_lexer import Grid, unquoted
+from activebroker.records.csv_styles import (
+    NUMERIC,
+    Sample,
+    Style,
+    field_reader,
+    learned,
+    natural_reader,
+)
+from activebroker.records.decoding import Parsed, Part
+from activebroker.records.options import NULLS, ReadOptions, listed
+from activebroker.records.plain import json_text
+from activebroker.records.spans import Ints, cut
+from activebroker.records.target import MISSING, UNREADABLE, Target, Unfit, Values, resumed
+
+_SAMPLE = 500  # distinct cells of a column, from which its style is learned
+_TOTALS = "(grand )?totals?|sum|summe|gesamt"
+_IS_TOTAL = re.compile(f"({_TOTALS}):?".encode(), re.IGNORECASE).fullmatch
+
+Readers = dict[str, tuple[int, Callable[[bytes], Any]]]  # by key: the column, and how it is read
+
+
+class CsvRows(Parsed):
+    """The rows of a grid that begins at `first_line`. `keys` are the names of the columns, made
+    distinct. `styles` are those given, and what these rows add."""
+
+    def __init__(
+        self,
+        grid: Grid,
+        first_line: int,
+        header: Header,
+        styles: Sequence[Style],
+        options: ReadOptions,
+        guesses: bool,
+    ) -> None:
+        self._grid, self._first_line, self._header = grid, first_line, header
+        self._options, self._guesses = options, guesses
+        self._nulls = frozenset(NULLS if options.nulls is None else listed(options.nulls))
+        self._readers: dict[Target | None, Readers] = {}
+        self.keys = _distinct(header.names)
+        self._broken = set(grid.broken)
+        self.faults = []
+        is_record = grid.first_lines + first_line > header.skipped
+        totals = []
+        for at in np.flatnonzero(is_record & self._unusual()).tolist():
+            is_record[at] = self._is_record(at)
+            if is_record[at] and not options.totals and self._label(at) is not None:
+                totals.append(at)
+        follows = np.flatnonzero(is_record & (grid.first_lines + first_line == header.skipped + 1))
+        self._at = np.flatnonzero(is_record)  # the row of the grid at each place
+        self.styles = self._learned(styles)
+        for at in totals:
+            is_record[at] = not self._is_total(at)
+        if follows.size and header.line and len(self._at) > 2 and is_record[follows[0]]:
+            is_record[follows[0]] = not self._is_units(int(follows[0]))
+        if is_record.sum() < len(self._at):
+            self._at = np.flatnonzero(is_record)
+            self.styles = self._learned(styles)
+        self.rows = grid.first_lines[self._at]
+
+    def __len__(self) -> int:
+        return self._grid.lines
+
+    def _unusual(self) -> spans.Bools:
+        """The rows that need a look: they may be no records."""
+        grid, name = self._grid, self._header.names[0].encode()
+        unusual: spans.Bools = grid.widths != len(self.keys)
+        if (wider := np.flatnonzero(grid.widths == len(self.keys) + 1)).size:
+            starts, ends = grid.column(len(self.keys), wider)
+            unusual[wider] = starts < ends  # else it is a delimiter at the end of the line
+        unusual |= (grid.ends - grid.starts > spans.MOST_BYTES) | (grid.ends == grid.starts)
+        unusual |= np.isin(grid.starts, grid.broken)
+        firsts = spans.marked(256, [*b' \t"TtGgSs', *grid.delimiter, name[0]])
+        rows = np.flatnonzero(firsts[spans.bytes_at(grid.text, grid.starts)])
+        header = "".join(f"\\x{byte:02x}" for byte in name[:8])
+        pattern = rf'^[ \t"\x{grid.delimiter[0]:02x}]*($|{header}|(?i:{_TOTALS}))'
+        texts = cut(grid.text, grid.starts[rows], grid.ends[rows])
+        unusual[rows] |= pc.match_substring_regex(texts, pattern).to_numpy(zero_copy_only=False)
+        return unusual
+
+    def _is_record(self, at: int) -> bool:
+        grid, width = self._grid, len(self.keys)
+        if grid.ends[at] - grid.starts[at] > spans.MOST_BYTES:
+            return not self._refuse(at, spans.TOO_LONG, spans.SHOWN_BYTES)
+        if int(grid.starts[at]) in self._broken:
+            reason = 'a quoted cell is not closed properly; write a quote inside a cell as ""'
+            return not self._refuse(at, reason)
+        cells = [cell.strip() for cell in self._cells(at)]
+        if not any(cells):
+            return False
+        if any(cells[width:]) or (len(cells) < width and not self._options.ragged):
+            names = f"the header in line {self._header.line}" if self._header.line else "the table"
+            remedy = (
+                "give the option ragged=true if the missing cells are empty"
+                if len(cells) < width
+                else "quote cells with a delimiter in them, or give the option header or delimiter"
+            )
+            count = "1 cell" if len(cells) == 1 else f"{len(cells)} cells"
+            return not self._refuse(at, f"the row has {count}, and {names} has {width}; {remedy}")
+        # Files that were joined repeat their header.
+        return width == 1 or cells[:width] != [name.encode() for name in self._header.names]
+
+    def _label(self, at: int) -> int | None:
+        """The column in which a row begins with a word such as Total."""
+        column, cell = next((n, cell) for n, cell in enumerate(self._cells(at)) if cell.strip())
+        return column if _IS_TOTAL(cell) else None
+
+    def _is_total(self, at: int) -> bool:
+        label = self._label(at) or 0
+        cells = [cell.decode(errors="replace") for cell in self._cells(at)]
+        word, cells[label] = cells[label], ""
+        filled = [cell for cell in cells if cell]
+        lacks_text = any(
+            style.kind not in ("", *NUMERIC) and not cell and n != label
+            for n, (style, cell) in enumerate(zip(self.styles, cells, strict=False))
+        )
+        stands_out = lacks_text or self.styles[label].kind in NUMERIC
+        if not (stands_out and filled and all(map(_is_number, filled))):
+            return False
+        reason = f"the row with {word!r} holds totals; give the option totals=true to read it"
+        return self._refuse(at, reason)
+
+    def _is_units(self, at: int) -> bool:
+        """Whether the row below the header has words wherever the others have numbers."""
+        cells = [cell.decode(errors="replace") for cell in self._cells(at)]
+        words = [
+            cell
+            for style, cell in zip(self.styles, cells, strict=False)
+            if style.kind in NUMERIC and cell and cell not in self._nulls
+        ]
+        has_digits = any(cell[:1].isdigit() or _is_number(cell) for cell in cells)
+        if not words or has_digits or self._options.header is not None:
+            return False
+        line = self._header.line
+        return self._refuse(
+            at,
+            f"the row has {shortened(words[0], 40)!r} above numbers, as a row of units or a second "
+            f"header has; give the option header={line} to read it, or header={line + 1}",
+        )
+
+    def _refuse(self, at: int, reason: str, most: int | None = None) -> bool:
+        self.faults.append(self._fault(at, reason, most))
+        return True
+
+    def _fault(self, at: int, reason: str, most: int | None = None) -> BadRecord:
+        row = int(self._grid.first_lines[at])
+        return BadRecord(row, self._grid.raw(at)[:most], reason, self._first_line + row)
+
+    def _cells(self, at: int) -> list[bytes]:
+        return [unquoted(cell) for cell in self._grid.cells(at)]
+
+    def _column(self, index: int, at: Ints) -> pa.Array:
+        return cut(self._grid.text, *self._grid.column(index, at))
+
+    def _cell(self, raw: bytes) -> str:
+        return decoded(unquoted(raw, self._options.trim), self._guesses)
+
+    def _learned(self, styles: Sequence[Style]) -> list[Style]:
+        samples = {at: self._sample(at) for at, style in enumerate(styles) if style.doubt}
+        return learned(styles, samples, self._header.delimiter, self._options)
+
+    def _sample(self, index: int) -> Sample:
+        counted = pc.value_counts(self._column(index, self._at))
+        some = counted.take(np.arange(0, len(counted), len(counted) // _SAMPLE + 1))
+        # A single leading zero or long number makes it a column of codes.
+        codes = pc.match_substring_regex(counted.field(0), r'^[ "]*(0\d+|\d{20,})[ "]*$')
+        some = pa.concat_arrays([some, counted.filter(codes)[:1]])
+        sample: Counter[str] = Counter()
+        for raw, count in zip(some.field(0).to_pylist(), some.field(1).to_pylist(), strict=True):
+            try:
+                cell = self._cell(raw)
+            except Unfit:
+                cell = "?"
+            if cell and cell not in self._nulls:
+                sample[cell] += count
+        return sample
+
+    def _readers_for(self, target: Target | None) -> Readers:
+        if target not in self._readers:
+            if target is None or target.type.untyped:
+                readers = {
+                    key: (at, natural_reader(self.styles[at], self._nulls))
+                    for at, key in enumerate(self.keys)
+                }
+            else:
+                readers = self._field_readers(target)
+            self._readers[target] = {
+                key: (at, lambda raw, read=read: read(self._cell(raw)))  # type: ignore[misc]
+                for key, (at, read) in readers.items()
+            }
+        return self._readers[target]
+
+    def _field_readers(self, target: Target) -> dict[str, tuple[int, Callable[[str], Any]]]:
+        names = self.keys if target.inferred else self._header.names
+        exact: dict[str, list[int]] = {}
+        alike: dict[str, list[int]] = {}
+        for at, name in enumerate(names):
+            exact.setdefault(name, []).append(at)
+            if name not in target.names:
+                alike.setdefault(folded(name), []).append(at)
+        readers = {}
+        for name, key in target.keys.items():
+            match exact.get(key) or alike.get(folded(key)):
+                case [at]:
+                    readers[key] = at, field_reader(target, name, self.styles[at], self._nulls)
+                case [one, two, *_]:
+                    readers[key] = one, _ambiguous(name, one, two)
+        used = {at for at, _ in readers.values()}
+        for at in set(range(len(names))) - used if target.inferred else ():
+            readers[names[at]] = at, lambda cell: cell or MISSING
+        return readers
+
+    def _values(
+        self, target: Target, keys: Mapping[str, str], places: Ints, whole: bool = False
+    ) -> Mapping[str, Values]:
+        readers, at = self._readers_for(target), self._at[places]
+        absent = Values([MISSING], np.zeros(len(places), np.int64))
+        if whole and target.inferred and readers.keys() - target.names.keys():
+            return dict.fromkeys(keys.values(), absent._replace(items=[UNREADABLE]))
+        values = dict.fromkeys(keys.values(), absent)
+        for key in values.keys() & readers.keys():
+            index, read = readers[key]
+            coded = self._column(index, at).dictionary_encode()
+            items = resumed(read, spans.as_list(coded.dictionary), UNREADABLE)
+            values[key] = Values(items, coded.indices.to_numpy())
+        return values
+
+    def _pieces(self, places: Ints) -> list[Ints]:
+        return [places]  # each distinct cell is read once
+
+    def _quickly(self, target: Target, places: Ints, parts: list[Part]) -> Ints:
+        if not target.is_json:
+            return super()._quickly(target, places, parts)
+        values = self._values(target, dict(zip(self.keys, self.keys, strict=True)), places)
+        columns = [each.spread(np.array(each.items, object)).tolist() for each in values.values()]
+        records = (dict(zip(values, row, strict=True)) for row in zip(*columns, strict=True))
+        texts = pa.array(resumed(dumps, records, None), pa.large_binary())
+        unfit = texts.is_null().to_numpy(zero_copy_only=False)
+        parts.append((places[~unfit], [texts.drop_null()]))
+        left: Ints = places[unfit]
+        return left
+
+    def _record(self, target: Target | None, place: int) -> Mapping[str, Any]:
+        cells = self._grid.cells(self._at[place])
+        record = {}
+        for key, (index, read) in self._readers_for(target).items():
+            try:
+                if (value := read(cells[index] if index < len(cells) else b"")) is not MISSING:
+                    record[key] = value
+            except Unfit as unfit:
+                raise Unfit(f"column {self._header.names[index]!r}: {unfit}") from None
+        return record
+
+    def _content(self, target: Target, place: int) -> Any:
+        try:
+            return super()._content(target, place)
+        except Unfit as unfit:
+            with suppress(KeyError):
+                key = target.keys[unfit.field]
+                if key not in self._readers_for(target):
+                    names = shortened(", ".join(self.keys), 300)
+                    raise Unfit(
+                        f"the file has no column {key!r}; its columns are {names}"
+                    ) from None
+            raise
+
+    def _text(self, record: Mapping[str, Any], place: int) -> bytes:
+        return json_text(record)
+
+    def _bad(self, place: int, reason: str) -> BadRecord:
+        return self._fault(int(self._at[place]), reason)
+
+
+def _is_number(cell: str) -> bool:
+    return bool(number_with(cell, ".") or number_with(cell, ","))
+
+
+def _ambiguous(name: str, one: int, two: int) -> Callable[[str], Any]:
+    def read(cell: str) -> Any:
+        raise Unfit(
+            f"columns {one + 1} and {two + 1} are both named like the field {name!r}; name all "
+            "columns with the options header=LINE and columns=NAME,NAME"
+        )
+
+    return read
+
+
+def _distinct(names: list[str]) -> list[str]:
+    """A repeated name gets a number: `a`, `a_2`."""
+    taken, counts, keys = set(names), Counter[str](), []
+    for name in names:
+        counts[name] += 1
+        key = name
+        while counts[name] > 1 and key in taken:
+            key = f"{name}_{counts[name]}"
+            counts[name] += key in taken
+        taken.add(key)
+        keys.append(key)
+    return keys

@@ -1,0 +1,218 @@
+"""What the columns of a CSV file hold, as far as their first cells show, and how they are read."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
+from decimal import Decimal
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+
+from activebroker.events import Misfit
+from activebroker.records.cells import (
+    BOOLEANS,
+    LIKELY_POINT,
+    iso_date,
+    mark_of,
+    natural_number,
+    number,
+)
+from activebroker.records.options import ReadOptions
+from activebroker.records.target import MISSING, Target, Unfit, item_of
+
+Reader = Callable[[str], Any]  # raises `Unfit`
+Sample = Mapping[str, int]  # cells that are not null, and how often each occurs
+
+NUMERIC = ("int", "float", "mixed")
+_KEPT_DIGITS = re.compile(r"0\d+|\d{20,}", re.ASCII).fullmatch
+_INFINITE = re.compile(r"[-+]?(inf|infinity|nan)", re.IGNORECASE).fullmatch
+_WHOLE = re.compile(r"-?\d{1,18}", re.ASCII).fullmatch
+
+
+class Style(msgspec.Struct, frozen=True, array_like=True):
+    """`kind` is "int", "float", "mixed" (mostly numbers), "bool", "date" (not in ISO form), "text",
+    or "" while all cells are null. It is in `doubt` while cells are ambiguous."""
+
+    kind: str = ""
+    mark: str = ""  # the decimal mark
+    order: str = ""  # of day and month
+    doubt: bool = True
+
+
+def learned(
+    styles: Sequence[Style], samples: Mapping[int, Sample], delimiter: str, options: ReadOptions
+) -> list[Style]:
+    """The styles, with what the samples of some columns show. A kind never changes."""
+    marks = {at: _marks(sample, delimiter) for at, sample in samples.items()}
+    orders = {at: _orders(sample) for at, sample in samples.items()}
+    all_marks = {each.mark for each in styles}.union(*marks.values()) & {".", ","}
+    all_orders = {each.order for each in styles}.union(*orders.values()) - {""}
+    if "," not in all_marks and delimiter != ";":
+        usual = "." if all_marks else LIKELY_POINT
+    else:  # between commas, a quoted 1,5 says too little about the other columns
+        usual = _only(all_marks) if delimiter != "," else ""
+    result = list(styles)
+    for at, sample in samples.items():
+        old = styles[at]
+        mark = options.decimal or _only({old.mark} & {".", ","}) or _only(marks[at] - {""}) or usual
+        order = options.dates or old.order or _only(orders[at] - {""})
+        order = order or ("" if len(orders[at] - {""}) > 1 else _only(all_orders))
+        kind = old.kind or _kind(sample, mark, order, delimiter)
+        doubt = (kind in NUMERIC and "" in marks[at] and mark not in (".", ",")) or (
+            kind == "date" and "" in orders[at] and not order
+        )
+        result[at] = Style(kind, mark, order, doubt or not kind)
+    return result
+
+
+def _only(values: Collection[str]) -> str:
+    return next(iter(values)) if len(values) == 1 else ""
+
+
+def _marks(sample: Sample, delimiter: str) -> set[str]:
+    """The decimal marks that a column of numbers proves, and "" for ambiguous ones."""
+    numbers = [cell for cell in sample if _is_number(cell, "")]
+    if 2 * len(numbers) <= len(sample):
+        return set()
+    marks = {mark for mark in map(mark_of, numbers) if mark is not None}
+    return marks - {","} if delimiter == "," and len(numbers) < len(sample) else marks
+
+
+def _orders(sample: Sample) -> set[str]:
+    """The orders of day and month that a column proves, and "" for ambiguous dates."""
+    orders: set[str] = set()
+    for cell in sample:
+        dmy, mdy = iso_date(cell, "dmy"), iso_date(cell, "mdy")
+        if dmy is None and mdy is None and not orders:
+            break
+        if dmy != mdy:
+            orders.add("" if dmy and mdy else "dmy" if dmy else "mdy")
+    return orders
+
+
+def _is_number(cell: str, mark: str) -> bool:
+    try:
+        return natural_number(cell, mark) is not None
+    except Unfit:
+        return True
+
+
+def _kind(sample: Sample, mark: str, order: str, delimiter: str) -> str:
+    if not sample:
+        return ""
+    if any(_KEPT_DIGITS(cell) for cell in sample):
+        return "text"
+    if all(cell.lower() in BOOLEANS for cell in sample):
+        return "bool"
+    dates = (iso_date(cell, "dmy") or iso_date(cell, "mdy") for cell in sample)
+    if order != "text" and all(dates):
+        return "date"
+    counts: Counter[type] = Counter()
+    for cell, count in sample.items():
+        try:
+            value = natural_number(cell, mark)
+        except Unfit:
+            value = 0.0
+        if value is None and cell.isdigit():
+            return "text"  # an identifier beyond 64 bits
+        counts[type(value)] += count
+    if type(None) not in counts:
+        return "float" if float in counts else "int"
+    is_list = delimiter == "," and mark != "." and any("," in cell for cell in sample)
+    return "mixed" if 2 * counts[type(None)] < counts.total() and not is_list else "text"
+
+
+def natural_reader(style: Style, nulls: Collection[str]) -> Reader:
+    """For a column of no declared type. A cell that is not of its kind stays a string."""
+    kind, mark = style.kind, style.mark
+    if kind == "text":
+        return str
+
+    def read(cell: str) -> Any:
+        if not cell or cell in nulls:
+            return None
+        if kind == "date":
+            return iso_date(cell, style.order) or cell
+        if kind != "bool" and (value := natural_number(cell, mark)) is not None:
+            return value
+        return cell if kind in NUMERIC else BOOLEANS.get(cell.lower(), cell)
+
+    return read
+
+
+def field_reader(target: Target, name: str, style: Style, nulls: Collection[str]) -> Reader:
+    """For the column of a field: it gives what `EventType.convert` takes."""
+    kind = target.kinds[name]
+    item = item_of(kind)
+    is_string = item.signature == "str"
+    if target.inferred and is_string and style.kind != "date":
+        return str
+    if target.inferred:  # the kind of the first file counts
+        own = {"bool": "bool", "str": "date"}.get(item.signature, "mixed")
+        like = style.kind if item.signature == "Json" else own
+        return natural_reader(msgspec.structs.replace(style, kind=like), nulls)
+    if is_string:
+        return str
+    if item.signature == "Json":
+        natural = natural_reader(style, nulls)
+        return lambda cell: _embedded(cell) if cell[:1] in ("{", "[") else natural(cell)
+    spelled = _speller(item.arrow, style)
+    has_words = pa.types.is_string(item.arrow)  # such as an enum, which may have a member NA
+
+    def read(cell: str) -> Any:
+        try:
+            if cell and (has_words or cell not in nulls):
+                return target.of_text(name, spelled(cell))
+        except Misfit as misfit:
+            if name not in target.raw:
+                return cell  # a validator may know what it means
+            if cell not in nulls:
+                raise Unfit(misfit.text) from None
+        if kind.nullable:
+            return None
+        if not cell:
+            return MISSING  # it may have a default
+        return float(cell) if cell.lower() == "nan" and item.signature == "float" else cell
+
+    return read
+
+
+def _speller(arrow: pa.DataType, style: Style) -> Reader:
+    """Gives a cell in the form that `EventType.convert` reads."""
+    types = pa.types
+    if (types.is_timestamp(arrow) or types.is_date(arrow)) and style.order != "text":
+        return lambda cell: iso_date(cell, style.order) or cell
+    if not (types.is_integer(arrow) or types.is_floating(arrow) or types.is_decimal(arrow)):
+        return str
+    is_float = types.is_floating(arrow)
+
+    def spell(cell: str) -> Any:
+        if _WHOLE(cell):
+            return int(cell)
+        if (text := number(cell, style.mark)) is None:
+            return float(cell) if is_float and _INFINITE(cell) else cell
+        if not is_float and "e" in text.lower() and _is_shortened(text):
+            raise Unfit(
+                f"{cell!r} has lost digits, as when a spreadsheet shortens a long number; export "
+                "the column as text, or declare it as a float"
+            )
+        return text
+
+    return spell
+
+
+def _is_shortened(text: str) -> bool:
+    if len(text) > 40 or len(text.lower().partition("e")[2]) > 4:
+        return False  # no field takes it
+    value = Decimal(text)
+    return value.adjusted() >= 11 and int(value.as_tuple().exponent) > 0
+
+
+def _embedded(cell: str) -> Any:
+    try:
+        return msgspec.json.decode(cell)
+    except (ValueError, RecursionError):
+        return cell

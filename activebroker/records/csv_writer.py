@@ -1,0 +1,107 @@
+"""Events as the rows of a CSV file, for sinks."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any
+
+from activebroker.events import Batch, EventType
+from activebroker.events.columns.json_text import dumps
+from activebroker.records.cells import folded
+from activebroker.records.encoders import plain_contents
+from activebroker.records.plain import output_keys
+from activebroker.records.target import Unfit, target_of
+
+# A spreadsheet takes these for the start of a formula. A number with a sign is only a number.
+_FORMULA = re.compile(r" *[=+\-@]|[\t\r\n]")
+_NUMBER = re.compile(r"-\d+(\.\d+)?", re.ASCII)
+
+
+class CsvWriter:
+    """Rows as RFC 4180 has them, in UTF-8, with `\\n` for line ends.
+
+    `columns` are those of the file, if it exists. Otherwise they are the fields of the type; for
+    dicts, they are None until `rows` has been given events, and then the keys of those.
+    """
+
+    def __init__(
+        self, type: EventType, delimiter: str = ",", columns: Sequence[str] | None = None
+    ) -> None:
+        self._delimiter = delimiter
+        # Also the other delimiters: a spreadsheet may split at these, and find a formula there.
+        self._needs_quotes = re.compile(rf'[",;\t\r\n{re.escape(delimiter)}]|^[ \ufeff]| $').search
+        target = target_of(type)
+        # The rows have the names of an inferred type's fields, and the header its original keys.
+        self._headers = {}
+        if target.inferred:
+            self._headers = {key: target.keys[name] for name, key in output_keys(type.cls).items()}
+        own = None if target.keeps_text else list(target.keys.values())
+        self._known = list(target.keys.values())
+        self.columns: list[str] | None = list(columns) if columns else own or None
+        self._places: dict[str, int | None] = {}
+
+    def header(self) -> bytes:
+        """Empty while the columns are not known."""
+        return self._line(list(map(self._cell, self.columns))) if self.columns else b""
+
+    def rows(self, batch: Batch) -> tuple[bytes, list[tuple[int, str]]]:
+        """A line for each event that fits the columns, and the other rows with the reasons."""
+        contents = plain_contents(batch)
+        if self.columns is None:
+            keys = (key for each in contents if isinstance(each, dict) for key in each)
+            self.columns = list(dict.fromkeys([*self._known, *keys])) or None
+        lines, refused = [], []
+        for row, content in enumerate(contents):
+            try:
+                lines.append(self._line(self._cells(content)))
+            except Unfit as unfit:
+                refused.append((row, str(unfit)))
+            except ValueError as error:  # a lone surrogate
+                refused.append((row, f"it cannot be written as UTF-8: {error}"))
+        return b"".join(lines), refused
+
+    def _cells(self, content: Any) -> list[str]:
+        if isinstance(content, Exception):
+            raise Unfit(str(content))
+        if not isinstance(content, dict) or not self.columns:
+            raise Unfit("a row needs fields; forward a dict or a dataclass, or write JSON Lines")
+        cells = [""] * len(self.columns)
+        for key, value in content.items():
+            if key not in self._places:
+                self._find(key, content)
+            if (place := self._places.get(key)) is not None:
+                cells[place] = self._cell(value)
+            elif value is not None:
+                raise Unfit(
+                    f"the header has no column {key!r}; write JSON Lines, or declare an event "
+                    "type that has all fields"
+                )
+        return cells
+
+    def _find(self, key: str, content: dict[str, Any]) -> None:
+        """Note the column of a key, if it has one. The header of a file may be spelled freely."""
+        columns, header = self.columns or [], self._headers.get(key, key)
+        taken = set(self._places.values())
+        alike = (
+            place
+            for place, column in enumerate(columns)
+            if folded(column) == folded(header) and place not in taken and column not in content
+        )
+        place = columns.index(header) if header in columns else next(alike, None)
+        if place is not None:
+            self._places[key] = place
+
+    def _cell(self, value: Any) -> str:
+        if value is None:
+            return ""
+        if not isinstance(value, str):
+            text = dumps(value).decode()
+        elif _FORMULA.match(value) and not _NUMBER.fullmatch(value):
+            text = "'" + value
+        else:
+            text = value
+        return '"' + text.replace('"', '""') + '"' if self._needs_quotes(text) else text
+
+    def _line(self, cells: list[str]) -> bytes:
+        return ((self._delimiter.join(cells) or '""') + "\n").encode()

@@ -1,0 +1,158 @@
+"""The steps by which every format decodes a block.
+
+First the predicate rules out records, by the values of a few keys. The others become columns, key
+by key. A record for which that fails is converted by itself, which also finds the reason if it is
+bad: so the quick ways only have to be right where they give a result.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Mapping
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from activebroker.events import EventType
+from activebroker.records.block import BadRecord, Block, Decoded
+from activebroker.records.inferred import TEXT
+from activebroker.records.pushdown import Judge, judge_of
+from activebroker.records.spans import NO_ROWS, Bools, Ints
+from activebroker.records.target import Target, Unfit, Values, target_of
+from predicate_extract import FALSE, Predicate
+
+_FEW = 4  # records, which are quicker one by one
+_MANY = 2048  # records, whose values stay in the processor's cache
+
+Part = tuple[Ints, list[pa.Array]]  # the places of some records, and their columns
+
+
+class Parsed(Block):
+    """A block whose records have places 0, 1, …, and indices `rows`. What is known to be no record
+    is in `faults`, or nowhere if it is empty."""
+
+    rows: Ints
+    faults: list[BadRecord]
+
+    def decode(self, type: EventType, wanted: Predicate) -> Decoded:
+        target = target_of(type)
+        places = NO_ROWS if wanted == FALSE else self._wanted(target, wanted)
+        parts: list[Part] = []
+        left = places
+        if len(places) > _FEW or (target.is_json and len(places)):
+            left = self._quickly(target, places, parts)
+        bad = self._singly(target, left, parts) if len(left) or not parts else []
+        places, columns = _joined(parts)
+        if self.faults:
+            bad = sorted([*bad, *self.faults], key=lambda each: each.row)
+        return Decoded(self.rows[places], columns, bad, len(self.rows) + len(self.faults))
+
+    def sample(self, most: int) -> list[Mapping[str, Any]]:
+        """Up to so many of the records that can be read, evenly spread, as they are untyped."""
+        records = []
+        for place in range(0, len(self.rows), len(self.rows) // most + 1):
+            try:
+                records.append(self._record(None, place))
+            except Unfit:
+                continue
+        return records
+
+    def _wanted(self, target: Target, wanted: Predicate) -> Ints:
+        places = np.arange(len(self.rows))
+        judge = judge_of(target, wanted)
+        if judge is None or not len(places) or not judge.judging.is_due(len(places)):
+            return places
+        places = places[self._keeps(target, judge, places)]
+        judge.judging.note(len(self.rows), len(places))
+        return places
+
+    def _keeps(self, target: Target, judge: Judge, places: Ints) -> Bools:
+        return judge.keeps(self._values(target, judge.keys, places), len(places))
+
+    def _quickly(self, target: Target, places: Ints, parts: list[Part]) -> Ints:
+        """Add parts with those of the records that need no look; return the others."""
+        if not target.columnar or not target.keys:
+            return places
+        left = []
+        for some in self._pieces(places):
+            values = self._values(target, target.keys, some, whole=True)
+            columns, unfit = [], np.zeros(len(some), np.bool_)
+            for name in target.kinds:
+                if target.keeps_text and name == TEXT:
+                    column, lacking = self._texts(some)
+                else:
+                    column, lacking = target.column(name, values[target.keys[name]])
+                columns.append(column)
+                if lacking is not None:
+                    unfit |= lacking
+            left.append(some[unfit])
+            parts.append(without(some, columns, unfit))
+        return np.concatenate(left)
+
+    def _pieces(self, places: Ints) -> list[Ints]:
+        return np.array_split(places, len(places) // _MANY + 1)
+
+    def _singly(self, target: Target, places: Ints, parts: list[Part]) -> list[BadRecord]:
+        good, contents, bad = [], [], []
+        for place in places.tolist():
+            try:
+                contents.append(self._content(target, place))
+                good.append(place)
+            except Unfit as unfit:
+                bad.append(self._bad(place, str(unfit)))
+        if target.is_json:
+            columns = [pa.array(contents, pa.large_binary())]
+        else:
+            columns = target.type.codec.encode(contents)
+        parts.append((np.array(good, np.int64), columns))
+        return bad
+
+    def _content(self, target: Target, place: int) -> Any:
+        """For `Json`, the content's text. Raises `Unfit`."""
+        record = self._record(target, place)
+        if target.is_json:
+            return self._text(record, place)
+        text = self._text(record, place).decode() if target.keeps_text else None
+        return target.content(record, text)
+
+    def _texts(self, places: Ints) -> tuple[pa.Array, Bools | None]:
+        """The JSON texts of records as strings, and the records that lack one so far."""
+        return pa.nulls(len(places), pa.string()), np.ones(len(places), np.bool_)
+
+    @abstractmethod
+    def _values(
+        self, target: Target, keys: Mapping[str, str], places: Ints, whole: bool = False
+    ) -> Mapping[str, Values]:
+        """The values of some fields by their keys. If they are to be the `whole` of the records,
+        then a record with any fault has an UNREADABLE one."""
+
+    @abstractmethod
+    def _record(self, target: Target | None, place: int) -> Mapping[str, Any]:
+        """Raises `Unfit`."""
+
+    @abstractmethod
+    def _text(self, record: Mapping[str, Any], place: int) -> bytes:
+        """The record as JSON. Raises `Unfit`."""
+
+    @abstractmethod
+    def _bad(self, place: int, reason: str) -> BadRecord: ...
+
+
+def without(places: Ints, columns: list[pa.Array], unfit: Bools) -> Part:
+    if not unfit.any():
+        return places, columns
+    fit = pa.array(~unfit)
+    return places[~unfit], [column.filter(fit) for column in columns]
+
+
+def _joined(parts: list[Part]) -> Part:
+    parts = [part for part in parts if len(part[0])] or parts[:1]
+    if len(parts) == 1:
+        return parts[0]
+    places = np.concatenate([part[0] for part in parts])
+    columns = [pa.concat_arrays(each) for each in zip(*(part[1] for part in parts), strict=True)]
+    if (np.diff(places) > 0).all():
+        return places, columns
+    order = np.argsort(places, kind="stable")
+    return places[order], [column.take(order) for column in columns]

@@ -1,0 +1,136 @@
+"""Events as JSON, for sinks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Any
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from activebroker.core.errors import EventRefused
+from activebroker.events import Batch
+from activebroker.events.columns.json_text import dumps
+from activebroker.events.columns.scalars import Bool, Float, Int, Str
+from activebroker.records.inferred import TEXT
+from activebroker.records.json_blocks import JsonMessages
+from activebroker.records.plain import json_text, output_keys, plain
+from activebroker.records.spans import as_list
+from activebroker.records.target import Target, Unfit, item_of, target_of
+from predicate_extract import TRUE
+
+_encode_lines = msgspec.json.Encoder().encode_lines
+_NEWLINE, _EMPTY = (pa.scalar(each, pa.large_binary()) for each in (b"\n", b""))
+
+
+def json_lines(batch: Batch) -> tuple[bytes, list[tuple[int, str]]]:
+    """A line for each event that JSON can hold, and the other rows with the reasons."""
+    target = target_of(batch.type)
+    if (texts := _texts(batch, target)) is not None:
+        return _lines(texts), []
+    if (objects := _objects(batch, target)) is not None:
+        return _encode_lines(objects), []
+    messages = _each(batch, json_text)
+    refused = [(row, str(each)) for row, each in enumerate(messages) if isinstance(each, Exception)]
+    return b"".join(each + b"\n" for each in messages if isinstance(each, bytes)), refused
+
+
+def json_messages(batch: Batch) -> list[bytes | Exception]:
+    """The text of each event, or the error that tells why it has none."""
+    target = target_of(batch.type)
+    if (texts := _texts(batch, target)) is not None:
+        return [*as_list(texts)]
+    if (objects := _objects(batch, target)) is not None:
+        return list(map(dumps, objects))
+    return _each(batch, json_text)
+
+
+def plain_rows(batch: Batch) -> list[dict[str, Any]]:
+    """Each event as a dict of JSON values. It is empty for a content that has no fields, or that
+    `json_messages` refuses."""
+    return [each if isinstance(each, dict) else {} for each in plain_contents(batch)]
+
+
+def plain_contents(batch: Batch) -> list[Any]:
+    """Each content as a JSON value, or the error that tells why it is none."""
+    target = target_of(batch.type)
+    if (objects := _objects(batch, target)) is not None:
+        rows: list[Any] = msgspec.to_builtins(objects)
+        return rows
+    return _each(batch, plain)
+
+
+def _each(batch: Batch, encode: Callable[[Any], Any]) -> list[Any]:
+    _, events, unreadable = batch.read()
+    results: list[Any] = []
+    for event in events:
+        try:
+            results.append(encode(event.content))
+        except Unfit as unfit:
+            results.append(EventRefused(str(unfit)))
+        except RecursionError:
+            results.append(EventRefused("it is nested too deeply, or contains itself"))
+    for each in unreadable:
+        results.insert(each.row, EventRefused(f"it cannot be decoded here: {each.reason}"))
+    return results
+
+
+def _texts(batch: Batch, target: Target) -> pa.Array | None:
+    """The texts that the events were read from, if they have these and are unchanged."""
+    if target.is_json:
+        return batch.columns.column(2)
+    if not target.keeps_text or (kept := batch.columns.column(TEXT)).null_count:
+        return None
+    texts = kept.cast(pa.large_binary())
+    again = JsonMessages(as_list(texts)).decode(batch.type, TRUE)
+    now = batch.columns.columns[2:]
+    return texts if all(a.equals(b) for a, b in zip(again.columns, now, strict=True)) else None
+
+
+def _lines(texts: pa.Array) -> bytes:
+    if not len(texts):
+        return b""
+    text = _joined(texts)
+    if b"\r" in text or np.count_nonzero(np.frombuffer(text, np.uint8) == 10) != len(texts):
+        # In JSON a line break is white space, never a part of a string.
+        return _joined(pc.replace_substring_regex(texts, r"[\r\n][\r\n \t]*", ""))
+    return text
+
+
+def _joined(texts: pa.Array) -> bytes:
+    lines = pc.binary_join_element_wise(texts, _EMPTY, _NEWLINE)
+    _, offsets, data = lines.buffers()
+    text: bytes = data.slice(0, int(np.frombuffer(offsets, np.int64)[len(lines)])).to_pybytes()
+    return text
+
+
+def _objects(batch: Batch, target: Target) -> list[Any] | None:
+    """Objects that msgspec encodes as the events, made column by column; None if that fails."""
+    if target.type.untyped or target.is_dict or target.keeps_text or not target.kinds:
+        return None
+    try:
+        cls = _struct(tuple(output_keys(target.type.cls).values()))
+        columns = [
+            plain_column(kind, column)
+            for kind, column in zip(target.kinds.values(), batch.columns.columns[2:], strict=True)
+        ]
+    except Exception:  # noqa: BLE001 - a content's class may raise; each event then tells why
+        return None
+    return list(map(cls, *columns))
+
+
+def plain_column(kind: Any, column: pa.Array) -> list[Any]:
+    """The JSON values of a column. Raises what `plain` and the decoding of its values raise."""
+    item = type(item_of(kind))
+    is_plain = item in (Int, Str, Bool) or (item is Float and pc.all(pc.is_finite(column)).as_py())
+    values: list[Any] = kind.decode(column)
+    return values if is_plain else list(map(plain, values))
+
+
+@lru_cache(maxsize=256)
+def _struct(keys: tuple[str, ...]) -> Any:
+    rename = {f"f{number}": key for number, key in enumerate(keys)}
+    return msgspec.defstruct("Row", list(rename), rename=rename, gc=False)

@@ -1,0 +1,172 @@
+"""An event type for records that have none, from the first of them."""
+
+from __future__ import annotations
+
+import keyword
+import re
+import unicodedata
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from typing import Any
+from uuid import UUID
+
+from activebroker.records.block import Block
+from activebroker.records.cells import folded
+from activebroker.records.csv_rows import CsvRows
+from activebroker.records.decoding import Parsed
+from activebroker.records.inferred import TEXT, Shape, type_from
+from activebroker.records.json_blocks import JsonTexts
+from activebroker.records.tables import Columns
+from predicate_extract import Field
+
+SAMPLE = 2000  # records of each block
+MOST_FIELDS = 1000  # of a JSON record; its text keeps the other keys
+MOST_INNER_FIELDS = 100  # an object with more keys is a dict
+MOST_DEPTH = 8
+
+_NAMED = (str, bool, bytes, date, time, timedelta, Decimal, UUID)
+_OF_STYLE = {"float": "float", "bool": "bool", "date": "str", "text": "str"}
+
+
+def infer(blocks: Sequence[Block], *, reads: Iterable[Field] = (), strict: bool = False) -> type:
+    """A dataclass for the records of some blocks; all its fields are optional.
+
+    A key that is no identifier gets a name like it, or the one that the filter `reads`. Unless the
+    type is `strict`, a field of integers takes floats too, and JSON records keep their text, so
+    that they are written as they came. A strict type has one class for each field, as the columns
+    of a table need. A later record that does not fit is a bad record.
+    """
+    parsed = [block for block in blocks if isinstance(block, Parsed)]
+    tables = [block for block in parsed if isinstance(block, CsvRows)]
+    inference = _Inference(strict, any(isinstance(block, JsonTexts) for block in parsed))
+    if tables and len(tables) == len(parsed):
+        return type_from(inference.of_csv(tables, list(reads)))
+    found: dict[str, list[Any]] = {}
+    for block in parsed:
+        if isinstance(block, Columns):  # it may have no rows
+            found |= {name: found.get(name, []) for name in block.batch.schema.names}
+        _collect(block.sample(SAMPLE), found)
+    return type_from(inference.of_values("Record", found, list(reads), 0))
+
+
+class _Inference:
+    def __init__(self, strict: bool, is_json: bool) -> None:
+        self._strict = strict
+        self._keeps_text = is_json and not strict
+        self._widens = is_json and not strict  # other formats have a type for each field
+
+    def of_csv(self, tables: list[CsvRows], reads: list[Field]) -> Shape:
+        kinds: dict[str, set[str]] = {}
+        for table in tables:
+            # The headers of several files may differ in their spelling.
+            known = {folded(key): key for key in kinds if key not in table.keys}
+            for key, style in zip(table.keys, table.styles, strict=True):
+                same = key if key in kinds else known.pop(folded(key), key)
+                kinds.setdefault(same, set()).add(style.kind)
+        names = _names(kinds, reads, lowers=True)
+        fields = [[names[key], key, self._of_styles(own - {""})] for key, own in kinds.items()]
+        return {"name": "Record", "fields": fields, "text": False, "closed": True, "csv": True}
+
+    def _of_styles(self, kinds: set[str]) -> str:
+        if not kinds:
+            return "str" if self._strict else "Json"
+        if kinds <= {"int", "float", "mixed"}:
+            if self._strict:
+                return "int" if kinds == {"int"} else "float"
+            if "mixed" in kinds:
+                return "int | float | str"
+            return "float" if kinds == {"float"} else "int | float"
+        return _OF_STYLE[kinds.pop()] if len(kinds) == 1 else "str"
+
+    def of_values(
+        self, name: str, found: dict[str, list[Any]], reads: list[Field], depth: int
+    ) -> Shape:
+        if self._keeps_text:  # what the filter reads is a field in any case
+            wanted = {each.path[0] for each in reads if each.path}
+            found = {
+                key: values
+                for at, (key, values) in enumerate(found.items())
+                if at < MOST_FIELDS or key in wanted
+            }
+        fields = []
+        for key, field in _names(found, reads, lowers=False).items():
+            inner = [Field(f.path[1:], f.keyed[1:]) for f in reads if f.path[:1] == (field,)]
+            fields.append([field, key, self._annotation(field, found[key], inner, depth)])
+        text = self._keeps_text and not depth
+        closed = not self._keeps_text
+        return {"name": name, "fields": fields, "text": text, "closed": closed, "csv": False}
+
+    def _annotation(self, name: str, values: list[Any], reads: list[Field], depth: int) -> Any:
+        classes = set(map(type, values))
+        if classes == {dict}:
+            found = _collect(values, {})
+            as_dict = any(not each.path or (each.keyed and each.keyed[0]) for each in reads)
+            if as_dict or not 0 < len(found) <= MOST_INNER_FIELDS or depth >= MOST_DEPTH:
+                return "Json"
+            return self.of_values(
+                f"{name}_".title().replace("_", "") + "Record", found, reads, depth + 1
+            )
+        if classes and classes <= {int, float}:
+            largest = max((abs(each) for each in values if type(each) is int), default=0)
+            if largest >= 2**63 or (float in classes and largest > 2**53):
+                return "Json"
+            return "float" if float in classes else "int | float" if self._widens else "int"
+        if classes == {datetime}:
+            return "datetime" if values[0].tzinfo is None else "datetime (UTC)"
+        only = classes.pop() if len(classes) == 1 else None
+        return only.__name__ if only in _NAMED else "Json"
+
+
+def _collect(
+    records: Iterable[Mapping[str, Any]], found: dict[str, list[Any]]
+) -> dict[str, list[Any]]:
+    """Add the values other than None of each key."""
+    for record in records:
+        for key, value in record.items():
+            values = found.setdefault(key, [])
+            if value is not None:
+                values.append(value)
+    return found
+
+
+def _names(keys: Iterable[str], reads: list[Field], lowers: bool) -> dict[str, str]:
+    """A distinct field name for each key. If it `lowers`, `Price` and `PRICE` become `price`."""
+    names = dict.fromkeys(keys, "")
+    read = {each.path[0] for each in reads if each.path and _is_name(each.path[0])}
+    spellings = {folded(str(name)): str(name) for name in sorted(read - names.keys(), key=str)}
+    for key in names:  # those that are right as they are come first
+        if _is_name(key) and (key in read or (not lowers or key == key.lower())):
+            names[key] = key
+    if lowers:  # `orderid` is what the filter calls `order_id`
+        names |= {key: "" for key in names if key not in read and folded(key) in spellings}
+    taken = set(names.values())
+    for key in [key for key, name in names.items() if not name]:
+        name = stem = spellings.pop(folded(key), None) or _identifier(key, lowers)
+        count = 1
+        while name in taken:
+            name = f"{stem}_{(count := count + 1)}"
+        names[key] = name
+        taken.add(name)
+    return names
+
+
+def _is_name(key: object) -> bool:
+    return (
+        isinstance(key, str)
+        and key.isidentifier()
+        and not keyword.iskeyword(key)
+        and not key.startswith("__")
+        and key not in (TEXT, "mro")
+        and unicodedata.is_normalized("NFKC", key)
+    )
+
+
+def _identifier(key: str, lowers: bool) -> str:
+    words = re.findall(r"[^\W_]+", unicodedata.normalize("NFKC", key))
+    if lowers:  # camelCase stays
+        words = [word.lower() if word.isupper() or word.istitle() else word for word in words]
+    name = "_".join(words)
+    return next(
+        (each for each in (name, f"{name}_", f"_{name}") if _is_name(each) and name), "field"
+    )

@@ -1,0 +1,115 @@
+"""The classes of inferred event types, and their shapes, which are plain data."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from functools import lru_cache
+from typing import Annotated, Any, ClassVar
+from uuid import UUID
+
+from activebroker.events import EventType, Json, Misfit, Zone
+from activebroker.events.columns.kinds import shown
+from activebroker.events.columns.records import Record
+
+TEXT = "_json"  # the field that keeps a record's text, so that all of it can be written again
+
+# "name" of the class; "fields": [name, key, annotation or shape]; "text": whether it has TEXT;
+# "closed": whether other keys are refused; "csv": whether the keys are a CSV file's header.
+Shape = dict[str, Any]
+
+ANNOTATIONS: dict[str, Any] = {
+    "int": int,
+    "float": float,
+    "int | float": Json,
+    "int | float | str": Json,
+    "str": str,
+    "bool": bool,
+    "bytes": bytes,
+    "date": date,
+    "time": time,
+    "datetime": datetime,
+    "datetime (UTC)": Annotated[datetime, Zone("UTC")],
+    "timedelta": timedelta,
+    "Decimal": Decimal,
+    "UUID": UUID,
+    "Json": Json,
+}
+
+
+class Inferred:
+    """The base of inferred classes."""
+
+    __shape__: ClassVar[Shape]
+    __inner__: ClassVar[dict[str, type]]  # the classes of nested objects, by field
+
+
+def type_from(shape: Shape) -> type:
+    """The dataclass of a shape. All its fields are optional."""
+    inner = {name: type_from(of) for name, _, of in shape["fields"] if not isinstance(of, str)}
+    fields: list[Any] = [
+        (name, (inner.get(name) or ANNOTATIONS[of]) | None, dataclasses.field(default=None))
+        for name, _, of in shape["fields"]
+    ]
+    if shape["text"]:
+        hidden = dataclasses.field(default=None, repr=False, compare=False)
+        fields.append((TEXT, str | None, hidden))
+    namespace = {"__shape__": shape, "__inner__": inner}
+    made = dataclasses.make_dataclass(shape["name"], fields, bases=(Inferred,), namespace=namespace)
+    made.__module__ = "types"  # it is pickled by value
+    return made
+
+
+def shape_of(cls: type) -> Shape:
+    """An inferred class as JSON data, for `type_from`."""
+    assert issubclass(cls, Inferred), "only `infer` makes classes that have a shape"
+    return cls.__shape__
+
+
+def describe_type(cls: type) -> str:
+    """The fields of an inferred class in one line, as in `id: int, user: {name: str}`."""
+    if issubclass(cls, Inferred):
+        return _described(cls.__shape__)
+    codec = EventType.of(cls).codec
+    fields = codec.fields if isinstance(codec, Record) else {}
+    return ", ".join(f"{name}: {kind.expected}" for name, kind in fields.items())
+
+
+def _described(shape: Shape) -> str:
+    return ", ".join(
+        f"{name}: {of if isinstance(of, str) else '{' + _described(of) + '}'}"
+        for name, _, of in shape["fields"]
+    )
+
+
+def keys_of(cls: Any) -> dict[str, str]:
+    """The key that each field of an event type's class has in records."""
+    return _keys_of(cls)
+
+
+@lru_cache(maxsize=1024)
+def _keys_of(cls: Any) -> dict[str, str]:
+    if issubclass(cls, Inferred):
+        return {name: key for name, key, _ in cls.__shape__["fields"]}
+    type = EventType.of(cls)
+    assert isinstance(type.codec, Record)
+    known = getattr(type.codec, "keys", type.raw_fields)
+    return {name: known.get(name, name) for name in type.codec.fields}
+
+
+def renamed(cls: Any, record: Any) -> Any:
+    """A record with the names of an inferred class's fields for its keys. Raises `Misfit`."""
+    if not isinstance(record, Mapping):
+        return record
+    fields = {name: record[key] for name, key in keys_of(cls).items() if key in record}
+    if len(fields) < len(record) and cls.__shape__["closed"]:
+        key = next(key for key in record if key not in keys_of(cls).values())
+        raise Misfit("no such field", shown(record[key]), path=f".{key}")
+    for name, inner in cls.__inner__.items():
+        try:
+            fields[name] = renamed(inner, fields.get(name))
+        except Misfit as misfit:
+            raise misfit.under(f".{name}") from None
+    return fields

@@ -1,0 +1,321 @@
+"""Blocks of JSON records. A record means what `json.loads` makes of it; msgspec gives the same
+result more quickly, or refuses."""
+
+from __future__ import annotations
+
+import json
+from codecs import BOM_UTF8
+from collections.abc import Mapping, Sequence
+from functools import cached_property, lru_cache
+from itertools import chain
+from typing import Any
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from activebroker.events import Misfit
+from activebroker.events.columns.generated import getter
+from activebroker.events.columns.json_text import loads
+from activebroker.records import spans
+from activebroker.records.block import BadRecord
+from activebroker.records.decoding import Parsed, Part, without
+from activebroker.records.plain import json_text
+from activebroker.records.spans import Bools, Ints, bytes_at, cut
+from activebroker.records.target import (
+    MISSING,
+    UNREADABLE,
+    Target,
+    Unfit,
+    Values,
+    resumed,
+)
+
+_SPACE = b" \t\r\n"
+
+
+class JsonTexts(Parsed):
+    """Records at ascending ranges of a buffer; each range has an index. `lines` are where they
+    begin in their file."""
+
+    def __init__(self, data: bytes, starts: Ints, ends: Ints, lines: Sequence[int] | None) -> None:
+        self._data, self._lines, self._size = data, lines, len(starts)
+        self._read_from, self._read_to = starts, ends
+        self._starts, self._ends = starts.copy(), ends.copy()
+        self._spaced = False  # whether there is nothing but white space between the records
+        self.faults = []
+        is_object = (bytes_at(data, starts) == ord("{")) & (bytes_at(data, ends - 1) == ord("}"))
+        is_object &= (ends > starts) & (ends - starts <= spans.MOST_BYTES)
+        self.rows = np.arange(self._size)
+        if not is_object.all():
+            for row in np.flatnonzero(~is_object & (ends > starts)).tolist():
+                is_object[row] = self._trim(row)
+            self.rows = self.rows[is_object]
+            self._starts, self._ends = self._starts[is_object], self._ends[is_object]
+
+    def __len__(self) -> int:
+        return self._size
+
+    def _trim(self, row: int) -> bool:
+        """Whether a range is an object, as far as its ends tell, without the space around it."""
+        text = self._read(row)
+        if len(text) > spans.MOST_BYTES:
+            self.faults.append(self._fault(row, spans.TOO_LONG, text[: spans.SHOWN_BYTES]))
+            return False
+        rest = text.removeprefix(BOM_UTF8).lstrip(_SPACE)
+        trimmed = rest.rstrip(_SPACE)
+        if trimmed.startswith(b"{") and trimmed.endswith(b"}"):
+            self._starts[row] += len(text) - len(rest)
+            self._ends[row] -= len(rest) - len(trimmed)
+            return True
+        if trimmed:
+            try:
+                parse(trimmed)
+            except Unfit as unfit:
+                self.faults.append(self._fault(row, str(unfit), text))
+        return False
+
+    def _read(self, row: int) -> bytes:
+        return self._data[self._read_from[row] : self._read_to[row]]
+
+    def _fault(self, row: int, reason: str, data: bytes) -> BadRecord:
+        return BadRecord(row, data, reason, None if self._lines is None else int(self._lines[row]))
+
+    def _bad(self, place: int, reason: str) -> BadRecord:
+        row = int(self.rows[place])
+        return self._fault(row, reason, self._read(row))
+
+    def _record(self, target: Target | None, place: int) -> Mapping[str, Any]:
+        return parse(self._data[self._starts[place] : self._ends[place]])
+
+    def _text(self, record: Mapping[str, Any], place: int) -> bytes:
+        return self._data[self._starts[place] : self._ends[place]]
+
+    def _cut(self, places: Ints) -> pa.Array:
+        return cut(self._data, self._starts[places], self._ends[places])
+
+    def _texts(self, places: Ints) -> tuple[pa.Array, Bools | None]:
+        texts, failed = self._cut(places), self._not_utf8(places)
+        if failed.any():
+            texts = texts.take(pa.array(np.arange(len(places)), mask=failed))
+        return texts.cast(pa.binary()).view(pa.string()), failed
+
+    def _quickly(self, target: Target, places: Ints, parts: list[Part]) -> Ints:
+        if not target.is_json:
+            return super()._quickly(target, places, parts)
+        shape = _shape((), False)
+        failed = self._not_utf8(places)
+        objects, all_read = self._objects(shape, places)
+        if not all_read:
+            failed |= np.array([each is shape.unreadable for each in objects])
+        parts.append(without(places, [self._cut(places)], failed))
+        return places[failed]
+
+    def _values(
+        self, target: Target, keys: Mapping[str, str], places: Ints, whole: bool = False
+    ) -> Mapping[str, Values]:
+        shape = _shape(tuple(dict.fromkeys(keys.values())), whole and target.closed)
+        objects, _ = self._objects(shape, places)
+        if whole:
+            for place in np.flatnonzero(self._not_utf8(places)).tolist():
+                objects[place] = shape.unreadable
+        return dict(zip(shape.keys, map(Values, shape.columns(objects)), strict=True))
+
+    def _objects(self, shape: _Shape, places: Ints) -> tuple[list[Any], bool]:
+        """An object of the shape for each record, and whether all could be read."""
+        first, last = int(places[0]), int(places[-1])
+        if self._spaced and last - first + 1 == len(places):
+            # No object can span two records, since `}{` is not JSON. So each record has at least
+            # one, and the count tells that none has two.
+            run = memoryview(self._data)[self._starts[first] : self._ends[last]]
+            try:
+                if len(objects := shape.decode_lines(run)) == len(places):
+                    return objects, True
+            except (ValueError, RecursionError):
+                pass
+        objects = resumed(shape.decode, spans.as_list(self._cut(places)), shape.unreadable)
+        return objects, not any(each is shape.unreadable for each in objects)
+
+    def _not_utf8(self, places: Ints) -> Bools:
+        """msgspec does not look at the characters of the strings that it skips."""
+        if len(places) * 4 > len(self.rows) and self._is_ascii:
+            return np.zeros(len(places), np.bool_)
+        if spans.is_utf8(texts := self._cut(places)):
+            return np.zeros(len(places), np.bool_)
+        return np.array([not each for each in resumed(bytes.decode, spans.as_list(texts), "")])
+
+    @cached_property
+    def _is_ascii(self) -> bool:
+        return self._data.isascii()
+
+
+class JsonLines(JsonTexts):
+    """Whole lines, with an index for each. The last one needs no newline. Of the data, only the
+    first `size` bytes count; those after them have no newline."""
+
+    def __init__(
+        self, data: bytes | memoryview, first_line: int = 1, size: int | None = None
+    ) -> None:
+        data = bytes(data)
+        size = len(data) if size is None else size
+        ends = spans.positions(data, b"\n")
+        if size and data[size - 1] != ord("\n"):
+            ends = np.append(ends, size)
+        starts = np.append(0, ends + 1)[:-1]
+        ends = ends - ((bytes_at(data, ends - 1) == ord("\r")) & (ends > starts))
+        super().__init__(data, starts, ends, range(first_line, first_line + len(starts)))
+        self._spaced = not self.faults
+
+
+class JsonMessages(JsonTexts):
+    """Messages with one JSON object each. None is a tombstone, which has only its `fields`.
+
+    `fields` come from a topic, key or header, and win over those of the payload. For a typed
+    channel, their strings and bytes are converted as the cells of a CSV file are.
+    """
+
+    def __init__(
+        self,
+        values: Sequence[bytes | None],
+        fields: Sequence[Mapping[str, Any]] | None = None,
+        lines: Sequence[int] | None = None,
+    ) -> None:
+        self._messages = values
+        texts: Any = values
+        if None in values:
+            texts = [b"{}" if value is None else value for value in values]
+        sizes = np.fromiter(map(len, texts), np.int64, len(texts))
+        ends = np.cumsum(sizes + 1) - 1
+        super().__init__(b"\n".join(texts), ends - sizes, ends, lines)
+        self._fields = fields if fields is not None and any(fields) else None
+        self._spaced = not self.faults
+        if len(self.rows) + len(self.faults) < len(values):
+            known = {*self.rows.tolist(), *(each.row for each in self.faults)}
+            reason = "the message is empty; expected a JSON object"
+            empty = (row for row in range(len(values)) if row not in known)
+            self.faults += [self._fault(row, reason, self._read(row)) for row in empty]
+
+    def _read(self, row: int) -> bytes:
+        return self._messages[row] or b""
+
+    def _record(self, target: Target | None, place: int) -> Mapping[str, Any]:
+        record = super()._record(target, place)
+        if self._fields is None:
+            return record
+        fields = self._fields[self.rows[place]]
+        return {**record, **{key: added_field(target, key, value) for key, value in fields.items()}}
+
+    def _text(self, record: Mapping[str, Any], place: int) -> bytes:
+        return super()._text(record, place) if self._fields is None else json_text(record)
+
+    def _texts(self, places: Ints) -> tuple[pa.Array, Bools | None]:
+        return super()._texts(places) if self._fields is None else Parsed._texts(self, places)
+
+    def _quickly(self, target: Target, places: Ints, parts: list[Part]) -> Ints:
+        if self._fields is not None and (target.is_json or target.inferred):
+            return places
+        return super()._quickly(target, places, parts)
+
+    def _values(
+        self, target: Target, keys: Mapping[str, str], places: Ints, whole: bool = False
+    ) -> Mapping[str, Values]:
+        values = super()._values(target, keys, places, whole)
+        if self._fields is None:
+            return values
+        fields = list(map(self._fields.__getitem__, self.rows[places].tolist()))
+        for key in values.keys() & set(chain.from_iterable(fields)):
+            items = values[key].items
+            known: dict[Any, Any] = {}
+            for place, each in enumerate(fields):
+                if key not in each or items[place] is UNREADABLE:
+                    continue
+                given = each[key]
+                repeats = type(given) in (str, bytes)
+                if not repeats or (value := known.get(given, MISSING)) is MISSING:
+                    try:
+                        value = added_field(target, key, given)
+                    except Unfit:
+                        value = UNREADABLE
+                    if repeats:
+                        known[given] = value
+                items[place] = value
+        return values
+
+
+def added_field(target: Target | None, key: str, value: Any) -> Any:
+    """The value that a record gets for one of the `fields` of its message. Raises `Unfit`."""
+    name = target.names.get(key) if target else None
+    if target and name is None and not (target.type.untyped or target.inferred):
+        return None  # it is ignored
+    if isinstance(value, bytes):
+        if target and name and pa.types.is_binary(target.kinds[name].arrow):
+            return value
+        try:
+            value = value.decode()
+        except UnicodeDecodeError:
+            raise Unfit(f"field {key!r}: it is not UTF-8; declare it as bytes") from None
+    if target is None or name is None or not isinstance(value, str):
+        return value
+    try:
+        return target.of_text(name, value)
+    except Misfit as misfit:
+        if name not in target.raw:
+            return value  # a validator may know what it means
+        raise target.unfit(misfit) from None
+
+
+def parse(text: bytes) -> dict[str, Any]:
+    """The object that a text is. Raises `Unfit`."""
+    try:
+        record = loads(text)
+    except UnicodeDecodeError as error:
+        raise Unfit(
+            f"byte {error.start + 1} is not UTF-8; for a file in another encoding, give the option "
+            "encoding, such as encoding=cp1252"
+        ) from None
+    except json.JSONDecodeError as error:
+        where = f"{error.msg.removesuffix(' at')} at character {error.pos + 1}"
+        raise Unfit(f"it is not valid JSON: {where}") from None
+    except ValueError:
+        raise Unfit("it has an integer of more than 4,300 digits") from None
+    except RecursionError:
+        raise Unfit("the record is nested too deeply") from None
+    if not isinstance(record, dict):
+        raise Unfit(f"expected a JSON object, got {_NAMES.get(type(record), 'a number')}")
+    return record
+
+
+_NAMES = {list: "an array", str: "a string", bool: "a boolean", type(None): "null"}
+
+
+class _Shape:
+    """Decodes the values of some keys, and skips the others unless it is `closed`."""
+
+    def __init__(self, keys: tuple[str, ...], closed: bool) -> None:
+        self.keys = keys
+        names = [f"f{number}" for number in range(len(keys))]
+        self.columns = getter(names)
+        fields = [(name, Any, MISSING) for name in names]
+        plain = msgspec.defstruct("Values", fields, gc=False)
+        self.unreadable = plain(*[UNREADABLE] * len(keys))
+        try:
+            rename = dict(zip(names, keys, strict=True))
+            cls = msgspec.defstruct(
+                "Values", fields, rename=rename, gc=False, forbid_unknown_fields=closed
+            )
+            decoder = msgspec.json.Decoder(cls)
+        except ValueError:  # msgspec has no fields whose keys need escapes
+
+            def decode(text: bytes) -> Any:
+                record = parse(text)
+                if closed and record.keys() - keys:
+                    return self.unreadable
+                return plain(*(record.get(key, MISSING) for key in keys))
+
+            self.decode: Any = decode
+            self.decode_lines: Any = lambda run: []
+        else:
+            self.decode, self.decode_lines = decoder.decode, decoder.decode_lines
+
+
+_shape = lru_cache(maxsize=256)(_Shape)

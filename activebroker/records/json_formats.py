@@ -1,0 +1,204 @@
+"""Streams of JSON: a record in each line, or documents that may span lines or be in an array."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+import numpy as np
+
+from activebroker.core.errors import ConnectorFailed
+from activebroker.records import spans
+from activebroker.records.block import BadRecord, Block
+from activebroker.records.json_blocks import JsonLines, JsonTexts, parse
+from activebroker.records.target import Unfit
+
+_STRING = rb'"(?:[^"\\\n]++|\\[^\n])*+"'
+_TO_BRACKET = re.compile(rb'(?:[^"{}\[\]]++|%s)*+' % _STRING).match
+_OTHER = re.compile(rb'(?:[^"{\[\],\n]++|%s)*+' % _STRING).match
+_BETWEEN = re.compile(rb"[ \t\r\n,]*+").match
+_START = re.compile(rb"\s*+(\[\s*+)?(.?)", re.DOTALL).match
+_NEWLINE = re.compile(rb"\r?\n").match
+
+
+def is_json(text: bytes, final: bool) -> bool | None:
+    """Whether a stream begins as JSON records do; None if more of it has to tell."""
+    array, first = _begin(text)
+    if not first and len(text) <= spans.MOST_BYTES:
+        return True if final and array else None
+    return first == b"{" or (bool(array) and first == b"]")
+
+
+def json_format(text: bytes, final: bool, expects_lines: bool) -> str | None:
+    """The name of the format of a stream; None if more of it has to tell."""
+    if (json := is_json(text, final)) is None:
+        return None
+    array, first = _begin(text)
+    if array and (json or not expects_lines):
+        return DocumentsFormat.name
+    if first != b"{" and not expects_lines:
+        raise ConnectorFailed(
+            f"the file begins with {text.lstrip()[:20]!r}, not with a JSON object or array; "
+            "give its format, such as format=csv"
+        )
+    line, newline, _ = text.lstrip()[: spans.MOST_BYTES + 1].partition(b"\n")
+    if not newline and not final and len(line) <= spans.MOST_BYTES:
+        return None
+    line = line.rstrip()
+    if expects_lines:
+        spans_lines = line == b"{" or re.search(rb"\}\r+\{", line)
+        return DocumentsFormat.name if spans_lines else LinesFormat.name
+    try:
+        parse(line)
+    except Unfit:
+        return DocumentsFormat.name
+    return LinesFormat.name
+
+
+def _begin(text: bytes) -> tuple[bytes | None, bytes]:
+    """The bracket of an array, if one begins the text, and the first character after that."""
+    found = _START(text)
+    assert found is not None
+    return found[1], found[2]
+
+
+class LinesFormat:
+    """JSON Lines."""
+
+    name = "lines"
+
+    def __init__(self, state: Mapping[str, Any] | None) -> None:
+        self._line: int = state["line"] if state else 1
+        # Of the last line that was returned without its end: "long" if it is past the limit, or
+        # "last" if the stream ended there.
+        self._open: str = state["open"] if state else ""
+
+    @property
+    def state(self) -> dict[str, Any]:
+        return {"name": self.name, "line": self._line, "open": self._open}
+
+    def split(self, text: bytes, final: bool) -> tuple[Block | None, int]:
+        start = 0
+        if self._open == "long":
+            if not (start := text.find(b"\n") + 1):
+                return None, len(text)
+        elif self._open:
+            if text in (b"", b"\r"):
+                return None, 0
+            start = found.end() if (found := _NEWLINE(text)) else 0
+        self._open = ""
+        end = max(start, text.rfind(b"\n") + 1)
+        if len(text) - end > spans.MOST_BYTES + 1:
+            self._open, end = "long", len(text)
+        elif final and end < len(text):
+            self._open, end = "last", len(text)
+        if end == start:
+            return None, start
+        block = JsonLines(text[start:], self._line, end - start)
+        self._line += len(block)
+        return block, end
+
+
+class DocumentsFormat:
+    """Objects that follow each other, in arrays or not. Each has an index, and so has anything
+    else between them."""
+
+    name = "documents"
+
+    def __init__(self, state: Mapping[str, Any] | None) -> None:
+        self._line: int = state["line"] if state else 1
+        self._in_array: bool = state["in_array"] if state else False
+        # Of the incomplete document: how much of it was looked at, and the brackets open there.
+        self._seen = 0
+        self._brackets = bytearray()
+
+    @property
+    def state(self) -> dict[str, Any]:
+        return {"name": self.name, "line": self._line, "in_array": self._in_array}
+
+    def split(self, text: bytes, final: bool) -> tuple[Block | None, int]:
+        starts, ends, at = list[int](), list[int](), 0
+        while (at := _end(_BETWEEN, text, at)) < len(text):
+            if text[at] == ord("]" if self._in_array else "["):
+                self._in_array = not self._in_array
+                at += 1
+                continue
+            end = self._document(text, at) if text[at] in b"{[" else _other(text, at)
+            if (end or len(text)) - at > spans.MOST_BYTES:
+                if starts and not final:
+                    self._seen = 0
+                    break  # the records before it come first
+                raise self._too_long(self._line + text.count(b"\n", 0, at))
+            if end is None and not final:
+                break
+            self._seen = 0
+            starts.append(at)
+            ends.append(at := end or len(text))
+        cut_off = final and self._in_array
+        if cut_off:
+            starts.append(at)
+            ends.append(at)
+            self._in_array = False
+        newlines = spans.positions(text, b"\n")
+        lines = (self._line + np.searchsorted(newlines, starts)).tolist()
+        self._line += int(np.searchsorted(newlines, at))
+        if not starts:
+            return None, at
+        block = JsonTexts(text, np.array(starts), np.array(ends), lines)
+        if cut_off:
+            reason = "the file ends before the ] of its array; it may be incomplete"
+            block.faults.append(BadRecord(len(starts) - 1, b"", reason, lines[-1]))
+        return block, at
+
+    def _document(self, text: bytes, start: int) -> int | None:
+        """Where a document ends. One that is cut off ends where the next object begins."""
+        if not self._seen:
+            self._seen, self._brackets = 1, bytearray(text[start : start + 1])
+        at, brackets = start + self._seen, self._brackets
+        while (at := _end(_TO_BRACKET, text, at)) < len(text):
+            byte = text[at]
+            if byte == ord('"'):  # a string that its line does not close
+                if (newline := text.find(b"\n", at)) < 0:
+                    break
+                at = newline
+            elif byte in b"}]":
+                brackets.pop()
+                if not brackets:
+                    return at + 1
+            elif byte == ord("[") or _before(text, at) in _BEFORE_VALUE[brackets[-1]]:
+                brackets.append(byte)
+            else:
+                return at
+            at += 1
+        self._seen = at - start
+        return None
+
+    def _too_long(self, line: int) -> ConnectorFailed:
+        return ConnectorFailed(
+            f"line {line}: the JSON value that begins here has more than "
+            f"{spans.MOST_BYTES >> 20} MiB, the limit for a record. If it contains the records, "
+            "extract them first, as with jq -c '.items[]'"
+        )
+
+
+_BEFORE_VALUE = {ord("{"): b":", ord("["): b"[,"}
+
+
+def _end(match: Any, text: bytes, at: int) -> int:
+    return int(match(text, at).end())
+
+
+def _before(text: bytes, at: int) -> int:
+    """The last byte before a place that is not white space; there is one."""
+    while text[at - 1] in b" \t\r\n":
+        at -= 1
+    return text[at - 1]
+
+
+def _other(text: bytes, start: int) -> int | None:
+    """Where something ends that is neither an object nor an array."""
+    end = _end(_OTHER, text, start + (text[start] == ord("]")))
+    if end < len(text) and text[end] == ord('"'):
+        end = text.find(b"\n", end)
+    return end if 0 <= end < len(text) else None

@@ -1,0 +1,56 @@
+"""How a file of text is read, where its content does not tell."""
+
+from __future__ import annotations
+
+import codecs
+from typing import Annotated, Literal
+
+import msgspec
+
+NULLS = ("NA", "N/A", "n/a", "#N/A", "null", "NULL", "None", "NaN", "nan", "\\N")
+_STATEFUL = ("iso2022", "hz", "utf-7", "idna", "punycode", "unicode-escape", "raw-unicode")
+
+
+class ReadOptions(msgspec.Struct, kw_only=True, frozen=True):
+    """None means that the content decides. All but `encoding` are for CSV; see docs/records.md."""
+
+    encoding: str | None = None
+    delimiter: str | None = None
+    header: Annotated[int, msgspec.Meta(ge=0)] | None = None  # its line; 0 if there is none
+    columns: str | list[str] | None = None  # their names
+    decimal: Literal[".", ","] | None = None
+    dates: Literal["dmy", "mdy", "text"] | None = None
+    nulls: str | list[str] | None = None
+    trim: bool = True
+    ragged: bool = False
+    totals: bool = False
+
+    def __post_init__(self) -> None:
+        if self.delimiter is not None:
+            delimiter_of(self.delimiter)
+        if self.encoding is not None:
+            encoding_of(self.encoding)
+
+
+def delimiter_of(given: str) -> str:
+    delimiter = "\t" if given in ("tab", "\\t") else given
+    if len(delimiter) != 1 or not delimiter.isascii() or delimiter in '"\r\n':
+        raise ValueError(f"delimiter {given!r}: give one ASCII character, or 'tab'")
+    return delimiter
+
+
+def encoding_of(given: str) -> str:
+    """Python's name of an encoding in which a file can be continued at any line."""
+    try:
+        name = codecs.lookup(given).name
+        "\n".encode(name)
+    except (LookupError, ValueError):
+        raise ValueError(f"encoding {given!r} is unknown; use a name such as cp1252") from None
+    if name.startswith(_STATEFUL):
+        raise ValueError(f"encoding {given!r} is not supported; convert the file to UTF-8")
+    return "utf-8" if name == "utf-8-sig" else name
+
+
+def listed(given: str | list[str]) -> list[str]:
+    """In a URL, a list is written with commas."""
+    return given.split(",") if isinstance(given, str) else given

@@ -1,0 +1,121 @@
+"""Contents as JSON values, in forms that a source converts back."""
+
+from __future__ import annotations
+
+import base64
+import dataclasses
+import ipaddress
+import math
+from collections.abc import Mapping
+from contextlib import suppress
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from pathlib import PurePath
+from typing import Any
+from uuid import UUID
+
+import msgspec
+import numpy as np
+
+from activebroker.core.errors import EventTypeError
+from activebroker.events.columns.json_text import dumps, loads
+from activebroker.events.columns.kinds import shown
+from activebroker.events.match import Match
+from activebroker.records.inferred import TEXT, Inferred, keys_of
+from activebroker.records.target import Unfit
+
+_SAME = frozenset((str, int, bool, type(None)))
+_ADDRESSES = (
+    *(ipaddress.IPv4Address, ipaddress.IPv6Address),
+    *(ipaddress.IPv4Network, ipaddress.IPv6Network),
+)
+_DEFAULT_SCALE = -18  # of a field that is declared as a bare Decimal
+INFINITE = "JSON has no infinite number; replace it in a filter"
+
+
+def plain(value: Any) -> Any:
+    """A JSON value for it; NaN becomes None. Raises `Unfit`, or RecursionError."""
+    if type(value) in _SAME:
+        return value
+    if isinstance(value, Enum):
+        return plain(value.value)
+    if isinstance(value, float):
+        if math.isinf(value):
+            raise Unfit(INFINITE)
+        return None if math.isnan(value) else float(value)
+    if isinstance(value, Mapping):
+        return {_key(key): plain(item) for key, item in value.items()}
+    if isinstance(value, list | tuple) and not hasattr(value, "_fields"):
+        return [plain(item) for item in value]
+    if isinstance(value, set | frozenset):
+        return sorted(map(plain, value), key=lambda item: (type(item).__name__, _order(item)))
+    if isinstance(value, np.ndarray | np.generic):
+        return plain(value.tolist())
+    if isinstance(value, bytes | bytearray | memoryview):
+        return base64.b64encode(value).decode()
+    if isinstance(value, date | time):
+        text = value.isoformat()
+        return text.removesuffix("+00:00") + "Z" if text.endswith("+00:00") else text
+    if isinstance(value, timedelta):
+        return msgspec.to_builtins(timedelta(value.days, value.seconds, value.microseconds))
+    if isinstance(value, Decimal):
+        text = f"{value:f}" if abs(value.adjusted()) < 100 else str(value)
+        padded = value.as_tuple().exponent == _DEFAULT_SCALE
+        return text.rstrip("0").removesuffix(".") if padded else text
+    if isinstance(value, (UUID, PurePath, *_ADDRESSES)):
+        return str(value)
+    if isinstance(value, str | int):
+        return str.__str__(value) if isinstance(value, str) else int(value)
+    return _object(value)
+
+
+def json_text(value: Any) -> bytes:
+    """Raises `Unfit`."""
+    try:
+        return dumps(plain(value))
+    except RecursionError:
+        raise Unfit("it is nested too deeply, or contains itself") from None
+    except ValueError as error:  # a lone surrogate, or an integer of thousands of digits
+        raise Unfit(f"it cannot be written as JSON: {error}") from None
+
+
+def _key(key: Any) -> str:
+    text = plain(key)
+    return text if isinstance(text, str) else dumps(text).decode()
+
+
+def _order(item: Any) -> Any:
+    return item if isinstance(item, str | int | float) else dumps(item)
+
+
+def _object(value: Any) -> dict[str, Any]:
+    if isinstance(value, Match):
+        return {"content": plain(value.content), "names": list(value.names)}
+    if isinstance(value, Inferred) and (text := getattr(value, TEXT, None)) is not None:
+        return _merged(value, loads(text))
+    return {key: plain(getattr(value, name)) for name, key in output_keys(type(value)).items()}
+
+
+def output_keys(cls: type) -> Mapping[str, str]:
+    """The key of each field in JSON that is written. Raises `Unfit` for a class without fields."""
+    if issubclass(cls, Inferred) and cls.__shape__["csv"]:
+        return {name: name for name in keys_of(cls)}
+    with suppress(EventTypeError):
+        return keys_of(cls)
+    if dataclasses.is_dataclass(cls):  # on an untyped channel, its fields may hold anything
+        return {field.name: field.name for field in dataclasses.fields(cls)}
+    if names := getattr(cls, "_fields", None):
+        return {name: name for name in names}
+    raise Unfit(f"JSON has no form for {shown(cls)}; forward a dict or a dataclass instead")
+
+
+def _merged(content: Inferred, record: dict[str, Any]) -> dict[str, Any]:
+    """The record that a content was made of, with what a filter has changed since."""
+    for name, key in keys_of(type(content)).items():
+        value, before = getattr(content, name), record.get(key)
+        if isinstance(value, Inferred) and isinstance(before, dict):
+            _merged(value, before)
+        elif value != before or isinstance(value, bool) != isinstance(before, bool):
+            record[key] = plain(value)
+    return record

@@ -1,0 +1,191 @@
+"""A predicate, evaluated on a few values of records that are not parsed yet.
+
+The values are those that the filter would see, and the conditions run as Python functions, so the
+answers are the filter's. A condition on one key is evaluated once for each distinct value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import cached_property, lru_cache
+from types import SimpleNamespace
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from activebroker.records.spans import Bools, Ints
+from activebroker.records.target import MISSING, Target, Values, resumed
+from predicate_extract import TRUE, And, Call, Const, Field, Or, Predicate, Term
+from predicate_extract.algebra.header import IS, TYPE
+from predicate_extract.algebra.schema import can_raise
+from predicate_extract.algebra.substitution import substituted
+from predicate_extract.backends.compiled import compiled
+
+MOST_PARTS = 64  # of an OR over several keys; beyond that, the index of an outlet is quicker
+_CONTENT = Field(())
+_FALSE, _TRUE, _RAISED = 0, 1, 2
+
+Answers = npt.NDArray[np.uint8]
+
+
+class Habit:
+    """Whether to try a shortcut. After each failure it is left out for twice as many records."""
+
+    LEAST, MOST = 1_000, 500_000
+
+    def __init__(self) -> None:
+        self._pause = self._left = 0
+
+    def is_due(self, records: int) -> bool:
+        due = self._left <= 0
+        self._left = max(0, self._left - records)
+        return due
+
+    def note(self, records: int, remaining: int) -> None:
+        """The shortcut has left so many of the records to the slower way."""
+        if 2 * remaining <= records:
+            self._pause = 0
+        elif records >= self.LEAST:
+            self._pause = self._left = min(2 * self._pause + records, self.MOST)
+
+
+class Judge:
+    """`keys` are those that it needs of each record, by the names of their fields."""
+
+    def __init__(self, target: Target, predicate: Predicate) -> None:
+        self._target = target
+        self._root = _Condition(predicate, target)
+        self.keys = {name: target.raw.get(name, name) for name in self._root.names}
+        self.judging, self.scanning = Habit(), Habit()
+
+    def keeps(self, values: Mapping[str, Values], records: int) -> Bools:
+        """The records that may be wanted, or have a value that does not fit its field."""
+        seen, keep = {}, np.zeros(records, np.bool_)
+        for name, key in self.keys.items():
+            seen[name], unfit = self._target.seen(name, values[key])
+            if unfit is not None:
+                keep |= unfit
+        keep |= self._root.answers(seen, None, records) != _FALSE
+        return keep
+
+
+@lru_cache(maxsize=256)
+def judge_of(target: Target, wanted: Predicate) -> Judge | None:
+    """None if no record can be ruled out by its raw values."""
+    types = target.type.names
+
+    def known(field: Field) -> Const | None:
+        if field.path[:1] == IS.path and not field.keyed:
+            return Const(field.path[-1] in types)
+        return Const(types[0]) if field == TYPE else None
+
+    if any(map(known, wanted.fields())):
+        wanted = substituted(wanted, known)
+    weaker = _weakened(wanted, target)
+    return None if weaker == TRUE else Judge(target, weaker)
+
+
+def _weakened(predicate: Predicate, target: Target) -> Predicate:
+    """A predicate on raw values that is false only where this one is."""
+    names = _names(predicate, target)
+    if isinstance(predicate, Or) and (names is None or len(names) > 1):
+        parts = tuple(_weakened(part, target) for part in predicate.parts[: MOST_PARTS + 1])
+        return TRUE if TRUE in parts or len(parts) > MOST_PARTS else Or(parts)
+    if names is not None:
+        return predicate
+    if not isinstance(predicate, And):
+        return TRUE
+    kept = []
+    for part in predicate.parts:
+        if _names(part, target) is not None:
+            kept.append(part)
+        elif target.type.untyped or can_raise(part, target.type.schema):
+            # A record for which it raises is wanted, whatever the later parts say.
+            if (last := _weakened(part, target)) != TRUE:
+                kept.append(last)
+            break
+    return And(tuple(kept)) if len(kept) > 1 else kept[0] if kept else TRUE
+
+
+def _names(term: Term, target: Target) -> list[str] | None:
+    """The raw fields that a term reads; None if it reads anything else."""
+    found: dict[str, None] = {}
+    pending = [term]
+    while pending:
+        name: object
+        match pending.pop():
+            case Call("get" | "contains" | "item", (whole, Const(str() as name), *others)) if (
+                whole == _CONTENT and target.is_dict
+            ):
+                pending += others
+            case Field(path, keyed):
+                if not path or bool(keyed and keyed[0]) != target.is_dict:
+                    return None
+                name = path[0]
+            case other:
+                pending += other.operands()
+                continue
+        if not isinstance(name, str) or not (target.type.untyped or name in target.raw):
+            return None
+        found[name] = None
+    return list(found)
+
+
+class _Condition:
+    """A part of a predicate. It has `parts` of its own if it joins conditions on several keys."""
+
+    def __init__(self, predicate: Predicate, target: Target) -> None:
+        self._predicate = predicate
+        self._is_dict = target.is_dict
+        self.names = _names(predicate, target) or []
+        parts = predicate.parts if isinstance(predicate, And | Or) and self.names[1:] else ()
+        self._parts = [_Condition(part, target) for part in parts]
+        self._undecided = _TRUE if isinstance(predicate, And) else _FALSE
+
+    def answers(self, values: Mapping[str, Values], rows: Ints | None, size: int) -> Answers:
+        """For these rows, of which there are `size`; None stands for all."""
+        if self._parts:
+            return self._joined(values, rows, size)
+        if len(self.names) == 1 and (one := values[self.names[0]]).codes is not None:
+            codes = one.codes if rows is None else one.codes[rows]
+            if len(one.items) <= size:
+                return self._evaluated([one.items], len(one.items))[codes]
+        return self._evaluated([_listed(values[name], rows) for name in self.names], size)
+
+    def _joined(self, values: Mapping[str, Values], rows: Ints | None, size: int) -> Answers:
+        answers = self._parts[0].answers(values, rows, size)
+        for part in self._parts[1:]:
+            if not (open := np.flatnonzero(answers == self._undecided)).size:
+                break
+            answers[open] = part.answers(values, open if rows is None else rows[open], len(open))
+        return answers
+
+    def _evaluated(self, columns: list[list[Any]], size: int) -> Answers:
+        if len(columns) == 1 and self._of_value and type(MISSING) not in map(type, columns[0]):
+            results = resumed(self._of_value, columns[0], _RAISED)
+        else:
+            results = resumed(self._of_content, self._contents(columns, size), _RAISED)
+        return np.frombuffer(bytearray(results), np.uint8)
+
+    def _contents(self, columns: list[list[Any]], size: int) -> list[Any]:
+        """Stand-ins that have no other fields than those that are read."""
+        records: list[dict[str, Any]] = [{} for _ in range(size)]
+        for name, column in zip(self.names, columns, strict=True):
+            for record, value in zip(records, column, strict=True):
+                if value is not MISSING:
+                    record[name] = value
+        return records if self._is_dict else [SimpleNamespace(**each) for each in records]
+
+    @cached_property
+    def _of_content(self) -> Any:
+        return compiled(self._predicate)
+
+    @cached_property
+    def _of_value(self) -> Any:
+        return None if _CONTENT in self._predicate.fields() else compiled(self._predicate, 1)
+
+
+def _listed(values: Values, rows: Ints | None) -> list[Any]:
+    places = values.codes if rows is None else rows if values.codes is None else values.codes[rows]
+    return values.items if places is None else list(map(values.items.__getitem__, places.tolist()))

@@ -1,0 +1,70 @@
+"""Ranges of bytes in a buffer: how they are found, and cut out, without a loop in Python."""
+
+from __future__ import annotations
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+Ints = npt.NDArray[np.int64]
+Bools = npt.NDArray[np.bool_]
+Octets = npt.NDArray[np.uint8]
+
+NO_ROWS: Ints = np.empty(0, np.int64)
+MOST_BYTES = 16 << 20  # of one record
+TOO_LONG = f"the record has more than {MOST_BYTES >> 20} MiB, which is the limit; split it"
+SHOWN_BYTES = 1024  # of such a record in its dead letter
+
+
+def octets(data: bytes) -> Octets:
+    return np.frombuffer(data, np.uint8)
+
+
+def positions(data: bytes, byte: bytes) -> Ints:
+    """Where a byte is."""
+    if byte not in data:  # far quicker than numpy
+        return NO_ROWS
+    return np.flatnonzero(octets(data) == byte[0])
+
+
+def bytes_at(data: bytes, places: Ints) -> Octets:
+    """The bytes at some places; beyond an end of the buffer, its first or last one."""
+    return octets(data or b"\0").take(places, mode="clip")
+
+
+def tails(data: bytes, starts: Ints) -> pa.Array:
+    """The bytes from each start to the next, without a copy. The starts ascend."""
+    return _array(data, np.append(starts, len(data)))
+
+
+def cut(data: bytes, starts: Ints, ends: Ints) -> pa.Array:
+    """The ranges as a column of `large_binary`. They ascend, and do not overlap."""
+    offsets = np.empty(2 * len(starts) + 1, np.int64)
+    offsets[0:-1:2], offsets[1::2], offsets[-1] = starts, ends, len(data)
+    return _array(data, offsets).take(pa.array(np.arange(0, 2 * len(starts), 2)))
+
+
+def _array(data: bytes, offsets: Ints) -> pa.Array:
+    buffers = [None, pa.py_buffer(offsets), pa.py_buffer(data)]
+    return pa.Array.from_buffers(pa.large_binary(), len(offsets) - 1, buffers)
+
+
+def as_list(array: pa.Array) -> list[bytes]:
+    """The values of a column without nulls; quicker than `to_pylist`."""
+    values: list[bytes] = array.to_numpy(zero_copy_only=False).tolist()
+    return values
+
+
+def is_utf8(texts: pa.Array) -> bool:
+    try:
+        texts.cast(pa.large_string())
+    except pa.ArrowInvalid:
+        return False
+    return True
+
+
+def marked(size: int, rows: Ints | list[int]) -> Bools:
+    """A mask that is true at these rows."""
+    mask = np.zeros(size, np.bool_)
+    mask[rows] = True
+    return mask

@@ -1,0 +1,158 @@
+"""Splitters: from a stream of bytes to blocks of whole records, however the stream is cut."""
+
+from __future__ import annotations
+
+import codecs
+import re
+from collections.abc import Mapping
+from typing import Any, Protocol
+
+from activebroker.core.errors import ConnectorFailed
+from activebroker.records.block import Block
+from activebroker.records.csv_format import CsvFormat
+from activebroker.records.json_formats import DocumentsFormat, LinesFormat, is_json, json_format
+from activebroker.records.options import ReadOptions, encoding_of
+
+FORMATS = ("jsonl", "json", "csv", "tsv")
+_BOMS = {
+    codecs.BOM_UTF32_LE: "utf-32-le",  # before that of UTF-16, with which it begins
+    codecs.BOM_UTF32_BE: "utf-32-be",
+    codecs.BOM_UTF8: "utf-8",
+    codecs.BOM_UTF16_LE: "utf-16-le",
+    codecs.BOM_UTF16_BE: "utf-16-be",
+}
+_BY_ZEROS = {
+    rb"[^\0]\0\0\0": "utf-32-le",
+    rb"\0\0\0[^\0]": "utf-32-be",
+    rb"[^\0]\0": "utf-16-le",
+    rb"\0[^\0]": "utf-16-be",
+}
+_BINARY = {
+    b"PK\x03\x04": "a ZIP archive or an Excel workbook; unpack it, or save it as CSV",
+    b"\xd0\xcf\x11\xe0": "an Excel workbook; save it as CSV",
+    b"PAR1": "Parquet; give format=parquet",
+    b"%PDF": "a PDF document",
+    b"\0\0\0\0": "not text",
+}
+_UNKNOWN = ""  # the encoding: UTF-8, but a CSV cell that is not may be in Windows-1252
+
+
+class Format(Protocol):
+    """Splits UTF-8 text. Its `state` is plain data, and says how the rest is to be read."""
+
+    @property
+    def state(self) -> dict[str, Any]: ...
+
+    def split(self, text: bytes, final: bool) -> tuple[Block | None, int]:
+        """The whole records at the start of the text, and how many of its bytes are used up."""
+
+
+class Splitter:
+    """`offset` counts the bytes before the next record. A splitter that is made with this one's
+    `state` continues when it is fed from there."""
+
+    def __init__(
+        self, format: str | None, options: ReadOptions, state: Mapping[str, Any] | None
+    ) -> None:
+        self._name, self._options = format, options
+        self._pending = b""
+        self.offset: int = state["offset"] if state else 0
+        self._encoding: str | None = state["encoding"] if state else None
+        self._format: Format | None = None
+        if state and (saved := state["format"]) is not None:
+            self._format = self._made(saved["name"], saved)
+
+    @property
+    def state(self) -> dict[str, Any]:
+        format = self._format.state if self._format else None
+        return {"offset": self.offset, "encoding": self._encoding, "format": format}
+
+    def feed(self, data: bytes, final: bool = False) -> Block | None:
+        """The records that are whole now. `final`: no more bytes come, at least for now.
+
+        Raises `ConnectorFailed` if the stream is ambiguous, or not of its format.
+        """
+        self._pending = self._pending + data if self._pending else bytes(data)
+        if self._encoding is None and not self._find_encoding(final):
+            return None
+        text, undecoded = self._as_utf8(final)
+        if self._format is None:
+            if (name := self._find_format(text, final)) is None:
+                return None
+            self._format = self._made(name, None)
+        block, used = self._format.split(text, final)
+        rest = len(text) - used
+        if rest and text is not self._pending:
+            rest = self._size_in_stream(text[used:])
+        self._drop(len(self._pending) - undecoded - rest)
+        return block
+
+    def _drop(self, size: int) -> None:
+        self.offset += size
+        self._pending = self._pending[size:]
+
+    def _find_encoding(self, final: bool) -> bool:
+        head = self._pending[:4]
+        is_line = head.endswith(b"\n") and len(head) > 1 and head.isascii() and 0 not in head
+        if not head or (len(head) < 4 and not final and not is_line):
+            return False
+        if head in _BINARY:
+            raise ConnectorFailed(f"the file is {_BINARY[head]}")
+        given = self._options.encoding and encoding_of(self._options.encoding)
+        for bom, name in _BOMS.items():
+            if head.startswith(bom):
+                self._drop(len(bom))
+                self._encoding = name
+                return True
+        seen = next((name for start, name in _BY_ZEROS.items() if re.match(start, head)), _UNKNOWN)
+        if given in ("utf-16", "utf-32"):
+            given = seen if seen.startswith(given) else f"{given}-le"
+        self._encoding = given or seen
+        return True
+
+    def _as_utf8(self, final: bool) -> tuple[bytes, int]:
+        """The pending bytes, and how many at their end are only a part of a character. What is not
+        valid in its encoding becomes invalid UTF-8, and so a bad record."""
+        if self._encoding in (_UNKNOWN, "utf-8"):
+            return self._pending, 0
+        decoder = codecs.getincrementaldecoder(self._encoding or "")(self._errors)
+        try:
+            text = decoder.decode(self._pending).encode(errors="surrogatepass")
+        except UnicodeError as error:
+            raise ConnectorFailed(
+                f"the file is not in {self._encoding} ({error}); give the option encoding"
+            ) from None
+        undecoded = len(decoder.getstate()[0])
+        return (text + b"\xff", 0) if final and undecoded else (text, undecoded)
+
+    def _size_in_stream(self, text: bytes) -> int:
+        return len(text.decode(errors="surrogatepass").encode(self._encoding or "", self._errors))
+
+    @property
+    def _errors(self) -> str:
+        """A handler under which decoding can be undone."""
+        return "surrogatepass" if str(self._encoding).startswith("utf") else "surrogateescape"
+
+    def _find_format(self, text: bytes, final: bool) -> str | None:
+        name = self._name
+        if name is None:
+            if (json := is_json(text, final)) is None:
+                return None
+            name = "json" if json else "csv"
+        return name if name in ("csv", "tsv") else json_format(text, final, name == "jsonl")
+
+    def _made(self, name: str, state: Mapping[str, Any] | None) -> Format:
+        if name == LinesFormat.name:
+            return LinesFormat(state)
+        if name == DocumentsFormat.name:
+            return DocumentsFormat(state)
+        return CsvFormat(name, self._options, self._encoding == _UNKNOWN, state)
+
+
+def splitter_for(
+    format: str | None, options: ReadOptions | None = None, state: Mapping[str, Any] | None = None
+) -> Splitter:
+    """A splitter for one of the `FORMATS`; with None, the content decides."""
+    if format is not None and format not in FORMATS:
+        raise ConnectorFailed(f"format {format!r} is unknown; use one of {', '.join(FORMATS)}")
+    return Splitter(format, options or ReadOptions(), state)

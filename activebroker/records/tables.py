@@ -1,0 +1,190 @@
+"""Blocks of records that another library has parsed: dicts, as of Avro, and Arrow columns."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from activebroker.events import EventType, Misfit, sketch
+from activebroker.records.block import BadRecord, Decoded
+from activebroker.records.decoding import Parsed
+from activebroker.records.json_blocks import added_field
+from activebroker.records.plain import json_text, plain
+from activebroker.records.spans import Ints
+from activebroker.records.target import (
+    MISSING,
+    UNREADABLE,
+    Target,
+    Unfit,
+    Values,
+    resumed,
+    target_of,
+)
+from predicate_extract import Predicate
+from predicate_extract.backends.columns import mask
+
+
+class Mappings(Parsed):
+    """Records as dicts. One that could not be parsed is a `BadRecord`, whose `row` is ignored.
+
+    `fields` are as for `JsonMessages`. `originals` are the records' bytes, for dead letters.
+    """
+
+    def __init__(
+        self,
+        records: Sequence[Mapping[str, Any] | BadRecord],
+        fields: Sequence[Mapping[str, Any]] | None = None,
+        originals: Sequence[bytes | None] | None = None,
+    ) -> None:
+        self._records: Sequence[Any] = records
+        self._fields, self._originals = fields, originals
+        self.faults = [
+            BadRecord(row, each.data, each.reason, each.line)
+            for row, each in enumerate(records)
+            if isinstance(each, BadRecord)
+        ]
+        self.rows = np.delete(np.arange(len(records)), [each.row for each in self.faults])
+
+    def __len__(self) -> int:
+        return len(self._records)
+
+    def _record(self, target: Target | None, place: int) -> Mapping[str, Any]:
+        row = self.rows[place]
+        if not isinstance(record := self._records[row], Mapping):
+            raise Unfit(f"expected a record with fields, got {sketch(record)}")
+        if self._fields is None:
+            return record
+        return {**record, **{k: added_field(target, k, v) for k, v in self._fields[row].items()}}
+
+    def _values(
+        self, target: Target, keys: Mapping[str, str], places: Ints, whole: bool = False
+    ) -> Mapping[str, Values]:
+        unreadable = dict.fromkeys(keys.values(), UNREADABLE)
+        records = resumed(lambda place: self._record(target, place), places.tolist(), unreadable)
+        if whole and target.closed:
+            records = [unreadable if each.keys() - unreadable else each for each in records]
+        return {
+            key: _values(target, [each.get(key, MISSING) for each in records]) for key in unreadable
+        }
+
+    def _text(self, record: Mapping[str, Any], place: int) -> bytes:
+        return json_text(record)
+
+    def _bad(self, place: int, reason: str) -> BadRecord:
+        row = int(self.rows[place])
+        data = _shown(self._records[row]) if self._originals is None else self._originals[row]
+        return BadRecord(row, data or b"", reason)
+
+
+class Columns(Parsed):
+    """Records as the rows of a table."""
+
+    def __init__(self, batch: pa.RecordBatch) -> None:
+        self.batch = batch
+        self._columns: list[pa.Array] = batch.columns
+        self.rows = np.arange(batch.num_rows)
+        self.faults = []
+
+    def __len__(self) -> int:
+        return len(self.rows)
+
+    def decode(self, type: EventType, wanted: Predicate) -> Decoded:
+        if (columns := self._conformed(target_of(type))) is None:
+            return super().decode(type, wanted)
+        table = pa.RecordBatch.from_arrays(columns, schema=type.schema)
+        keep = mask(wanted, table).keep
+        kept = table if keep.all() else table.filter(pa.array(keep))
+        return Decoded(self.rows[keep], kept.columns, [], len(self))
+
+    def _conformed(self, target: Target) -> list[pa.Array] | None:
+        """The columns of the type, if casts make these."""
+        names = self.batch.schema.names
+        if not target.columnar or target.keeps_text or not target.keys:
+            return None
+        if any(names.count(key) != 1 for key in target.names):
+            return None
+        if target.closed and len(names) > len(target.keys):
+            return None
+        # In a table, a string for these is the text of a value or the name of a member.
+        if any(
+            kind.metadata.get("activebroker.kind") in _OTHERWISE for kind in target.kinds.values()
+        ):
+            return None
+        with suppress(Misfit, pa.ArrowException):
+            return [
+                kind.conform(self.batch.column(target.keys[name]))
+                for name, kind in target.kinds.items()
+            ]
+        return None
+
+    def _values(
+        self, target: Target, keys: Mapping[str, str], places: Ints, whole: bool = False
+    ) -> Mapping[str, Values]:
+        names = self.batch.schema.names
+        if whole and target.closed and set(names) - target.names.keys():
+            return dict.fromkeys(keys.values(), Values([UNREADABLE] * len(places)))
+        return {
+            key: _values(target, self._listed(names.index(key), places))
+            if key in names
+            else Values([MISSING] * len(places))
+            for key in keys.values()
+        }
+
+    def _listed(self, index: int, places: Ints) -> list[Any]:
+        column = self.batch.column(index).take(places)
+        try:
+            values: list[Any] = column.to_pylist(maps_as_pydicts="strict")
+        except (ValueError, OverflowError, KeyError):
+            return resumed(_python, column, UNREADABLE)
+        return values
+
+    def _record(self, target: Target | None, place: int) -> Mapping[str, Any]:
+        needed = column_names(target.type, self.batch.schema.names) if target else None
+        record: dict[str, Any] = {}
+        for name, column in zip(self.batch.schema.names, self._columns, strict=True):
+            if name not in record and (needed is None or name in needed):
+                try:
+                    record[name] = _python(column[place])
+                except (ValueError, OverflowError, KeyError) as error:
+                    raise Unfit(f"field {name!r}: Python cannot hold its value: {error}") from None
+        return record
+
+    def _text(self, record: Mapping[str, Any], place: int) -> bytes:
+        return json_text(record)
+
+    def _bad(self, place: int, reason: str) -> BadRecord:
+        values = resumed(_python, (column[place] for column in self._columns), None)
+        record = dict(zip(self.batch.schema.names, values, strict=True))
+        return BadRecord(place, _shown(record), reason)
+
+
+_OTHERWISE = ("json", "enum")
+
+
+def column_names(type: EventType, available: Iterable[str]) -> list[str]:
+    """Those of a file's columns that a type needs."""
+    target = target_of(type)
+    needs_all = not target.columnar or target.inferred
+    return [name for name in available if needs_all or name in target.names]
+
+
+def _python(scalar: pa.Scalar) -> Any:
+    return scalar.as_py(maps_as_pydicts="strict")
+
+
+def _values(target: Target, items: list[Any]) -> Values:
+    if not target.is_json:
+        return Values(items)
+    return Values(resumed(lambda item: item if item is MISSING else plain(item), items, UNREADABLE))
+
+
+def _shown(record: Any) -> bytes:
+    """In the place of a record's original bytes."""
+    try:
+        return json_text(record)
+    except Unfit:
+        return sketch(record).encode(errors="backslashreplace")

@@ -1,0 +1,222 @@
+"""The event type that records are decoded into: from their values to its contents and columns."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache
+from types import NoneType
+from typing import Any, NamedTuple
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from activebroker.events import JSON, EventType, Misfit
+from activebroker.events.columns.kinds import Kind, Origin
+from activebroker.events.columns.nested import Maybe
+from activebroker.events.columns.records import Record
+from activebroker.events.columns.scalars import Bool, Float, Int, Str
+from activebroker.records.inferred import TEXT, Inferred, keys_of, renamed
+from activebroker.records.spans import Bools, Ints, marked
+
+MISSING: Any = msgspec.UNSET  # in the place of a value: the record lacks the key
+UNREADABLE: Any = object()  # in the place of a value: only the whole record can tell
+
+_NATIVE: dict[type, type] = {Int: int, Float: float, Str: str, Bool: bool}
+_REPEATING = (str, int, NoneType)  # equal values of these classes are converted alike
+
+
+class Unfit(Exception):
+    """A record is bad. The text has the cause and the remedy."""
+
+    def __init__(self, reason: str, field: str = "") -> None:
+        super().__init__(reason)
+        self.field = field
+
+
+class Values(NamedTuple):
+    """The values of one key in some records: one for each, or else those that `codes` index."""
+
+    items: list[Any]
+    codes: Ints | None = None
+
+    def spread(self, of_items: Any) -> Any:
+        """An array with an entry for each item as one with an entry for each record."""
+        return of_items if self.codes is None else of_items.take(self.codes)
+
+
+class Target:
+    """`keys` has the key of each field in records, and `names` the reverse.
+
+    The `raw` fields depend on nothing but the value of their key. If the type is `columnar`, its
+    columns can be made one by one, without contents. A record with a key that a `closed` type
+    lacks is bad, since the key's value would be lost.
+    """
+
+    def __init__(self, type: EventType) -> None:
+        self.type = type
+        cls, codec = type.cls, type.codec
+        self.kinds: Mapping[str, Kind] = codec.fields if isinstance(codec, Record) else {}
+        self.inferred = issubclass(cls, Inferred)
+        self.keeps_text = self.inferred and TEXT in self.kinds
+        self.closed = self.inferred and not self.keeps_text
+        self.is_json = type == JSON
+        self.is_dict = type.untyped or issubclass(cls, dict)
+        self.keys = {} if type.untyped else keys_of(cls)
+        self.names = {key: name for name, key in self.keys.items()}
+        self.raw = self.keys if self.inferred else dict(type.raw_fields)
+        is_dataclass = dataclasses.is_dataclass(cls)
+        self.columnar = is_dataclass and self.raw == self.keys
+        self._defaults = {
+            field.name: field.default
+            for field in (dataclasses.fields(cls) if is_dataclass else ())
+            if field.default is not dataclasses.MISSING
+        }
+
+    def content(self, record: Mapping[str, Any], text: str | None = None) -> Any:
+        """The content for a record, whose JSON `text` an inferred type may keep. Raises `Unfit`."""
+        if self.type.untyped:
+            return record
+        try:
+            if self.inferred:
+                record = {**renamed(self.type.cls, record), TEXT: text}
+            return self.type.convert(record)
+        except Misfit as misfit:
+            raise self.unfit(misfit) from None
+        except RecursionError:
+            raise Unfit("the record is nested too deeply") from None
+
+    def unfit(self, misfit: Misfit) -> Unfit:
+        if not self.inferred:
+            return Unfit(str(misfit), misfit.field)
+        remedy = "The type was inferred from the first records; declare one that fits all"
+        return Unfit(f"{misfit}. {remedy}")
+
+    def of_text(self, name: str, text: Any) -> Any:
+        """The value of a field for a string, as in a cell. Raises `Misfit`."""
+        try:
+            return self.kinds[name].convert(text, Origin.TEXT)
+        except Misfit as misfit:
+            raise misfit.under(f".{name}") from None
+
+    def seen(self, name: str, values: Values) -> tuple[Values, Bools | None]:
+        """The values of a raw field as a filter sees them, and the records where it has none."""
+        items = values.items
+        classes = set(map(type, items))
+        if self.type.untyped:
+            if object not in classes:
+                return values, None
+            return values, values.spread(np.array([each is UNREADABLE for each in items]))
+        kind = self.kinds[name]
+        if classes <= _natives(kind):
+            return values, None
+        items, unfit = self._converted(name, items)
+        if not _natives(kind):
+            items = _as_delivered(kind, items, unfit)
+        return Values(items, values.codes), None if unfit is None else values.spread(unfit)
+
+    def column(self, name: str, values: Values) -> tuple[pa.Array, Bools | None]:
+        """The column of a raw field, and the records where it has no value."""
+        kind, unfit = self.kinds[name], None
+        if (array := _native_column(kind, values.items)) is None:
+            items, unfit = self._converted(name, values.items)
+            array = _encoded(kind, items, unfit)
+        return values.spread(array), None if unfit is None else values.spread(unfit)
+
+    def _converted(self, name: str, items: list[Any]) -> tuple[list[Any], Bools | None]:
+        """None takes the place of each item that does not fit."""
+        convert = self._converter(name)
+        natives = _natives(self.kinds[name]) & {float, bool, NoneType}
+        known: dict[Any, Any] = {}
+        converted, unfit = [], []
+        for place, item in enumerate(items):
+            if type(item) in natives:
+                value = item
+            elif type(item) not in _REPEATING:
+                value = convert(item)
+            elif (value := known.get(item, MISSING)) is MISSING:
+                value = known[item] = convert(item)
+            if value is UNREADABLE:
+                unfit.append(place)
+                value = None
+            converted.append(value)
+        return converted, marked(len(items), unfit) if unfit else None
+
+    def _converter(self, name: str) -> Callable[[Any], Any]:
+        kind, default = self.kinds[name], self._defaults.get(name, UNREADABLE)
+        inner = kind.classes[0] if self.inferred and kind.classes else None
+
+        def convert(value: Any) -> Any:
+            try:
+                if value is MISSING:
+                    return default if default is UNREADABLE else kind.fit(default)
+                if value is UNREADABLE:
+                    return value
+                return kind.convert(renamed(inner, value) if inner else value, Origin.RECORD)
+            except (Misfit, RecursionError):
+                return UNREADABLE
+
+        return convert
+
+
+def target_of(type: EventType) -> Target:
+    return _target(type, type.cls)  # equal types may have different classes, and so defaults
+
+
+@lru_cache(maxsize=256)
+def _target(type: EventType, _: Any) -> Target:
+    return Target(type)
+
+
+def item_of(kind: Kind) -> Kind:
+    """The kind of the values other than None."""
+    return kind.item if isinstance(kind, Maybe) else kind
+
+
+def resumed(function: Callable[[Any], Any], items: Iterable[Any], instead: Any) -> list[Any]:
+    """What the function returns for each item, or `instead` where it raises."""
+    results: list[Any] = []
+    mapped = map(function, items)
+    while True:
+        try:
+            results.extend(mapped)  # keeps what came before an exception
+        except Exception:  # noqa: BLE001 - whatever a parser or a predicate raises
+            results.append(instead)
+        else:
+            return results
+
+
+def _natives(kind: Kind) -> set[type]:
+    """The classes whose values the kind takes as they are, unless they are beyond its range."""
+    if (native := _NATIVE.get(type(item_of(kind)))) is None:
+        return set()
+    return {native, NoneType} if kind.nullable else {native}
+
+
+def _native_column(kind: Kind, items: list[Any]) -> pa.Array | None:
+    natives = _natives(kind)
+    if float in natives:
+        natives.add(int)  # Arrow refuses those that a float may not hold
+    if not natives or not set(map(type, items)) <= natives:
+        return None
+    try:
+        return pa.array(items, kind.arrow)
+    except (OverflowError, ValueError):
+        return None
+
+
+def _encoded(kind: Kind, items: list[Any], unfit: Bools | None) -> pa.Array:
+    if unfit is None:
+        return kind.encode(items)
+    fitting = kind.encode([items[place] for place in np.flatnonzero(~unfit)])
+    return fitting.take(pa.array(np.cumsum(~unfit) - 1, mask=unfit))
+
+
+def _as_delivered(kind: Kind, items: list[Any], unfit: Bools | None) -> list[Any]:
+    """In a column, a Decimal gets its scale and a timestamp its zone."""
+    places = range(len(items)) if unfit is None else np.flatnonzero(~unfit).tolist()
+    delivered = kind.decode(kind.encode([items[place] for place in places]))
+    for place, value in zip(places, delivered, strict=True):
+        items[place] = value
+    return items
