@@ -8,8 +8,10 @@ from systems_for_tests import System
 
 
 class Files(System):
+    has_server = False
+
     def start(self):
-        """Files have no server."""
+        pass
 
     def stop(self):
         pass

@@ -30,6 +30,8 @@ class System(ABC):
     guarantees are not stated here: they are those that the connectors of the two URLs declare.
     """
 
+    has_server = True
+
     def __init__(self, folder: Path) -> None:
         self.folder = folder  # empty, for the server's data and log
 

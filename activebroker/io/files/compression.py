@@ -1,0 +1,112 @@
+"""gzip and zstd, of any number of members or frames, in pieces of bounded size."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Callable
+
+import pyarrow as pa
+
+from activebroker.io.files.formats import Compression
+
+Read = Callable[[int], bytes]  # at most so many bytes; none at the end, which may be for now
+_GZIP = 16 + zlib.MAX_WBITS
+_PIECE = 1 << 17
+
+
+class Damaged(Exception):
+    """An archive has bytes that its format does not allow."""
+
+
+class Stream:
+    """The content of a file that is not compressed."""
+
+    is_cut = False  # it ends inside a member or frame
+    is_spent = False  # it cannot continue if the file grows
+
+    def __init__(self, raw: Read) -> None:
+        self._raw = raw
+
+    def read(self, size: int) -> bytes:
+        """Fewer bytes only at the end. Raises Damaged."""
+        return self._raw(size)
+
+
+class _Gzip(Stream):
+    def __init__(self, raw: Read) -> None:
+        super().__init__(raw)
+        self._member = zlib.decompressobj(_GZIP)
+        self._rest = b""
+
+    def read(self, size: int) -> bytes:
+        pieces = []
+        while size:
+            data, self._rest = self._rest or self._raw(_PIECE), b""
+            if not self.is_cut:
+                if not data:
+                    break
+                if not (data := data.lstrip(b"\0")):  # padding, as on tapes
+                    continue
+                self._member, self.is_cut = zlib.decompressobj(_GZIP), True
+            try:
+                pieces.append(self._member.decompress(data, size))
+            except zlib.error as error:
+                raise Damaged(f"gzip: {error}") from None
+            size -= len(pieces[-1])
+            self.is_cut = not self._member.eof
+            self._rest = self._member.unconsumed_tail if self.is_cut else self._member.unused_data
+            if not (data or pieces[-1]):
+                break
+        return b"".join(pieces)
+
+
+class _Zstd(Stream):
+    def __init__(self, raw: Read) -> None:
+        self._input = _Input(raw)
+        self._frames = pa.CompressedInputStream(pa.PythonFile(self._input, "r"), "zstd")
+
+    def read(self, size: int) -> bytes:
+        pieces = []
+        while size and not self.is_spent:
+            try:
+                # In pieces, since Arrow drops what a call has decompressed if it then fails.
+                pieces.append(self._frames.read(min(size, _PIECE)))
+            except OSError as error:
+                if error.errno is not None:
+                    raise
+                if not self._input.is_at_end:
+                    raise Damaged(str(error)) from None
+                self.is_cut = self.is_spent = True
+                break
+            if not pieces[-1]:
+                break
+            size -= len(pieces[-1])
+        return b"".join(pieces)
+
+
+class _Input:
+    """What Arrow needs of a file."""
+
+    closed = is_at_end = False
+
+    def __init__(self, raw: Read) -> None:
+        self._raw = raw
+
+    def read(self, size: int) -> bytes:
+        data = self._raw(size)
+        self.is_at_end = not data
+        return data
+
+    def close(self) -> None:
+        self.closed = True
+
+
+def decompressed(raw: Read, compression: Compression) -> Stream:
+    return {"none": Stream, "gzip": _Gzip, "zstd": _Zstd}[compression](raw)
+
+
+def compressed(data: bytes, compression: Compression) -> bytes:
+    """A whole member or frame."""
+    if compression == "gzip":
+        return zlib.compress(data, wbits=_GZIP)
+    return bytes(pa.compress(data, "zstd", asbytes=True)) if compression == "zstd" else data

@@ -1,0 +1,60 @@
+"""The formats and compressions of files, by their names and their first bytes."""
+
+from __future__ import annotations
+
+import re
+from typing import Literal
+
+Format = Literal["jsonl", "json", "csv", "tsv", "parquet"]
+Compression = Literal["none", "gzip", "zstd"]
+
+FORMATS: dict[str, Format] = {
+    ".jsonl": "jsonl",
+    ".ndjson": "jsonl",
+    ".json": "json",
+    ".csv": "csv",
+    ".tsv": "tsv",
+    ".tab": "tsv",
+    ".parquet": "parquet",
+    ".pq": "parquet",
+}
+COMPRESSIONS: dict[str, Compression] = {".gz": "gzip", ".zst": "zstd", ".zstd": "zstd"}
+PARQUET = b"PAR1\x15"  # with the byte that follows, since a CSV header may begin with "PAR1"
+MAGIC = 16  # bytes that tell all of these apart
+_MAGICS: dict[bytes, Compression] = {
+    b"\x1f\x8b": "gzip",
+    b"\x28\xb5\x2f\xfd": "zstd",
+    b"\x50\x2a\x4d\x18": "zstd",  # a skippable frame, with which pzstd begins
+}
+_FOREIGN = {
+    rb"PK\x03\x04": "a ZIP archive or a workbook: unpack it, or save it as CSV",
+    rb"\xd0\xcf\x11\xe0": "an Excel workbook: save it as CSV",
+    rb"BZh[1-9]1AY&SY": "compressed with bzip2: unpack it, or pipe it through bzcat",
+    rb"\xfd7zXZ\x00": "compressed with xz: unpack it, or pipe it through xzcat",
+    rb"\x04\x22\x4d\x18": "compressed with LZ4: unpack it, or pipe it through lz4cat",
+    rb"Obj\x01": "an Avro file: convert it to Parquet or JSON Lines",
+    rb"ARROW1\x00": "an Arrow file: convert it to Parquet",
+    rb"SQLite format 3": "an SQLite database: export a table as CSV",
+}
+
+
+def by_name(name: str) -> tuple[str, Format | None, Compression]:
+    """The suffixes of a name that say its format and compression, and these."""
+    packed = next((each for each in COMPRESSIONS if name.lower().endswith(each)), "")
+    rest = name[: len(name) - len(packed)]
+    suffix = next((each for each in FORMATS if rest.lower().endswith(each)), "")
+    return name[len(rest) - len(suffix) :], FORMATS.get(suffix), COMPRESSIONS.get(packed, "none")
+
+
+def compression_of(head: bytes) -> Compression:
+    return next((kind for magic, kind in _MAGICS.items() if head.startswith(magic)), "none")
+
+
+def is_undecided(head: bytes) -> bool:
+    """Whether more bytes may show these to be the beginning of an archive or a Parquet file."""
+    return any(len(head) < len(each) and each.startswith(head) for each in (*_MAGICS, PARQUET))
+
+
+def foreign(head: bytes) -> str | None:
+    """What a file is that we cannot read, and the remedy."""
+    return next((what for magic, what in _FOREIGN.items() if re.match(magic, head)), None)

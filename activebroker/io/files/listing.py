@@ -1,0 +1,96 @@
+"""The files that a path, a folder or a pattern stands for."""
+
+from __future__ import annotations
+
+import glob
+import os
+import re
+import stat
+from collections.abc import Iterator
+from itertools import takewhile
+from pathlib import Path
+
+_NUMBER = re.compile(r"([0-9]+)")
+_PATTERN = re.compile(r"[*?[]")
+_DESCRIPTOR = re.compile(r"/dev/(stdin|stdout|stderr|null|fd/[0-9]+)|/proc/self/fd/[0-9]+")
+
+
+class Listing:
+    """Names are relative to `root`, so that a position holds where a folder is mounted anew."""
+
+    def __init__(self, text: str) -> None:
+        self.path = Path(os.path.abspath(os.path.expanduser(text)))  # noqa: PTH100, PTH111
+        self.is_pattern = bool(_PATTERN.search(text)) and status(self.path) is None
+        self.root = self.path.parent
+        if self.is_pattern:
+            # The working directory, or another folder that exists, may have a bracket in its name.
+            self.root = next(each for each in self.path.parents if _is_literal(each))
+
+    def files(self) -> dict[str, os.stat_result]:
+        """In no order."""
+        found: dict[str, os.stat_result] = {}
+        names = [self.path.name]
+        if self.is_pattern:
+            pattern = str(self.path.relative_to(self.root))
+            names = glob.glob(pattern, root_dir=self.root, recursive=True)  # noqa: PTH207
+        for name in names:
+            if (seen := status(f"{self.root}/{name}")) is None:
+                continue
+            if stat.S_ISDIR(seen.st_mode):
+                found.update(self._below(name.rstrip("/")))
+            elif stat.S_ISREG(seen.st_mode):
+                found[name] = seen
+        return found
+
+    def _below(self, folder: str) -> Iterator[tuple[str, os.stat_result]]:
+        """Without hidden files, and those such as `_SUCCESS` that Spark and Hadoop leave."""
+        for entry in entries(self.root / folder):
+            if entry.name.startswith((".", "_")):
+                continue
+            if entry.is_dir(follow_symlinks=False):
+                yield from self._below(f"{folder}/{entry.name}")
+            elif (seen := status(entry.path)) is not None and stat.S_ISREG(seen.st_mode):
+                yield f"{folder}/{entry.name}", seen
+
+
+def shown(name: str | Path) -> str:
+    """A file's name in messages."""
+    return os.fsencode(name).decode(errors="backslashreplace")
+
+
+def _is_literal(folder: Path) -> bool:
+    missing = takewhile(lambda each: status(each) is None, (folder, *folder.parents))
+    return not any(_PATTERN.search(each.name) for each in missing)
+
+
+def entries(folder: Path) -> list[os.DirEntry[str]]:
+    try:
+        with os.scandir(folder) as found:
+            return list(found)
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+
+
+def status(path: Path | str) -> os.stat_result | None:
+    try:
+        return os.stat(path)  # noqa: PTH116 - a Path costs more than the call
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+
+
+def order(name: str) -> tuple[list[int | str], str]:
+    """Sorts `part-9` before `part-10`."""
+    parts = _NUMBER.split(name)
+    return [int(each) if index % 2 else each for index, each in enumerate(parts)], name
+
+
+def names_a_stream(text: str) -> bool:
+    return text == "-" or bool(_DESCRIPTOR.fullmatch(text))
+
+
+def is_stream(text: str) -> bool:
+    """Whether a path is read or written only once: a pipe, a terminal, a descriptor."""
+    if names_a_stream(text):
+        return True
+    seen = status(os.path.expanduser(text))  # noqa: PTH111
+    return seen is not None and (stat.S_ISFIFO(seen.st_mode) or stat.S_ISCHR(seen.st_mode))

@@ -1,0 +1,183 @@
+"""Events as Parquet. That cannot be appended to, so batches wait in a spool of Arrow streams."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import chain
+from pathlib import Path
+from typing import IO, Any
+
+import msgspec
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from activebroker.core.errors import ConnectorFailed
+from activebroker.events import Batch, EventType, piecewise
+from activebroker.io.files.formats import Compression
+from activebroker.io.files.listing import shown
+from activebroker.io.files.output import Encoder
+from activebroker.io.files.sidecar import Layout
+from activebroker.io.sink import Refused
+from activebroker.records import plain_rows
+from activebroker.records.target import target_of
+
+GROUP_BYTES, GROUP_ROWS, GROUP_BATCHES = 32 << 20, 1 << 17, 4096  # of a row group, at most
+MOST_COLUMNS = 2000
+_SPOOLING = pa.ipc.IpcWriteOptions(compression="zstd", use_threads=False)
+
+
+class ParquetEncoder(Encoder):
+    """The schema widens as events come: those of a subtype or without a type may add columns."""
+
+    def __init__(self, layout: Layout, type: EventType, spool: Path) -> None:
+        super().__init__(layout)
+        self._spool = spool
+        self._schema = _schema_of(type) if _has_columns(type) else pa.schema([])
+        if layout.schema is not None:
+            self._schema = pa.ipc.read_schema(pa.py_buffer(layout.schema))
+
+    def encode(self, batch: Batch) -> tuple[bytes, Sequence[Refused]]:
+        refused: list[Refused] = []
+        admitted: list[pa.RecordBatch] = []
+        rows = None if _has_columns(batch.type) else plain_rows(batch)
+
+        def spooled(some: Sequence[int]) -> bytes:
+            if rows is None:
+                columns = batch.columns.slice(some[0], len(some))
+                part = pa.record_batch(columns.columns[2:], schema=_schema_of(batch.type))
+            else:
+                part = _columns_of(rows[some[0] : some[-1] + 1])
+            self._admit(part, admitted)
+            admitted.append(part)
+            stream = pa.BufferOutputStream()
+            with pa.ipc.new_stream(stream, part.schema, options=_SPOOLING) as writer:
+                writer.write_batch(part)
+            return bytes(stream.getvalue().to_pybytes())
+
+        def refuse(row: int, error: BaseException) -> None:
+            if not isinstance(error, pa.ArrowException | ValueError | TypeError | OverflowError):
+                raise error
+            reason = f"It does not fit the columns of the Parquet file ({error})."
+            refused.append(Refused(row, f"{reason} Declare an event type, or write JSON Lines."))
+
+        pieces = piecewise(range(len(batch)), spooled, refuse) if len(batch) else []
+        return b"".join(pieces), refused
+
+    def adopt(self, path: Path) -> None:
+        """The rows of this file will precede ours. Raises ConnectorFailed."""
+        try:
+            with path.open("rb") as file:
+                self._set(_widened(pq.read_schema(file), self._schema))
+        except (pa.ArrowException, ValueError) as error:
+            raise _unfit(path, error) from None
+
+    def build(self, file: IO[bytes], compression: Compression, earlier: Path | None = None) -> None:
+        """Write a whole file of the spool, and of an earlier file."""
+        batches = chain(_batches_of(earlier) if earlier else (), self._spooled())
+        schema = self._schema if len(self._schema) else pa.schema([("value", pa.null())])
+        with pq.ParquetWriter(
+            file, schema, compression=compression, write_page_checksum=True
+        ) as to:
+            group, size, rows = [], 0, 0
+            for batch in batches:
+                try:
+                    group.append(_conformed(batch, schema))
+                except pa.ArrowException as error:
+                    raise _unfit(earlier or self._spool, error) from None
+                size, rows = size + group[-1].get_total_buffer_size(), rows + len(batch)
+                if size >= GROUP_BYTES or rows >= GROUP_ROWS or len(group) >= GROUP_BATCHES:
+                    to.write_table(pa.Table.from_batches(group), GROUP_ROWS * 2)
+                    group, size, rows = [], 0, 0
+            if group:
+                to.write_table(pa.Table.from_batches(group), GROUP_ROWS * 2)
+
+    def _admit(self, part: pa.RecordBatch, unspooled: list[pa.RecordBatch]) -> None:
+        """Widen the schema, unless a value would change or Parquet has no such column."""
+        schema = (
+            self._schema if part.schema == self._schema else _widened(self._schema, part.schema)
+        )
+        _conformed(part, schema)
+        if schema != self._schema or self.layout.schema is None:
+            pq.ParquetWriter(pa.MockOutputStream(), schema).close()
+            if any(
+                old.type not in (pa.null(), schema.field(old.name).type) for old in self._schema
+            ):
+                for batch in chain(self._spooled(), unspooled):
+                    _conformed(batch, schema)
+            self._set(schema)
+
+    def _set(self, schema: pa.Schema) -> None:
+        self._schema, self.layout.schema = schema, schema.serialize().to_pybytes()
+
+    def _spooled(self) -> Iterator[pa.RecordBatch]:
+        if self._spool.exists():
+            with self._spool.open("rb") as file:
+                while file.peek(1):
+                    yield from pa.ipc.open_stream(file)
+
+
+def _has_columns(type: EventType) -> bool:
+    """Whether these hold all of an event: an inferred type may keep more in the record's text."""
+    return not (type.untyped or target_of(type).keeps_text)
+
+
+def _schema_of(type: EventType) -> pa.Schema:
+    """With the names that a source looks for."""
+    keys = target_of(type).keys
+    return pa.schema([each.with_name(keys.get(each.name, each.name)) for each in type.schema])
+
+
+def _columns_of(rows: Sequence[Any]) -> pa.RecordBatch:
+    if not all(isinstance(each, dict) and each for each in rows):
+        raise TypeError("it has no fields")
+    names = dict.fromkeys(chain.from_iterable(rows))
+    return pa.record_batch({name: _column([each.get(name) for each in rows]) for name in names})
+
+
+def _column(values: list[Any]) -> pa.Array:
+    """Lists and objects are JSON text, since their shapes differ from one event to the next."""
+    kinds = set(map(type, values)) - {type(None)}
+    if kinds & {dict, list}:
+        if kinds - {dict, list}:
+            raise TypeError("a field is a list or object only at times")
+        texts = [None if each is None else msgspec.json.encode(each).decode() for each in values]
+        return pa.array(texts, pa.json_())
+    if bool in kinds and len(kinds) > 1:  # Arrow would make a number of it
+        raise TypeError("a field is a boolean only at times")
+    return pa.array(values)
+
+
+def _widened(schema: pa.Schema, other: pa.Schema) -> pa.Schema:
+    both = pa.unify_schemas([schema, other], promote_options="permissive")
+    if len(both) > max(MOST_COLUMNS, len(schema)):
+        raise ValueError(f"more than {MOST_COLUMNS} columns")
+    always = set(schema.names) & set(other.names) if len(schema) else set(other.names)
+    return pa.schema([each if each.name in always else each.with_nullable(True) for each in both])
+
+
+def _conformed(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
+    if batch.schema == schema:
+        return batch
+    own = dict(zip(batch.schema.names, batch.columns, strict=True))
+    columns = [
+        own[each.name].cast(each.type)
+        if each.name in own and own[each.name].type != pa.null()
+        else pa.nulls(len(batch), each.type)
+        for each in schema
+    ]
+    return pa.record_batch(columns, schema=schema)
+
+
+def _batches_of(path: Path) -> Iterator[pa.RecordBatch]:
+    with path.open("rb") as file:
+        parquet = pq.ParquetFile(file, buffer_size=1 << 16, pre_buffer=False)
+        yield from parquet.iter_batches(4096, use_threads=False)
+
+
+def _unfit(path: Path, error: Exception) -> ConnectorFailed:
+    return ConnectorFailed(
+        f"These events cannot be added to {shown(path)} as Parquet ({error}). Move it away, or use "
+        "another file.",
+        cause="cannot_append",
+        path=shown(path),
+    )

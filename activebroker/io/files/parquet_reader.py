@@ -1,0 +1,85 @@
+"""Reads a Parquet file, without the row groups that nobody wants."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from io import FileIO
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+from msgspec.structs import replace
+
+from activebroker.io.files.compression import Damaged
+from activebroker.io.files.positions import Cursor
+from activebroker.io.files.reader import CHUNK, NO_RECORDS, Demand, Piece, Reader
+from activebroker.io.files.row_groups import RowGroups
+from activebroker.io.files.text_reader import about
+from activebroker.records import Columns
+
+FIRST_ROWS, MOST_ROWS = 16, 1 << 16  # of a batch
+_UNREADABLE = pa.ArrowException, OSError, UnicodeDecodeError
+
+
+class ParquetReader(Reader):
+    def __init__(self, file: FileIO, shown: str, cursor: Cursor) -> None:
+        super().__init__(file, shown, cursor)
+        self._seen = os.fstat(file.fileno())
+        with about(shown):
+            try:
+                # By default a whole column of a row group would be in memory.
+                self._parquet = pq.ParquetFile(
+                    file, buffer_size=1 << 16, pre_buffer=False, page_checksum_verification=True
+                )
+                self._groups = RowGroups(self._parquet)
+            except _UNREADABLE as error:
+                raise _damage(error) from None
+        self._group, self._end = -1, 0  # the current row group, and the row after it
+        self._row = 0  # that its batches have come to
+        self._batches: Iterator[pa.RecordBatch] | None = None
+
+    def read(self, demand: Demand, final: bool) -> Piece:
+        with about(self.shown):
+            try:
+                piece = self._next(demand)
+            except _UNREADABLE as error:
+                raise _damage(error) from None
+        self.cursor = replace(
+            self.cursor,
+            offset=self.cursor.offset + len(piece.block) + piece.skipped,
+            inode=str(self._seen.st_ino),
+            mtime=self._seen.st_mtime_ns,
+            size=self._seen.st_size if piece.is_last else -1,
+        )
+        return piece
+
+    def progress(self) -> float:
+        return self.cursor.offset / max(1, int(self._parquet.metadata.num_rows))
+
+    def _next(self, demand: Demand) -> Piece:
+        offset, metadata = self.cursor.offset, self._parquet.metadata
+        while self._end <= offset:
+            if self._group + 1 == metadata.num_row_groups:
+                return Piece(NO_RECORDS, 0, True)
+            self._group, self._row, self._batches = self._group + 1, self._end, None
+            self._end += metadata.row_group(self._group).num_rows
+        if self._batches is None:
+            if not self._groups.may_match(self._group, demand):
+                return Piece(NO_RECORDS, 0, False, self._end - offset)
+            self._batches = self._parquet.iter_batches(FIRST_ROWS, [self._group], use_threads=False)
+        if (batch := next(self._batches, None)) is None:
+            raise Damaged("a row group has fewer rows than it says")
+        # Only a batch tells how large rows are: the file may have one copy of a repeated value.
+        size = batch.get_total_buffer_size()
+        fitting = CHUNK * len(batch) // max(1, size)
+        stated = metadata.row_group(self._group)
+        most = min(MOST_ROWS, CHUNK * stated.num_rows // max(1, stated.total_byte_size))
+        self._parquet.reader.set_batch_size(max(1, min(fitting, 16 * len(batch), most)))
+        first, self._row = self._row, self._row + len(batch)
+        if self._row <= offset:
+            return Piece(NO_RECORDS, size, False)
+        return Piece(Columns(batch.slice(offset - first)), size, False)
+
+
+def _damage(error: Exception) -> Exception:
+    return error if getattr(error, "errno", None) else Damaged(f"as Parquet: {error}")

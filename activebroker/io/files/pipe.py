@@ -1,0 +1,178 @@
+"""Reads standard input, or another pipe: once, without positions."""
+
+from __future__ import annotations
+
+import os
+import select
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Sequence
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import suppress
+from io import FileIO
+from pathlib import Path
+
+from activebroker.io.files import formats
+from activebroker.io.files.compression import Stream, decompressed
+from activebroker.io.files.listing import names_a_stream, shown
+from activebroker.io.files.positions import HEAD, Cursor
+from activebroker.io.files.reader import CHUNK, Demand, Feed, Options, Reader
+from activebroker.io.files.text_reader import about, check_text, cut_off, text_format
+from activebroker.io.source import Records
+from activebroker.records import splitter_for
+
+LINGER, LONGEST = 0.001, 0.02  # seconds for which a fast writer may fill a block: each gap, and all
+ZSTD_PIECE = 1 << 16
+
+
+class Pipe(Feed):
+    def __init__(self, path: str, options: Options) -> None:
+        self._shown = "stdin" if path == "-" else shown(path)
+        self._options = options
+        self._input = _Input(path, options.follow)
+        self._stream: Stream | None = None
+        self._is_first = True
+        self._has_ended = False
+        self._spool: FileIO | None = None  # Parquet is read from its end
+        self._parquet: Reader | None = None
+        self._pool: ThreadPoolExecutor | None = None  # Arrow's zstd waits until a piece is full
+        self._piece: Future[bytes] | None = None
+
+    def read(self, demand: Demand, timeout: float) -> Sequence[Records] | None:
+        if self._has_ended:
+            return None
+        if self._stream is None and not self._begin(timeout):
+            return []
+        if self._spool is not None:
+            return self._read_parquet(self._spool, demand, timeout)
+        assert self._stream is not None
+        with about(self._shown):
+            data = self._next(self._stream, timeout)
+            if data is None and self._stream.is_cut:
+                raise cut_off()
+        if data and self._is_first:
+            self._is_first = False
+            check_text(data[:HEAD], self._shown)
+        self._has_ended = data is None
+        with about(self._shown):
+            block = None if data == b"" else self._splitter.feed(data or b"", final=data is None)
+        return [] if block is None else [Records("", block, origin=self._shown)]
+
+    def close(self) -> None:
+        self._input.has_ended = True
+        if self._pool is not None:
+            self._pool.shutdown()
+        if self._spool is not None:
+            self._spool.close()
+        self._input.file.close()
+
+    def _begin(self, timeout: float) -> bool:
+        """Whether the first bytes have come, which tell the format."""
+        head = self._input.peek(timeout)
+        if formats.is_undecided(head) and not self._input.has_ended:
+            return False
+        compression = formats.compression_of(head)
+        if head.startswith(formats.PARQUET):
+            self._spool = tempfile.TemporaryFile(buffering=0)  # noqa: SIM115
+        else:
+            self._splitter = splitter_for(text_format(self._shown, self._options), self._options)
+        if compression == "zstd":
+            self._pool = ThreadPoolExecutor(1, "activebroker-zstd")
+        self._stream = decompressed(
+            self._input.wait if self._pool else self._input.read, compression
+        )
+        return True
+
+    def _next(self, stream: Stream, timeout: float) -> bytes | None:
+        """None at the end."""
+        if self._pool is None:
+            if not (data := stream.read(CHUNK)) and self._input.is_ready(timeout):
+                data = stream.read(CHUNK)
+            return None if not data and self._input.has_ended else data
+        pieces: list[bytes] = []
+        while len(pieces) < CHUNK // ZSTD_PIECE:
+            self._piece = self._piece or self._pool.submit(stream.read, ZSTD_PIECE)
+            if not wait([self._piece], LINGER if pieces else timeout).done:
+                break
+            if pieces and (self._piece.exception() or not self._piece.result()):
+                break
+            if not (data := self._piece.result()):
+                return None
+            pieces.append(data)
+            self._piece = None
+        return b"".join(pieces)
+
+    def _read_parquet(self, spool: FileIO, demand: Demand, timeout: float) -> Sequence[Records]:
+        from activebroker.io.files.parquet_reader import ParquetReader  # slow to import
+
+        assert self._stream is not None
+        if self._parquet is None:
+            if (data := self._next(self._stream, timeout)) is not None:
+                while data:
+                    data = data[spool.write(data) :]
+                return []
+            self._parquet = ParquetReader(spool, self._shown, Cursor(""))
+        piece = self._parquet.read(demand, final=True)
+        self._has_ended = piece.is_last
+        return [Records("", piece.block, origin=self._shown, complete=not piece.skipped)]
+
+
+class _Input:
+    """A descriptor that is read only when it is ready, since others may share its flags."""
+
+    def __init__(self, path: str, follow: bool) -> None:
+        if path in ("-", "/dev/stdin"):
+            self.file = FileIO(0, closefd=False)
+        elif path.startswith("/dev/fd/") and names_a_stream(path):
+            self.file = FileIO(int(path.rpartition("/")[2]), closefd=False)
+        else:
+            # A FIFO that we have open to write does not end when its writers do.
+            flags = (os.O_RDWR if follow else os.O_RDONLY) | getattr(os, "O_NONBLOCK", 0)
+            self.file = FileIO(os.open(Path(path).expanduser(), flags))
+        self.has_ended = False
+        self._peeked = b""
+        with suppress(ImportError, AttributeError, OSError):  # on Linux: fewer, larger reads
+            import fcntl
+
+            fcntl.fcntl(self.file, fcntl.F_SETPIPE_SZ, 1 << 20)
+
+    def is_ready(self, timeout: float) -> bool:
+        if self.has_ended:
+            return False
+        if sys.platform == "win32":  # which cannot wait for a pipe: the first `_take` does
+            return timeout != LINGER
+        if sys.platform == "darwin":  # whose `poll` does not work on terminals
+            return bool(select.select([self.file], [], [], timeout)[0])
+        waiting = select.poll()
+        waiting.register(self.file, select.POLLIN)
+        return bool(waiting.poll(timeout * 1000))
+
+    def peek(self, timeout: float) -> bytes:
+        if self.is_ready(timeout):
+            self._peeked += self._take(HEAD)
+        return self._peeked
+
+    def read(self, size: int) -> bytes:
+        """What has come."""
+        pieces, self._peeked = [self._peeked[:size]], self._peeked[size:]
+        size -= len(pieces[0])
+        end = time.monotonic() + LONGEST
+        while size and time.monotonic() < end and self.is_ready(LINGER if any(pieces) else 0):
+            pieces.append(self._take(min(size, 1 << 20)))
+            size -= len(pieces[-1])
+        return b"".join(pieces)
+
+    def wait(self, size: int) -> bytes:
+        """At least a byte, unless it has ended."""
+        while not (data := self.read(size)) and not self.has_ended:
+            if not threading.main_thread().is_alive():  # Python waits for this thread to exit
+                break
+            self.is_ready(0.05)
+        return data
+
+    def _take(self, size: int) -> bytes:
+        data = self.file.read(size)
+        self.has_ended = self.has_ended or data == b""
+        return data or b""

@@ -1,0 +1,106 @@
+"""The positions of a file source. They are stored, so names and meanings of fields stay."""
+
+from __future__ import annotations
+
+import os
+from typing import Any, TypeVar
+from urllib.parse import quote_from_bytes, unquote_to_bytes
+
+import msgspec
+import xxhash
+
+from activebroker.core.errors import Cause, ConnectorFailed
+from activebroker.io.source import Position
+
+VERSION = 1
+HEAD, TAIL = 1024, 256  # bytes at the beginning, and before the offset, that identify a file
+T = TypeVar("T")
+
+
+class Cursor(msgspec.Struct, frozen=True, omit_defaults=True):
+    """How far one file is read."""
+
+    name: str  # see `stored`
+    offset: int = 0  # bytes of its decompressed content; rows of Parquet
+    state: Any = None  # of the splitter
+    known: int = 0  # bytes that `head` is the hash of
+    head: str = ""  # of Parquet, the hash of its last bytes
+    tail: str = ""
+    inode: str = ""  # as a string, since it may not fit a signed integer
+    mtime: int = 0  # ns
+    size: int = -1  # of the file, once it was read to its end
+
+    def is_done_with(self, seen: os.stat_result) -> bool:
+        """Whether a file is untouched since this has reached its end."""
+        return (self.size, self.mtime, self.inode) == signature(seen)
+
+
+class Summary(msgspec.Struct, frozen=True):
+    """Of all files up to a name, which were read and have no cursors any more."""
+
+    last: str
+    count: int = 0
+    digest: int = 0  # of their names and sizes
+    ctime: int = 0  # ns, the latest
+
+
+class InOrder(msgspec.Struct, frozen=True):
+    """The position of a source that does not follow."""
+
+    seq: int = 0  # of the next record
+    cursors: list[Cursor] = []  # the last is that of the current file
+    earlier: Summary | None = None
+    ended: bool = False
+
+
+class Followed(msgspec.Struct, frozen=True):
+    """The position of a partition of a source that follows."""
+
+    seq: int
+    path: str  # the name at which the file's successor appears; see `stored`
+    cursor: Cursor
+
+
+def dump(position: InOrder | Followed) -> Position:
+    return {"version": VERSION, **msgspec.to_builtins(position, builtin_types=(bytes,))}
+
+
+def load(position: Position, kind: type[T], path: str) -> T:
+    """Raises ConnectorFailed."""
+    try:
+        if position["version"] <= VERSION:
+            if ("cursor" in position) == (kind is Followed):
+                return msgspec.convert(position, kind)
+            raise ConnectorFailed(
+                f"The position in {path} was saved with another value of `follow`. Use that one, "
+                "or close the source and add it again to read from the beginning.",
+                cause="other_options",
+            )
+    except (KeyError, TypeError, msgspec.ValidationError) as error:
+        raise ConnectorFailed(
+            f"The position in {path} is not that of a file source. Close the source and add it "
+            "again to read from the beginning.",
+            cause=Cause.MALFORMED,
+        ) from error
+    raise ConnectorFailed(
+        f"The position in {path} was saved by a later release: upgrade activebroker.",
+        cause=Cause.NEWER_FORMAT,
+        path=path,
+    )
+
+
+def signature(seen: os.stat_result) -> tuple[int, int, str]:
+    return seen.st_size, seen.st_mtime_ns, str(seen.st_ino)
+
+
+def digest(data: bytes) -> str:
+    return xxhash.xxh3_64_hexdigest(data) if data else ""
+
+
+def stored(name: str) -> str:
+    """A name relative to the listing's root, quoted as in URLs: it need not be UTF-8."""
+    return quote_from_bytes(os.fsencode(name))
+
+
+def named(stored: str) -> str:
+    return os.fsdecode(unquote_to_bytes(stored))

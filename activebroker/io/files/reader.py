@@ -1,0 +1,90 @@
+"""The parts of a file source: a feed reads a path, with a reader for each file."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from io import FileIO
+from typing import NamedTuple
+
+import numpy as np
+
+from activebroker.events import EventType
+from activebroker.io.files.formats import Format
+from activebroker.io.files.positions import Cursor
+from activebroker.io.source import Position, Records
+from activebroker.records import Block, Decoded, ReadOptions
+from predicate_extract import Predicate
+
+CHUNK = 4 << 20  # bytes that are read at a time
+
+
+class Options(ReadOptions, frozen=True):
+    format: Format | None = None
+    follow: bool = False
+    shared: bool = False
+
+
+class Demand(NamedTuple):
+    type: EventType
+    predicate: Predicate
+
+
+class Replaced(Exception):
+    """A file no longer has the bytes that were read from it."""
+
+
+class _NoRecords(Block):
+    def __len__(self) -> int:
+        return 0
+
+    def decode(self, type: EventType, wanted: Predicate) -> Decoded:
+        return Decoded(np.empty(0, np.int64), [], (), 0)
+
+
+NO_RECORDS = _NoRecords()
+
+
+class Piece(NamedTuple):
+    block: Block
+    size: int  # about how many bytes it has cost
+    is_last: bool  # of what the file has now
+    skipped: int = 0  # records that are left out; the block is empty then
+
+
+class Reader(ABC):
+    """Reads an open file from a cursor, which it advances."""
+
+    is_spent = False  # it cannot continue if the file grows
+
+    def __init__(self, file: FileIO, shown: str, cursor: Cursor) -> None:
+        self.file, self.shown, self.cursor = file, shown, cursor
+
+    @abstractmethod
+    def read(self, demand: Demand, final: bool) -> Piece:
+        """`final`: the file will not grow. Raises Replaced and ConnectorFailed."""
+
+    @abstractmethod
+    def progress(self) -> float:
+        """The part of the file that is read."""
+
+    def close(self) -> None:
+        self.file.close()
+
+
+class Feed(ABC):
+    """One way to read a path. The methods are those of `Source`."""
+
+    _failure: Exception | None = None  # is raised once the records before it are handed over
+
+    def partitions(self) -> Sequence[str]:
+        return ("",)
+
+    @abstractmethod
+    def read(self, demand: Demand, timeout: float) -> Sequence[Records] | None: ...
+
+    def commit(self, saved: Mapping[str, Position]) -> None:  # noqa: B027
+        """Files need no acknowledgement."""
+
+    @abstractmethod
+    def close(self) -> None: ...

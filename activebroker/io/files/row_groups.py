@@ -1,0 +1,78 @@
+"""Which row groups of a Parquet file may have wanted events, by their statistics."""
+
+from __future__ import annotations
+
+import json
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from activebroker.events import EventType
+from activebroker.io.files.reader import Demand
+from activebroker.log.pruning import may_match
+from activebroker.log.statistics import ColumnStatistics, Stored
+from predicate_extract import Field
+from predicate_extract.algebra.schema import child, family, find
+
+_NANOSECONDS = {"milliseconds": 10**6, "microseconds": 10**3, "nanoseconds": 1}
+
+
+class RowGroups:
+    def __init__(self, parquet: pq.ParquetFile) -> None:
+        self._metadata, self._schema = parquet.metadata, parquet.schema_arrow
+        paths = enumerate(parquet.reader.column_paths)
+        self._columns = {path[0]: index for index, path in paths if len(path) == 1}
+
+    def may_match(self, group: int, demand: Demand) -> bool:
+        names = {each.path[0] for each in demand.predicate.fields() if len(each.path) == 1}
+        raw = (name for name in demand.type.raw_fields if name in names)
+        known = [each for name in raw if (each := self._statistics(group, demand.type, name))]
+        return may_match(demand.predicate, demand.type, (), known)
+
+    def _statistics(self, group: int, type: EventType, name: str) -> ColumnStatistics | None:
+        """Of a field whose values are those of its column, without any conversion."""
+        key = type.raw_fields[name]
+        column, slot = child(self._schema, key), find(type.schema, Field((name,)))
+        if column is None or slot is None or key not in self._columns:
+            return None
+        if slot.family is None or _kind(column.type) != _kind(slot.type) or not slot.plain:
+            return None
+        chunk = self._metadata.row_group(group).column(self._columns[key])
+        stated = chunk.statistics
+        if stated is None or slot.family == "member":
+            return None
+        has_none = column.nullable and (not stated.has_null_count or stated.null_count > 0)
+        if has_none and not slot.nullable:
+            return None  # such a record is bad, or gets a default
+        if stated.has_null_count and stated.null_count == chunk.num_values:
+            return ColumnStatistics((name,), True, (), True, False)
+        if not stated.has_min_max or (bounds := _bounds(stated, slot.family)) is None:
+            return None
+        has_nan = slot.family == "float"  # statistics do not tell; and it may be read as None
+        has_none = has_none or (has_nan and slot.nullable)
+        return ColumnStatistics((name,), False, bounds, has_none, has_nan)
+
+
+def _kind(type: pa.DataType) -> str | None:
+    if pa.types.is_timestamp(type):
+        return "naive" if type.tz is None else "aware"
+    if pa.types.is_boolean(type) or pa.types.is_float16(type) or pa.types.is_float32(type):
+        return str(type)
+    return family(type)
+
+
+def _bounds(stated: pq.Statistics, family: str) -> tuple[Stored, Stored] | None:
+    """They need not be values of the column: writers shorten long strings."""
+    try:
+        if family in ("naive", "aware"):
+            unit = _NANOSECONDS[json.loads(stated.logical_type.to_json())["timeUnit"]]
+            low, high = stated.min_raw * unit // 1000, -(-stated.max_raw * unit // 1000)
+        elif family == "date":
+            low, high = stated.min_raw, stated.max_raw
+        else:
+            low, high = stated.min, stated.max
+        if not low <= high:  # a NaN, which some writers count in
+            return None
+    except (KeyError, TypeError, ValueError):  # a string that is cut inside a character, say
+        return None
+    return (str(low), str(high)) if family == "decimal" else (low, high)

@@ -1,0 +1,172 @@
+"""Reads files once, one after another, as one partition."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections import deque
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+
+import xxhash
+
+from activebroker.core.errors import ConnectorFailed, suggestion
+from activebroker.io.files import positions
+from activebroker.io.files.identity import reader_of
+from activebroker.io.files.listing import Listing, entries, order, shown, status
+from activebroker.io.files.positions import Cursor, InOrder, Summary, named, stored
+from activebroker.io.files.reader import CHUNK, Demand, Feed, Options, Piece, Reader, Replaced
+from activebroker.io.source import Position, Records
+
+CURSORS = 16  # the last files by name have one; the others are summed up, to keep positions small
+MOST_PIECES = 256  # of one read
+log = logging.getLogger(__name__)
+
+
+class FileSequence(Feed):
+    def __init__(self, listing: Listing, options: Options, saved: Mapping[str, Position]) -> None:
+        self._listing, self._options = listing, options
+        self._files = listing.files()
+        at = positions.load(saved[""], InOrder, shown(listing.path)) if saved else InOrder()
+        if not self._files and not saved and not listing.path.is_dir():
+            raise _missing(listing)
+        self._seq, self._earlier = at.seq, at.earlier
+        self._cursors = {named(each.name): each for each in at.cursors}
+        names = self._after_earlier(sorted(self._files, key=order))
+        if at.cursors and not at.ended:  # as before the restart, for records to keep their numbers
+            current = named(at.cursors[-1].name)
+            if at.cursors[-1].size < 0 and current not in self._files:
+                raise self._changed(current)
+            names.sort(key=lambda name: order(name) < order(current))
+        self._due = deque(name for name in names if self._has_news(name))
+        self._by_name = deque(sorted(self._due, key=order))
+        self._total = sum(each.st_size for each in self._files.values())
+        self._left = sum(self._files[name].st_size for name in self._due)
+        self._reader: Reader | None = None
+
+    def read(self, demand: Demand, timeout: float) -> Sequence[Records] | None:
+        if self._failure is not None:
+            raise self._failure
+        if not self._due:
+            return None
+        found: list[Records] = []
+        size = 0
+        while self._due and size < CHUNK // 2 and len(found) < MOST_PIECES:
+            try:
+                piece = self._piece(self._due[0], demand)
+            except (ConnectorFailed, OSError) as error:
+                self._failure = error
+                if not found:
+                    raise
+                break
+            size += piece.size
+            found.append(self._records(piece))
+        return found
+
+    def close(self) -> None:
+        if self._reader is not None:
+            self._reader.close()
+            self._reader = None
+
+    def _piece(self, name: str, demand: Demand) -> Piece:
+        cursor = self._cursors.get(name) or Cursor(stored(name))
+        try:
+            with suppress(Replaced):
+                return self._read(name, cursor, demand)
+            self.close()
+            if cursor.size >= 0 or not cursor.offset:
+                log.warning("%r was replaced, and is read from its beginning.", shown(name))
+                with suppress(Replaced):
+                    return self._read(name, Cursor(cursor.name), demand)
+        except FileNotFoundError:
+            pass
+        raise self._changed(name)
+
+    def _read(self, name: str, cursor: Cursor, demand: Demand) -> Piece:
+        if self._reader is None:
+            self._reader = reader_of(self._listing.root / name, shown(name), cursor, self._options)
+        return self._reader.read(demand, final=True)
+
+    def _records(self, piece: Piece) -> Records:
+        assert self._reader is not None
+        name, first = self._due[0], self._seq
+        self._seq += len(piece.block) + piece.skipped
+        self._cursors.pop(name, None)
+        self._cursors[name] = self._reader.cursor
+        size = self._files[name].st_size
+        left = self._left - size * (1 if piece.is_last else min(1, self._reader.progress()))
+        if piece.is_last:
+            self.close()
+            self._by_name.remove(self._due.popleft())
+            self._left -= size
+            self._sum_up(name)
+        at = InOrder(self._seq, list(self._cursors.values()), self._earlier, not self._due)
+        return Records(
+            "",
+            piece.block,
+            positions.dump(at),
+            first,
+            origin=shown(name),
+            complete=not piece.skipped,
+            last=at.ended,
+            progress=1 - left / max(1, self._total),
+        )
+
+    def _has_news(self, name: str) -> bool:
+        return name not in self._cursors or not self._cursors[name].is_done_with(self._files[name])
+
+    def _sum_up(self, current: str) -> None:
+        """Drop the cursors of the first files, if nothing before them is left to read."""
+        while len(self._cursors) > CURSORS:
+            first = min(self._cursors, key=order)
+            if first == current or (self._due and order(first) > order(self._by_name[0])):
+                return
+            size = self._cursors.pop(first).size
+            so_far = self._earlier or Summary("")
+            if (seen := status(self._listing.root / first)) is not None:
+                so_far = _with(so_far, first, size, seen)
+            self._earlier = Summary(stored(first), so_far.count, so_far.digest, so_far.ctime)
+
+    def _after_earlier(self, names: list[str]) -> list[str]:
+        """Those that are not summed up. Raises ConnectorFailed if the others have news."""
+        if (then := self._earlier) is None:
+            return names
+        last = order(named(then.last))
+        before = [name for name in names if order(name) <= last]
+        now = Summary(then.last)
+        for name in before:
+            now = _with(now, name, self._files[name].st_size, self._files[name])
+        if now.digest != then.digest and (now.count >= then.count or now.ctime > then.ctime):
+            name = max(before, key=lambda name: self._files[name].st_ctime_ns)
+            raise ConnectorFailed(
+                f"{shown(name)} was added or changed after the source had passed its name. Move it "
+                f"away, or give new files names after {shown(named(then.last))}; a source with "
+                "follow=true takes files in any order.",
+                cause="out_of_order",
+                path=shown(name),
+            )
+        self._earlier = now  # some may have been deleted
+        return names[len(before) :]
+
+    def _changed(self, name: str) -> ConnectorFailed:
+        path = shown(self._listing.root / name)
+        return ConnectorFailed(
+            f"{path} was replaced or removed before it was read to its end. Put it back and resume "
+            "the source, or close the source and add it again to read from the beginning.",
+            cause="replaced",
+            path=path,
+        )
+
+
+def _with(summary: Summary, name: str, size: int, seen: os.stat_result) -> Summary:
+    digest = summary.digest ^ xxhash.xxh3_64_intdigest(os.fsencode(f"{name}/{size}")) >> 12
+    return Summary(summary.last, summary.count + 1, digest, max(summary.ctime, seen.st_ctime_ns))
+
+
+def _missing(listing: Listing) -> ConnectorFailed:
+    path = shown(listing.path)
+    text = f"No file matches {path}." if listing.is_pattern else f"There is no file {path}."
+    with suppress(OSError):
+        names = [shown(each.name) for each in entries(listing.root)[:1000]]
+        text += suggestion(shown(listing.path.name), names)
+    return ConnectorFailed(f"{text} With follow=true, a source waits.", cause="no_file", path=path)

@@ -1,0 +1,144 @@
+"""What a file sink keeps beside its output: the state of its last commit, and a lock."""
+
+from __future__ import annotations
+
+import errno
+import os
+import sys
+from contextlib import suppress
+from io import FileIO
+from pathlib import Path
+
+import msgspec
+
+from activebroker.core.errors import Cause, ConnectorFailed
+from activebroker.io.files.listing import shown, status
+from activebroker.log import disk
+
+VERSION = 1
+
+
+class Layout(msgspec.Struct):
+    """What an encoder needs to continue a file."""
+
+    begun: bool = False  # the header, or the bracket and a record, are written
+    columns: list[str] | None = None  # of CSV
+    schema: bytes | None = None  # of Parquet, as Arrow serialises it
+
+
+class State(msgspec.Struct, frozen=True):
+    """It is stored, so names and meanings of fields stay."""
+
+    version: int
+    id: str  # of the sink
+    kind: str  # its format and compression, and whether it rolls
+    mark: bytes | None = None
+    length: int = 0  # committed bytes of the file or spool, without what ends a file
+    tail: str = ""  # the hash of the last of them
+    layout: Layout = msgspec.field(default_factory=Layout)
+    finished: int | None = None  # the size of the whole file, while that is as `finish` left it
+    part: int = 0  # the number of the last rolled file
+    since: float = 0  # when the spool had its first commit, in seconds since 1970
+    ready: str = ""  # the name, quoted as in URLs, that a whole hidden file is about to get
+
+
+class _Versioned(msgspec.Struct):
+    version: int
+
+
+class Sidecar:
+    """Holds the lock until it is closed."""
+
+    def __init__(self, path: Path, id: str) -> None:
+        self._output = path
+        self.path = hidden(path, "sink")
+        if (lock := _locked(hidden(path, "lock"))) is None:
+            if (state := self.load()) is not None and state.id == id:  # it is moving: try again
+                raise BlockingIOError(errno.EAGAIN, "The sink still has it open", shown(path))
+            raise ConnectorFailed(
+                f"Another sink is writing {shown(path)}. Close that one, or use another file.",
+                cause="in_use",
+                path=shown(path),
+            )
+        self._lock = lock
+
+    def load(self) -> State | None:
+        path = shown(self.path)
+        try:
+            text = self.path.read_bytes()
+            if msgspec.json.decode(text, type=_Versioned).version <= VERSION:
+                return msgspec.json.decode(text, type=State)
+        except FileNotFoundError:
+            return None
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise ConnectorFailed(
+                f"{path}, which says how much of {shown(self._output.name)} is committed, is "
+                f"damaged ({error}). Restore it, or remove it and give mode=append or overwrite.",
+                cause="damaged",
+                path=path,
+            ) from None
+        raise ConnectorFailed(
+            f"{path} was written by a later release: upgrade activebroker.",
+            cause=Cause.NEWER_FORMAT,
+            path=path,
+        )
+
+    def save(self, state: State) -> None:
+        new = self.path.with_suffix(".next")
+        try:
+            with new.open("wb") as file:
+                file.write(msgspec.json.encode(state))
+                file.flush()
+                sync(file.fileno())
+        except OSError:
+            new.unlink(missing_ok=True)
+            raise
+        rename(new, self.path)
+
+    def close(self) -> None:
+        with self._lock, suppress(OSError):
+            hidden(self._output, "lock").unlink()
+
+
+def _locked(path: Path) -> FileIO | None:
+    while True:
+        file = path.open("ab", buffering=0)
+        try:
+            if sys.platform == "win32":
+                import msvcrt
+
+                msvcrt.locking(file.fileno(), msvcrt.LK_NBLCK, 1)
+            else:
+                import fcntl
+
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as error:
+            file.close()
+            if isinstance(error, BlockingIOError | PermissionError):
+                return None
+            raise
+        if (seen := status(path)) and os.path.samestat(seen, os.fstat(file.fileno())):
+            return file
+        file.close()  # its last holder has removed it meanwhile
+
+
+def hidden(path: Path, suffix: str) -> Path:
+    return path.with_name(f".{path.name}.{suffix}")
+
+
+def sync(descriptor: int) -> None:
+    (os.fsync if sys.platform == "win32" else disk.sync_file)(descriptor)
+
+
+def rename(old: Path, new: Path) -> None:
+    """Atomic, and durable when it returns."""
+    old.replace(new)
+    if sys.platform != "win32":
+        disk.sync_directory(new.parent)
+
+
+def make_folder(path: Path) -> None:
+    if sys.platform == "win32":
+        path.mkdir(parents=True, exist_ok=True)
+    else:
+        disk.make_directory(path)

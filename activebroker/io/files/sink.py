@@ -1,0 +1,105 @@
+"""The sink of files and pipes."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from activebroker.core.errors import ConnectorFailed, InvalidOption
+from activebroker.events import Batch
+from activebroker.io.connector import Context
+from activebroker.io.files.formats import by_name
+from activebroker.io.files.in_place import InPlace
+from activebroker.io.files.listing import is_stream, names_a_stream, shown
+from activebroker.io.files.output import Options, Output
+from activebroker.io.files.sidecar import Layout, make_folder
+from activebroker.io.files.staged import Staged
+from activebroker.io.files.streamed import Streamed
+from activebroker.io.sink import Refused, Sink
+from activebroker.io.url import Url
+
+ROLL_BYTES, ROLL_SECONDS = 128 << 20, 60.0
+_FOREIGN = ".xlsx", ".xls", ".ods", ".zip", ".bz2", ".xz", ".lz4", ".avro", ".orc", ".arrow", ".xml"
+_LASTING = {
+    *(errno.EACCES, errno.EPERM, errno.EROFS, errno.EBADF, errno.ELOOP),
+    *(errno.EEXIST, errno.EISDIR, errno.ENOTDIR, errno.ENAMETOOLONG),
+}
+
+
+class FileSink(Sink):
+    """Writes JSON Lines, JSON, CSV, TSV and Parquet; see docs/files.md."""
+
+    def __init__(self, url: Url) -> None:
+        super().__init__(url)
+        options = url.settings(Options)
+        _, format, compression = by_name(url.path)
+        if options.format is None and url.path.lower().endswith(_FOREIGN):
+            raise InvalidOption(
+                f"{shown(url.path)} would not be what its name says. Use .jsonl, .json, .csv, .tsv "
+                "or .parquet, with .gz or .zst after the first four."
+            )
+        format = options.format or format or "jsonl"
+        if format == "parquet" and compression == "none":
+            compression = "zstd"  # of its pages
+        self._options = replace(
+            options, format=format, compression=options.compression or compression
+        )
+        self._rolls = options.roll_bytes is not None or options.roll_seconds is not None
+        if self._rolls and names_a_stream(url.path):
+            raise InvalidOption("A pipe cannot be rolled: give a folder, or leave out roll_*.")
+        self._declare(names_a_stream(url.path))
+        self._output: Output | None = None
+        self._streamed = Layout()
+
+    def open(self, context: Context) -> bytes | None:
+        self.close()
+        try:
+            self._output = self._output_for(context)
+            return self._output.open()
+        except OSError as error:
+            if error.errno not in _LASTING:
+                raise
+            path = shown(self.url.path)
+            text = f"{path} cannot be written: {error.strerror}. Use another path."
+            raise ConnectorFailed(text, cause="cannot_write", path=path) from error
+
+    def write(self, batch: Batch) -> Sequence[Refused]:
+        assert self._output is not None
+        return self._output.write(batch)
+
+    def commit(self, mark: bytes) -> None:
+        assert self._output is not None
+        self._output.commit(mark)
+
+    def finish(self) -> None:
+        assert self._output is not None
+        self._output.finish()
+
+    def close(self) -> None:
+        output, self._output = self._output, None
+        if output is not None:
+            output.close()
+
+    def _output_for(self, context: Context) -> Output:
+        text, options = self.url.path, self._options
+        self._declare(is_pipe := is_stream(text))
+        if is_pipe:
+            return Streamed(text, options, context, self._streamed)
+        path = Path(os.path.realpath(os.path.expanduser(text)))  # noqa: PTH111
+        if is_folder := text.endswith(("/", os.sep)) or path.is_dir():
+            packed = {"gzip": ".gz", "zstd": ".zst"}.get(options.compression or "", "")
+            path /= f"part.{options.format}{'' if options.format == 'parquet' else packed}"
+        if is_folder or self._rolls:
+            most, seconds = options.roll_bytes or ROLL_BYTES, options.roll_seconds or ROLL_SECONDS
+            options = replace(options, roll_bytes=most, roll_seconds=seconds)
+        make_folder(path.parent)
+        is_staged = options.roll_bytes or options.format == "parquet"
+        return (Staged if is_staged else InPlace)(path, options, context)
+
+    def _declare(self, is_pipe: bool) -> None:
+        self.guarantee = "at least once" if is_pipe else "exactly once"
+        self.portable = self._options.shared and not is_pipe

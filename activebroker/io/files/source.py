@@ -1,0 +1,81 @@
+"""The source of files, folders, patterns and pipes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from activebroker.core.errors import ConnectorFailed
+from activebroker.io.connector import Context
+from activebroker.io.files.follower import Follower
+from activebroker.io.files.listing import Listing, is_stream, names_a_stream, order, shown
+from activebroker.io.files.pipe import Pipe
+from activebroker.io.files.reader import Demand, Feed, Options
+from activebroker.io.files.sequence import FileSequence
+from activebroker.io.source import Position, Records, Source
+from activebroker.io.url import Url
+from predicate_extract import TRUE, Predicate
+
+
+class FileSource(Source):
+    """Reads JSON Lines, JSON, CSV, TSV and Parquet; see docs/files.md."""
+
+    def __init__(self, url: Url) -> None:
+        super().__init__(url)
+        self._options = url.settings(Options)
+        self._declare(names_a_stream(url.path))
+        self._feed: Feed | None = None
+        self._predicate: Predicate = TRUE
+        self._has_listed = False
+
+    def files(self) -> list[Path]:
+        """The files that the path stands for now, in their order; none for a pipe."""
+        if is_stream(self.url.path):
+            return []
+        listing = Listing(self.url.path)
+        return [listing.root / name for name in sorted(listing.files(), key=order)]
+
+    def open(self, context: Context, positions: Mapping[str, Position]) -> None:
+        self.close()
+        self._type = context.type
+        path = self.url.path
+        try:
+            self._declare(is_pipe := is_stream(path))
+            if is_pipe:
+                self._feed = Pipe(path, self._options)
+            else:
+                kind = Follower if self._options.follow else FileSequence
+                self._feed = kind(Listing(path), self._options, positions)
+        except OSError as error:
+            if not (isinstance(error, PermissionError) or names_a_stream(path)):
+                raise
+            text = f"{shown(error.filename or path)} cannot be read: {error.strerror}."
+            raise ConnectorFailed(text, cause="permission", path=shown(path)) from error
+
+    def partitions(self) -> Sequence[str]:
+        assert self._feed is not None
+        self._has_listed = True
+        return self._feed.partitions()
+
+    def want(self, predicate: Predicate) -> None:
+        self._predicate = predicate
+
+    def read(self, timeout: float) -> Sequence[Records] | None:
+        assert self._feed is not None
+        if not self._has_listed:
+            self._feed.partitions()
+        self._has_listed = False
+        return self._feed.read(Demand(self._type, self._predicate), timeout)
+
+    def commit(self, positions: Mapping[str, Position]) -> None:
+        if self._feed is not None:
+            self._feed.commit(positions)
+
+    def close(self) -> None:
+        feed, self._feed = self._feed, None
+        if feed is not None:
+            feed.close()
+
+    def _declare(self, is_pipe: bool) -> None:
+        self.guarantee = "at most once" if is_pipe else "exactly once"
+        self.portable = self._options.shared and not is_pipe

@@ -1,0 +1,171 @@
+"""Reads a file of JSON or CSV, compressed or not."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from io import FileIO
+
+from activebroker.core.errors import ConnectorFailed
+from activebroker.io.files import formats
+from activebroker.io.files.compression import Damaged, Stream, decompressed
+from activebroker.io.files.positions import HEAD, TAIL, Cursor, digest
+from activebroker.io.files.reader import CHUNK, NO_RECORDS, Demand, Options, Piece, Reader, Replaced
+from activebroker.records import splitter_for
+
+_LINE = 1 << 14  # bytes in which a line ends, as a rule
+
+
+class TextReader(Reader):
+    def __init__(self, file: FileIO, shown: str, cursor: Cursor, options: Options) -> None:
+        super().__init__(file, shown, cursor)
+        compression = formats.compression_of(read_at(file, 0, formats.MAGIC))
+        self._head = head_of(file)
+        check_text(self._head, shown)
+        self._fed = 0 if compression != "none" else max(0, cursor.offset - TAIL)  # of the content
+        self._window = b""  # the last of those bytes: from `TAIL` before the splitter's offset on
+        self._raw = _Checked(file, self._fed)
+        self._stream = decompressed(self._raw.read, compression)
+        self._start, self._is_plain = cursor.offset, compression == "none"
+        self._splitter = splitter_for(text_format(shown, options), options, cursor.state)
+
+    def read(self, demand: Demand, final: bool) -> Piece:
+        with about(self.shown):
+            if self._fed < self._start and not self._skip():
+                return Piece(NO_RECORDS, CHUNK, False)
+            seen = os.fstat(self.file.fileno())  # first: what is written meanwhile is news
+            size = self._size(seen.st_size)
+            data = self._stream.read(size)
+            is_last = len(data) < size
+            if is_last and final and self._stream.is_cut:
+                if not data:
+                    raise cut_off()
+                is_last = False
+            block = self._splitter.feed(data, final=is_last and final)
+        self.is_spent = self._stream.is_spent
+        if self._fed < HEAD:
+            self._head = self._head[: self._fed] + data[: HEAD - self._fed]
+        self._fed += len(data)
+        offset = self._splitter.offset
+        kept = self._fed - offset + min(offset, TAIL)
+        self._window = data[len(data) - kept :] if kept <= len(data) else self._keep(data, kept)
+        head = self._head[: offset or HEAD]
+        self.cursor = Cursor(
+            self.cursor.name,
+            offset,
+            self._splitter.state,
+            len(head),
+            digest(head),
+            digest(self._window[: min(offset, TAIL)]),
+            str(seen.st_ino),
+            seen.st_mtime_ns,
+            seen.st_size if is_last else -1,
+        )
+        return Piece(NO_RECORDS if block is None else block, len(data), is_last)
+
+    def progress(self) -> float:
+        return self._raw.offset / max(1, os.fstat(self.file.fileno()).st_size)
+
+    def _size(self, file_size: int) -> int:
+        """Of the next read. If that ends with a line, the splitter need not copy the one after."""
+        if not self._is_plain:
+            return CHUNK
+        if (left := file_size - self._fed) < CHUNK:
+            return min(CHUNK, max(left, 0) + _LINE)
+        near = min(_LINE, CHUNK // 2)
+        end = read_at(self.file, self._fed + CHUNK - near, near).rfind(b"\n")
+        return CHUNK if end < 0 else CHUNK - near + end + 1
+
+    def _skip(self) -> bool:
+        """One step towards the cursor: an archive is decompressed from its beginning."""
+        data = self._stream.read(min(CHUNK, self._start - self._fed))
+        self._fed += len(data)
+        self._window = self._keep(data[-TAIL:], TAIL)
+        if self._fed < self._start and data:
+            return False
+        if self._fed < self._start and self._stream.is_cut:
+            raise cut_off()
+        if self._fed < self._start or digest(self._window) != self.cursor.tail:
+            raise Replaced
+        return True
+
+    def _keep(self, data: bytes, size: int) -> bytes:
+        return (self._window + data)[-size:]
+
+
+class _Checked:
+    """Reads a file, and notices if it is truncated or overwritten meanwhile."""
+
+    def __init__(self, file: FileIO, offset: int) -> None:
+        self._file, self.offset, self._last = file, offset, b""
+
+    def read(self, size: int) -> bytes:
+        data = read_at(self._file, self.offset, size)
+        if read_at(self._file, self.offset - len(self._last), len(self._last)) != self._last:
+            raise Replaced
+        self.offset += len(data)
+        self._last = (self._last + data[-TAIL:])[-TAIL:]
+        return data
+
+
+def read_at(file: FileIO, offset: int, size: int) -> bytes:
+    file.seek(offset)
+    data = file.read(size)
+    while 0 < len(data) < size and (more := file.read(size - len(data))):  # on a network
+        data += more
+    return data
+
+
+def content_of(file: FileIO) -> Stream:
+    compression = formats.compression_of(read_at(file, 0, formats.MAGIC))
+    return decompressed(_Checked(file, 0).read, compression)
+
+
+def head_of(file: FileIO) -> bytes:
+    """The first bytes of the content; none of a damaged archive."""
+    try:
+        return content_of(file).read(HEAD)
+    except (Damaged, Replaced):
+        return b""
+
+
+def text_format(shown: str, options: Options) -> str | None:
+    format = options.format or formats.by_name(shown)[1]
+    if format == "parquet":
+        raise ConnectorFailed(
+            f"{shown} is not a plain Parquet file. Unpack it, or name its format with format=.",
+            cause="unknown_format",
+            path=shown,
+        )
+    return format
+
+
+def check_text(head: bytes, shown: str) -> None:
+    what = formats.foreign(head)
+    if head.startswith(formats.PARQUET) or formats.compression_of(head) != "none":
+        what = "an archive of a binary file: unpack it"
+    elif head[257:263] in (b"ustar\0", b"ustar "):
+        what = "a tar archive: unpack it"
+    if what:
+        raise ConnectorFailed(f"{shown} is {what}.", cause="unknown_format", path=shown)
+
+
+def cut_off() -> Damaged:
+    return Damaged("it ends in the middle of its compressed data")
+
+
+@contextmanager
+def about(shown: str) -> Iterator[None]:
+    """Errors of the content name their file."""
+    try:
+        yield
+    except Damaged as error:
+        raise ConnectorFailed(
+            f"{shown} is truncated or damaged ({error}). Get a whole copy of it.",
+            cause="damaged",
+            path=shown,
+        ) from None
+    except ConnectorFailed as error:
+        details = {**error.details, "path": shown}
+        raise ConnectorFailed(f"{shown}: {error}", cause=error.cause, **details) from None
