@@ -225,7 +225,10 @@ class Channels:
     def close_supplier(self, body: CloseSupplier) -> Change:
         channel = self._graph.channels.get(body.channel)
         if isinstance(channel, Root) and not channel.closed:
-            ends = not body.keep and channel.outlet(body.supplier) is not None
+            own = channel.outlet(body.supplier)
+            if own is not None and body.at not in (None, own.node):
+                return None
+            ends = not body.keep and own is not None
             yield from self._endings.remove_supplier(channel, body.supplier)
             if ends and body.supplier in channel.former:
                 channel.complete[body.supplier] = None

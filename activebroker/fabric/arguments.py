@@ -5,11 +5,11 @@ from __future__ import annotations
 from activebroker.core.encoding import exactly
 from activebroker.core.errors import InvalidName, InvalidOption, check_text
 from activebroker.protocol.messages import CallBody
-from activebroker.protocol.requests import Derive
+from activebroker.protocol.requests import CloseSupplier, Derive
 from activebroker.protocol.sources import AddSource
 
 NAMES = ("name", "channel", "supplier", "at", "to")  # fields of requests with names from users
-OPTIONAL = ((Derive, "name"), (AddSource, "at"))
+OPTIONAL = ((Derive, "name"), (AddSource, "at"), (CloseSupplier, "at"))
 
 
 def check_request(body: CallBody) -> None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from activebroker.io.connector import Connector, Context
-from activebroker.records import Block
+from activebroker.records.block import Block
 from predicate_extract import Predicate
 
 Position = Any  # plain data: None, numbers, strings, bytes, and lists and dicts of these

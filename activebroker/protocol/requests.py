@@ -83,6 +83,7 @@ class CloseSupplier(Request, frozen=True):
     channel: str
     supplier: str
     keep: bool = False  # its stream gets no end
+    at: str | None = None  # only if it is at this node: a source may be elsewhere by now
 
 
 class Subscribe(Request, frozen=True):

@@ -69,7 +69,6 @@ class PublishBuffer:
         first_seq: int = 0,
     ) -> None:
         self.stream = stream
-        self.outlet = 0  # by which its events leave
         self.keep = False  # its stream gets no end when it is closed
         self.channel = channel
         self.supplier = supplier
@@ -96,6 +95,11 @@ class PublishBuffer:
         self._closed: ActiveBrokerError | None = None
         self._lost = 0  # events accepted that may not have arrived, when it was closed
         self._refused: list[tuple[int, Exception]] = []  # events that could not be encoded, and why
+
+    @property
+    def keeps(self) -> bool:
+        """See `keep`."""
+        return self.keep
 
     @property
     def published(self) -> int:

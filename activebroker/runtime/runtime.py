@@ -31,6 +31,7 @@ from activebroker.core.errors import (
 from activebroker.directory.deaths import Budget
 from activebroker.events import TypeRegistry
 from activebroker.filters import Envelope, Payload
+from activebroker.io.driver.partition import Partition
 from activebroker.node.dataplane.failing import instead
 from activebroker.node.dataplane.subscribers import WINDOW
 from activebroker.node.effects import (
@@ -94,9 +95,8 @@ from activebroker.protocol.messages import CallBody, FailuresReported
 from activebroker.protocol.portions import Help
 from activebroker.protocol.requests import ClaimName, Unsubscribe
 from activebroker.protocol.specs import REGISTRAR, SINK, DataId, Member, Offsets, StageSpec
-from activebroker.runtime.connectors.partition import Partition
-from activebroker.runtime.connectors.readers import Readers
 from activebroker.runtime.connectors.target import SinkTarget
+from activebroker.runtime.connectors.threads import SourceThreads
 from activebroker.runtime.data import DataWriter, load
 from activebroker.runtime.draining import drained, progress
 from activebroker.runtime.helping import Helping
@@ -107,7 +107,7 @@ from activebroker.runtime.replies import Replies
 from activebroker.runtime.spilling import Spilling
 from activebroker.runtime.spreading import Crew
 from activebroker.runtime.subscriptions import Subscriptions
-from activebroker.runtime.supplies import Supplies
+from activebroker.runtime.supplies import PartitionBuffer, Supplies
 from activebroker.runtime.timers import Timers
 from activebroker.runtime.workers import Workers
 from activebroker.storage import DataDirectory
@@ -212,7 +212,7 @@ class Runtime:
         self._disowned = False
         self._ended: ActiveBrokerError | None = None  # what every call gets from then on
         self._supplies = Supplies()
-        self._readers = Readers(self, key, self._connected)
+        self._readers = SourceThreads(self, key)
         self._replies = Replies()
         self._timers = Timers()
         self._subscriptions = Subscriptions(self.registry, self._timers)
@@ -335,11 +335,9 @@ class Runtime:
         elif buffer.last_sync is not None:
             _result(buffer.last_sync, patience, late, buffer=buffer)
 
-    def ask_sync(self, buffer: PublishBuffer) -> Future[Any]:
+    def ask_sync(self, outlet: int) -> Future[Any]:
         """`sync`, without waiting."""
-        if buffer.last_sync is not None:
-            return buffer.last_sync
-        return self._ask(lambda id: SyncAsked(id, buffer.outlet))[1]
+        return self._ask(lambda id: SyncAsked(id, outlet))[1]
 
     def claim(self, claim: Claim, told: Told) -> None:
         """Claim a name at the directory, for a process that is about to join.
@@ -363,11 +361,15 @@ class Runtime:
 
     def publish_to(self, outlet: int, buffer: PublishBuffer) -> None:
         """Let a buffer's events leave by an outlet that the directory has opened."""
-        self._supplies.buffers[outlet], buffer.outlet = buffer, outlet
+        self._supplies.buffers[outlet] = buffer
         if self._ended is not None:  # as in `request`
             buffer.fail(self._why_ended(), 0)
         else:
             self._supplies.attach(outlet, buffer, self._wake)
+
+    def read_to(self, partition: Partition) -> None:
+        """`publish_to`, for a source."""
+        self.publish_to(partition.outlet, PartitionBuffer(partition))
 
     def open_inlet(self, inlet: int, queue: EventQueue) -> None:
         """Let the events of a subscription go to a queue; the directory connects it after this."""
@@ -582,10 +584,6 @@ class Runtime:
         for input in self._supplies.take(id, outlet):
             self._handle(input)
 
-    def _connected(self, partition: Partition) -> None:
-        if (outlet := self._node.plane.outlets.get(partition.outlet)) is not None:
-            partition.see(outlet, connected=True)
-
     def _perform(self, effect: Effect) -> None:
         match effect:
             case Transmit():
@@ -608,7 +606,7 @@ class Runtime:
                 assert self._writer is not None  # the directory asks only those that have one
                 self._writer.store(body)
             case DriveSource():
-                self._readers.drive(effect)
+                self._readers.drive(effect, self._node.plane.outlets)
             case GiveHelp():
                 self._helping.give(effect)
             case Depart(legacy):

@@ -7,12 +7,35 @@ from collections import deque
 from collections.abc import Callable, Iterator
 
 from activebroker.core.errors import ActiveBrokerError, Closed
+from activebroker.events import ANY
+from activebroker.io.driver.partition import Partition
 from activebroker.node.dataplane.outlet import Outlet
 from activebroker.node.effects import DrainSupplier, EndSupplier, Legacy, TakeBacklog
 from activebroker.node.inputs import BacklogTaken, BatchPublished, Input, SupplierDrained
-from activebroker.runtime.connectors.partition import Partition
 from activebroker.runtime.publishing import PublishBuffer
 from activebroker.runtime.sizing import LONGEST, rows_wanted
+
+
+class PartitionBuffer(PublishBuffer):
+    """Stands for a partition of a source, whose events do not wait here."""
+
+    def __init__(self, partition: Partition) -> None:
+        super().__init__(partition.channel, partition.supplier, ANY, stream=0)
+        self.partition = partition
+
+    @property
+    def keeps(self) -> bool:
+        return self.partition.keep
+
+    def attach(self, filled: Callable[[], None]) -> None:
+        self.partition.filled = filled
+        filled()
+
+    def close(self, error: ActiveBrokerError) -> None:
+        self.partition.close(error)
+
+    def fail(self, error: ActiveBrokerError, acknowledged: int | None = None) -> None:
+        self.partition.close(error)
 
 
 class Supplies:
@@ -50,8 +73,8 @@ class Supplies:
         """Yield the batches of a buffer while its outlet is ready. The node has to handle each
         before the next is asked for."""
         buffer = self.buffers.get(id)
-        if outlet is not None and isinstance(buffer, Partition):
-            yield from buffer.inputs(outlet)
+        if outlet is not None and isinstance(buffer, PartitionBuffer):
+            yield from buffer.partition.inputs(outlet)
         elif outlet is not None and buffer is not None:
             published, began, used = buffer.published, time.monotonic(), time.thread_time()
             until = began + LONGEST
@@ -73,7 +96,7 @@ class Supplies:
                 self._backlogs.setdefault(id, []).append((number, upto))
         if id in self._draining and (buffer is None or buffer.empty):
             # A supplier that has failed to open must not end the stream of an earlier one.
-            yield SupplierDrained(id, self._draining.pop(id), buffer is None or buffer.keep)
+            yield SupplierDrained(id, self._draining.pop(id), buffer is None or buffer.keeps)
 
     def take_backlog(self, effect: TakeBacklog) -> None:
         buffer = self.buffers.get(effect.outlet)

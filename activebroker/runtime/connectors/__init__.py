@@ -1,1 +1,1 @@
-"""Drives sources and sinks: their threads, their retries, and the commits of a source."""
+"""Runs sources and sinks in threads."""

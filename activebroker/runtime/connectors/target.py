@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable, Sequence
 
 from activebroker.events import Batch, EventType
 from activebroker.io import Context, Sink, Url
+from activebroker.io.driver.monitor import FIRST_WAIT, Monitor, is_final
 from activebroker.io.schemes import sink_at
 from activebroker.node.inputs import Input
 from activebroker.protocol.specs import ConnectorSpec
 from activebroker.runtime.connectors.instances import OWN, unpack
-from activebroker.runtime.connectors.monitor import FIRST_WAIT, Monitor, is_final
 
 
 class NotAdded(ConnectionError):
@@ -32,7 +33,7 @@ class SinkTarget:
         self._spec = spec
         self._context = Context(spec.name, spec.id, type)
         self._key = (*place, spec.name)
-        self._monitor = Monitor(spec, post)
+        self._monitor = Monitor(spec, post, time.monotonic)
         self._gone = threading.Event()
         self._sink: Sink | None = None
         self._is_open = False

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import dataclass
 
+import msgspec
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
@@ -12,12 +12,12 @@ import pyarrow as pa
 from activebroker.core.errors import ConnectorFailed, shortened
 from activebroker.events import Batch, EventType
 from activebroker.events.batch import int_column
-from activebroker.io import Records
+from activebroker.io.driver.partition import Demand
+from activebroker.io.source import Records
 from activebroker.matching import union
 from activebroker.matching.assumptions import contradicts
 from activebroker.protocol.letters import LARGEST_EVENT, Letter
-from activebroker.records import Decoded
-from activebroker.runtime.connectors.partition import Demand
+from activebroker.records.block import Decoded
 from predicate_extract import FALSE, TRUE, Predicate
 
 SHOWN = 200  # characters of a bad record
@@ -40,13 +40,15 @@ class Numbered:
     first: int
     seqs: npt.NDArray[np.int64] | None
     after: int
+    position: bytes
 
     @classmethod
     def of(cls, records: Records, supplier: str, next_seq: int, repeats: bool) -> Numbered:
         """`repeats`: the source is exactly once. Raises ConnectorFailed."""
         given, count = records.seqs if repeats else None, len(records.block)
+        position = b"" if records.position is None else msgspec.msgpack.encode(records.position)
         if given is None or not count:
-            return cls(records, supplier, next_seq, None, next_seq + count)
+            return cls(records, supplier, next_seq, None, next_seq + count, position)
         seqs = None if isinstance(given, int) else np.asarray(given, np.int64)
         first = given if isinstance(given, int) else int(given[0])
         ascends = seqs is None or (len(seqs) == count and (np.diff(seqs) > 0).all())
@@ -56,17 +58,16 @@ class Numbered:
                 f"on, got {count:,} from {first:,}. If its data was replaced, close the source, "
                 "and add it again."
             )
-        return cls(
-            records, supplier, first, seqs, int(first + count if seqs is None else seqs[-1] + 1)
-        )
+        after = first + count if seqs is None else int(seqs[-1]) + 1
+        return cls(records, supplier, first, seqs, after, position)
 
-    def batch(self, decoded: Decoded, type: EventType) -> Batch | None:
+    def batch(self, decoded: Decoded, type: EventType, now: int) -> Batch | None:
         rows, times = decoded.rows, self.records.times
         if not len(rows):
             return None
         seqs = rows + self.first if self.seqs is None else self.seqs[rows]
         if times is None:
-            stamps = np.full(len(rows), time.time_ns(), np.int64)
+            stamps = np.full(len(rows), now, np.int64)
         else:  # a source may look them up only when asked
             stamps = np.fromiter(map(times.__getitem__, rows.tolist()), np.int64, len(rows))
         arrays = [int_column(seqs), int_column(stamps), *decoded.columns]

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import logging
-import random
-import time
 from collections.abc import Callable
 from typing import Any
 
 from msgspec.structs import replace
 
 from activebroker.core.errors import ActiveBrokerError, error_line, shortened
-from activebroker.io import Connector
+from activebroker.io.connector import Connector
 from activebroker.node.inputs import ConnectorReported, Input
 from activebroker.protocol.specs import ConnectorSpec
 from activebroker.protocol.status import Activity
@@ -22,10 +20,17 @@ HEALED = 10.0  # seconds without a failure after which the waits are short again
 
 
 class Monitor:
-    def __init__(self, spec: ConnectorSpec, post: Callable[[Input], None], run: int = 0) -> None:
+    def __init__(
+        self,
+        spec: ConnectorSpec,
+        post: Callable[[Input], None],
+        now: Callable[[], float],
+        run: int = 0,
+    ) -> None:
         self.activity = Activity(run=run)
         self._spec = spec
         self._post = post
+        self._now = now
         self._wait, self._failed_at = FIRST_WAIT, 0.0
         self._logged = ""
         post(ConnectorReported(spec.id, self.activity))
@@ -42,7 +47,7 @@ class Monitor:
         """Show an error, without passwords. Returns the seconds to wait before the next attempt."""
         text, cause = _told(error, connector)
         self.set(state="failed" if final else "retrying", error=text, cause=cause)
-        now = time.monotonic()
+        now = self._now()
         if now - self._failed_at > HEALED + self._wait:
             self._wait, self._logged = FIRST_WAIT, ""
         if text != self._logged:
@@ -50,7 +55,7 @@ class Monitor:
             log.warning("%r (%s) %s: %s", self._spec.name, self._spec.url, how, text)
         wait, self._wait = self._wait, min(2 * self._wait, LONGEST_WAIT)
         self._failed_at, self._logged = now, text
-        return wait * random.uniform(0.5, 1.0)
+        return wait
 
     def outcome(self, error: Exception, connector: Connector | None) -> Activity:
         """What a source stores that has failed. It is shown only then, with all that was read."""

@@ -1,0 +1,108 @@
+"""A partition of a source as a supplier: its reader offers one batch at a time to the node.
+
+A batch was parsed for what subscribers wanted then. Only the node's thread knows what they want
+now, so it takes the batch or sends it back, and no subscriber gets one that lacks its events.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from typing import NamedTuple
+
+from activebroker.core.errors import ActiveBrokerError
+from activebroker.directory.demand import MOST_INTERESTS
+from activebroker.directory.pushdown import ANSWER
+from activebroker.events import Batch
+from activebroker.matching import EVERYTHING, Interest
+from activebroker.node.dataplane.outlet import Outlet
+from activebroker.node.inputs import Input, RecordsRead
+from activebroker.protocol.sources import Cursor
+from predicate_extract import FALSE
+
+Demand = frozenset[Interest]  # empty: nobody listens
+
+
+def covers(one: Demand, other: Demand) -> bool:
+    return EVERYTHING in one or other <= one
+
+
+class Offer(NamedTuple):
+    batch: Batch | None
+    seq: int  # after the records that it was made of
+    demand: Demand
+    taken: Future[bool]  # the reader may cancel it
+
+
+class Partition:
+    """`cursor` is how far the node has taken it. `changed` is called when its demand, or its error,
+    has changed."""
+
+    def __init__(
+        self,
+        channel: str,
+        supplier: str,
+        cursor: Cursor,
+        now: Callable[[], float],
+        changed: Callable[[], None],
+    ) -> None:
+        self.channel, self.supplier = channel, supplier
+        self.cursor = cursor
+        self.outlet = 0
+        self.keep = True  # its stream gets no end when it is closed
+        self.lag: int | None = None
+        self.seen = False  # by the node's thread
+        self.error: ActiveBrokerError | None = None  # why it takes nothing any more
+        self.filled: Callable[[], None] = lambda: None  # has the node's thread call `inputs`
+        self._now, self._changed = now, changed
+        self._offer: Offer | None = None
+        self._version = -1
+        self._wanted: Demand = frozenset()
+        # A first subscriber is pushed upstream before it is connected: what is read until the
+        # directory says that it is would pass that subscriber by.
+        self._held_until: float | None = None
+
+    @property
+    def demand(self) -> Demand:
+        until = self._held_until
+        return frozenset() if until is not None and self._now() < until else self._wanted
+
+    def offer(self, batch: Batch | None, seq: int, demand: Demand) -> Future[bool]:
+        self._offer = offer = Offer(batch, seq, demand, Future())
+        self.filled()
+        return offer.taken
+
+    # --- in the node's thread -----------------------------------------------------------------
+
+    def close(self, error: ActiveBrokerError) -> None:
+        self.error = self.error or error
+        self._changed()
+
+    def see(self, outlet: Outlet, connected: bool = False) -> None:
+        """Learn what the subscribers want. `connected`: no change of them is under way."""
+        is_released = connected and self._held_until is not None
+        if outlet.subscribers.version == self._version and not is_released:
+            return
+        interests = outlet.subscribers.interests(MOST_INTERESTS)
+        wanted = frozenset(e for e in interests if FALSE not in (e.predicate, e.further))
+        if connected or not self.seen:
+            self._held_until = None
+        elif wanted and not self._wanted:
+            self._held_until = self._now() + ANSWER
+        self._version, self._wanted, self.seen = outlet.subscribers.version, wanted, True
+        self._changed()
+
+    def inputs(self, outlet: Outlet) -> Iterator[Input]:
+        """Answer the offer, if that is possible now."""
+        self.see(outlet)
+        if (offer := self._offer) is None or self.error is not None:
+            return
+        demand = self.demand
+        fits = bool(demand) and covers(offer.demand, demand)
+        if fits and not outlet.ready:
+            return
+        self._offer = None  # before the answer, after which the next one may come
+        if offer.taken.set_running_or_notify_cancel():
+            offer.taken.set_result(fits)
+            if fits:
+                yield RecordsRead(outlet.id, offer.batch, offer.seq)

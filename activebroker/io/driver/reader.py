@@ -1,0 +1,291 @@
+"""Runs a source at one place: reads what is wanted, publishes it, and commits what is acknowledged.
+
+If the source fails, it is opened again where it was. If the fabric does not acknowledge, it goes
+back to what is committed.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+
+import msgspec
+from msgspec.structs import replace
+
+from activebroker.core.errors import ActiveBrokerError, Closed
+from activebroker.io.connector import Context
+from activebroker.io.driver.committer import Committer
+from activebroker.io.driver.host import Host, Steps
+from activebroker.io.driver.monitor import Monitor, is_final
+from activebroker.io.driver.numbered import Numbered, predicate_of
+from activebroker.io.driver.partition import Demand, Partition, covers
+from activebroker.io.driver.suppliers import NotTaken, Suppliers, of_the_fabric
+from activebroker.io.source import Records, Source
+from activebroker.matching import EVERYTHING
+from activebroker.node.inputs import SourceDriven
+from activebroker.protocol.sources import StartSource
+from activebroker.records.block import Decoded
+from predicate_extract import TRUE, Predicate
+
+READ = 0.05  # seconds that a source may wait for records: a new subscriber waits as long
+LOOK = 0.25  # seconds between looks at the clock
+STOPPING = 8.0  # seconds that a source that stops waits for acknowledgements
+
+
+class _Interrupted(BaseException):
+    """The reader is to stop."""
+
+
+class _Outdated(Exception):
+    """The source has left out records that are wanted now."""
+
+
+class Reader:
+    """`run` is for one thread; the other methods are for that of the node."""
+
+    def __init__(self, order: StartSource, host: Host) -> None:
+        self._order = order
+        self._host = host
+        self._monitor = Monitor(order.spec, host.post, host.now, order.run)
+        self._committer = Committer(order, host)
+        self.suppliers = Suppliers(order, host, self._committer, self._until)
+        self._source: Source | None = None
+        self._is_open = False
+        self._demand: Demand = frozenset()
+        self._predicate: Predicate = TRUE
+        self._applied: Demand | None = None  # the source has been told
+        self._asks: deque[int] = deque()  # the numbers of `AwaitDemand`
+        self._stops: deque[int] = deque()  # and of `StopSource`
+        self._stop_at = math.inf  # it reads no more if this is finite, and ends then
+        self._is_stopping = self._ends = self.is_over = False
+
+    def await_demand(self, number: int) -> None:
+        applied, is_away = self._applied, self._monitor.activity.state == "retrying"
+        if is_away or (applied and covers(applied, self.suppliers.demand)):
+            self._host.post(SourceDriven(number))
+        else:
+            self._queue(self._asks, number)
+
+    def stop(self, number: int, ends: bool) -> None:
+        self._ends, self._stop_at = ends, self._host.now() + STOPPING
+        self._queue(self._stops, number)
+
+    def abort(self) -> None:
+        """The node has ended."""
+        self._stop_at = -math.inf
+        self._host.wake()
+
+    def _queue(self, numbers: deque[int], number: int) -> None:
+        numbers.append(number)
+        self._host.wake()
+        if self.is_over:  # `run` sets that, and then empties the queue
+            self._answer(numbers)
+
+    # --- its life -----------------------------------------------------------------------------
+
+    def run(self) -> Steps[None]:
+        with suppress(_Interrupted):
+            yield from self._until_done()
+        self._is_stopping = True
+        with suppress(_Interrupted, Exception):  # the next start repeats what is not committed
+            yield from self._stop()
+        self._shut()
+        self.suppliers.drop()
+        self._monitor.end()
+        self.is_over = True
+        self._answer(self._asks)
+        self._answer(self._stops)
+
+    def _until_done(self) -> Steps[None]:
+        wait = 0.0
+        while True:
+            try:
+                yield from self._sleep(wait)
+                return (yield from self._attempt())
+            except _Outdated:
+                wait = 0.0
+            except NotTaken as refusal:
+                wait = self._go_back(refusal.__cause__)
+            except Exception as error:  # noqa: BLE001 - whatever the other system does
+                wait = self._monitor.failed(error, self._source, final=False)
+            self._shut()
+
+    def _attempt(self) -> Steps[None]:
+        """Read until the source has finished or failed, and store that."""
+        suppliers = self.suppliers
+        try:
+            yield from self._read((yield from self._open()))
+            yield from suppliers.end(() if self._order.keep else list(suppliers.partitions))
+            outcome = replace(self._monitor.activity, state="finished", error="", cause="")
+        except Exception as error:
+            if not is_final(error):
+                raise
+            outcome = self._monitor.outcome(error, self._source)
+        self._shut()
+        yield from suppliers.commit()
+        yield from suppliers.close(suppliers.partitions)
+        yield from suppliers.commit(outcome=outcome)
+
+    def _go_back(self, error: BaseException | None) -> float:
+        """Forget what is not committed. Returns the seconds to wait."""
+        assert isinstance(error, ActiveBrokerError)
+        self.suppliers.drop()
+        if self._committer.is_refused:
+            self.abort()
+        self._committer.go_back()
+        return LOOK if isinstance(error, Closed) else self._monitor.failed(error, None, False)
+
+    def _stop(self) -> Steps[None]:
+        suppliers = self.suppliers
+        if suppliers.partitions:
+            yield from suppliers.commit()
+            if self._ends and self._is_open and self._source is not None:
+                with suppress(Exception):  # its server is away, and lets the session expire
+                    self._source.remove()
+            yield from suppliers.end(list(suppliers.partitions) if self._ends else ())
+            yield from suppliers.close(suppliers.partitions)
+
+    def _open(self) -> Steps[Source]:
+        if self._source is None:
+            self._source, self._type = self._host.make()
+        if not self.suppliers.partitions:
+            yield from self.suppliers.commit()
+        yield from self.suppliers.end_again()
+        stored = ((name, each.position) for name, each in self.suppliers.cursors.items())
+        positions = {name: msgspec.msgpack.decode(each) for name, each in stored if each}
+        self._committer.reopened()
+        self._is_open = self.suppliers.is_stale = True
+        spec = self._order.spec
+        self._source.open(Context(spec.name, spec.id, self._type), positions)
+        return self._source
+
+    def _shut(self) -> None:
+        if self._is_open:
+            self._is_open, self._applied = False, None
+            self._monitor.close(self._source)
+
+    # --- reading ------------------------------------------------------------------------------
+
+    def _read(self, source: Source) -> Steps[None]:
+        """Returns when the source has ended."""
+        suppliers, monitor = self.suppliers, self._monitor
+        listed: Sequence[str] = ()
+        ended: set[str] = set()  # partitions that stay closed until they have records
+        while True:
+            if (now_listed := tuple(source.partitions())) != listed:
+                listed, ended = now_listed, ended.intersection(now_listed)
+                yield from self._supply(source, [each for each in listed if each not in ended])
+            self._apply(source)
+            self._attend()
+            if suppliers.partitions and not self._demand:
+                monitor.works("waiting")
+                yield LOOK
+                continue
+            if monitor.activity.state != "retrying":  # else only a read shows that it works
+                monitor.works("running")
+            read_for, found = self._demand, source.read(READ)
+            monitor.works("running")
+            if found is None:
+                return
+            for records in found:
+                yield from self._supply(source, [records.partition])
+                yield from self._publish(records, read_for)
+                if records.last and (records.position is None or not self._order.keep):
+                    yield from suppliers.end([records.partition])
+                    ended.add(records.partition)
+            yield 0.0
+
+    def _supply(self, source: Source, names: list[str]) -> Steps[None]:
+        yield from self.suppliers.open(names, source.guarantee == "exactly once")
+        self._monitor.set(partitions=len(self.suppliers.partitions))
+
+    def _apply(self, source: Source) -> None:
+        """Tell the source what is wanted now."""
+        asked, suppliers = len(self._asks), self.suppliers
+        is_known = any(each.seen for each in suppliers.partitions.values())
+        # Without a demand it looks again and again: a partition is held only for a time.
+        if self._applied is None or (is_known and (suppliers.is_stale or not self._demand)):
+            suppliers.is_stale = False
+            demand = suppliers.demand if is_known else frozenset([EVERYTHING])
+            if demand != self._applied:
+                self._applied = None
+                self._demand, self._predicate = demand, predicate_of(demand, self._type)
+                source.want(self._predicate)
+                self._applied = demand
+                self._monitor.set(predicate=str(self._predicate), guarantee=source.guarantee)
+        self._answer(self._asks, asked)
+
+    def _publish(self, records: Records, read_for: Demand) -> Steps[None]:
+        partition = self.suppliers.partitions[records.partition]
+        repeats = partition.cursor.stream is not None
+        numbered = Numbered.of(records, partition.supplier, partition.cursor.seq, repeats)
+        is_taken = False
+        while not is_taken:
+            yield from self._until(lambda: bool(self._demand and partition.demand), partition)
+            if repeats and not records.complete and not covers(read_for, self._demand):
+                raise _Outdated
+            self._monitor.works("running")
+            decoded = records.block.decode(self._type, self._predicate)
+            batch = numbered.batch(decoded, self._type, self._host.time_ns())
+            taken = partition.offer(batch, numbered.after, self._demand)
+            taken.add_done_callback(lambda _: self._host.wake())
+            try:
+                yield from self._until(taken.done, partition)
+            finally:  # what the node has taken counts, whatever has happened meanwhile
+                if is_taken := not taken.cancel() and taken.result():
+                    self._published(partition, numbered, decoded)
+
+    def _published(self, partition: Partition, numbered: Numbered, decoded: Decoded) -> None:
+        records, so_far, bad = numbered.records, self._monitor.activity, len(decoded.bad)
+        partition.cursor = replace(partition.cursor, position=numbered.position, seq=numbered.after)
+        partition.lag = records.lag
+        self._committer.published(records, partition)
+        self._committer.bad(bad, partial(numbered.letter, decoded, self._order.spec.name))
+        lags = [each.lag for each in self.suppliers.partitions.values() if each.lag is not None]
+        self._monitor.set(
+            read=so_far.read + decoded.read,
+            parsed=so_far.parsed + len(decoded.rows) + bad,
+            failed=so_far.failed + bad,
+            lag=sum(lags) if lags else None,
+            progress=so_far.progress if records.progress is None else records.progress,
+        )
+
+    # --- waiting ------------------------------------------------------------------------------
+
+    def _sleep(self, seconds: float) -> Steps[None]:
+        end = self._host.now() + seconds
+        while (left := end - self._host.now()) > 1e-6:
+            self._answer(self._asks)
+            self._attend()
+            yield min(left, LOOK)
+
+    def _until(self, done: Callable[[], bool], partition: Partition | None = None) -> Steps[None]:
+        """Wait for something, perhaps of a partition, and do all else meanwhile."""
+        while True:
+            if self._applied is not None and self._source and not self._is_stopping:
+                self._apply(self._source)
+            self._attend()
+            if done():
+                return
+            if partition is not None and partition.error is not None:
+                raise NotTaken from partition.error
+            if partition is not None and not self._demand:
+                self._monitor.works("waiting")
+            yield LOOK
+
+    def _attend(self) -> None:
+        stops = self._stop_at < (self._host.now() if self._is_stopping else math.inf)
+        if stops or self._host.is_lost:
+            raise _Interrupted
+        with of_the_fabric():
+            positions = self._committer.step()
+        if positions and self._is_open and self._source is not None:
+            self._source.commit(positions)
+
+    def _answer(self, numbers: deque[int], count: int | None = None) -> None:
+        with suppress(IndexError):
+            for _ in range(len(numbers) if count is None else count):
+                self._host.post(SourceDriven(numbers.popleft()))

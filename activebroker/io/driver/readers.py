@@ -1,0 +1,39 @@
+"""The sources that run at a node, and the directory's orders for them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from activebroker.io.driver.reader import Reader
+from activebroker.node.dataplane.outlet import Outlet
+from activebroker.node.effects import DriveSource
+from activebroker.node.inputs import Input, SourceDriven
+from activebroker.protocol.sources import AwaitDemand, StartSource, StopSource
+
+
+class Readers:
+    """`start` makes a reader, and has it run."""
+
+    def __init__(
+        self, start: Callable[[StartSource], Reader], post: Callable[[Input], None]
+    ) -> None:
+        self.running: dict[int, Reader] = {}  # by run
+        self._start = start
+        self._post = post
+
+    def drive(self, effect: DriveSource, outlets: Mapping[int, Outlet]) -> None:
+        order, reader = effect.order, self.running.get(effect.order.run)
+        match order:
+            case StartSource() if reader is None:
+                self.running = {run: each for run, each in self.running.items() if not each.is_over}
+                self.running[order.run] = self._start(order)
+            case StopSource(_, ends) if reader is not None:
+                reader.stop(effect.number, ends)
+                return
+            case AwaitDemand() if reader is not None:
+                for partition in list(reader.suppliers.partitions.values()):
+                    if (outlet := outlets.get(partition.outlet)) is not None:
+                        partition.see(outlet, connected=True)
+                reader.await_demand(effect.number)
+                return
+        self._post(SourceDriven(effect.number))

@@ -1,0 +1,142 @@
+"""The suppliers of a source's partitions: opened, ended and closed, with their cursors.
+
+A source that is exactly once keeps each partition's stream, and its records' own numbers, from one
+start to the next. What it reads again after a crash is thus dropped by whoever has had it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from activebroker.core.errors import ActiveBrokerError
+from activebroker.core.names import fitted
+from activebroker.io.driver.committer import Committer
+from activebroker.io.driver.host import PATIENCE, Host, Steps
+from activebroker.io.driver.partition import Demand, Partition
+from activebroker.protocol.requests import CloseSupplier, OpenSupplier
+from activebroker.protocol.sources import NEW, Cursor, StartSource
+from activebroker.protocol.status import Activity
+
+Until = Callable[[Callable[[], bool]], Steps[None]]
+
+
+class NotTaken(Exception):
+    """The fabric has not taken, or not acknowledged, what was read; its cause says why."""
+
+
+@contextmanager
+def of_the_fabric() -> Iterator[None]:
+    """Tells the fabric's errors from those of the source."""
+    try:
+        yield
+    except ActiveBrokerError as error:
+        raise NotTaken from error
+
+
+class Suppliers:
+    """`until` waits for a condition. `is_stale`: their demand may have changed."""
+
+    def __init__(self, order: StartSource, host: Host, committer: Committer, until: Until) -> None:
+        self.partitions: dict[str, Partition] = {}
+        self.is_stale = True
+        self._order = order
+        self._host = host
+        self._committer = committer
+        self._until = until
+
+    @property
+    def demand(self) -> Demand:
+        return frozenset().union(*(each.demand for each in list(self.partitions.values())))
+
+    @property
+    def cursors(self) -> dict[str, Cursor]:
+        """How far each partition is published."""
+        return self._committer.cursors | {n: each.cursor for n, each in self.partitions.items()}
+
+    def open(self, names: Iterable[str], repeats: bool) -> Steps[None]:
+        """Give partitions a supplier, if they have none. `repeats`: the source is exactly once."""
+        stored, host, source = self._committer.cursors, self._host, self._order.spec.name
+        new = {name: stored.get(name, Cursor()) for name in names if name not in self.partitions}
+        if repeats and (begun := [name for name, each in new.items() if each.stream is None]):
+            yield from self.commit({name: Cursor(new[name].position, NEW) for name in begun})
+        for name, cursor in new.items():
+            cursor = stored[name] if repeats else Cursor(cursor.position)
+            names = self._order.channel, fitted(f"{source}/{name}") if name else source
+            partition = self.partitions[name] = Partition(*names, cursor, host.now, self._changed)
+            seq = None if cursor.stream is None else cursor.seq
+            opening = OpenSupplier(*names, host.name, cursor.stream, source=True, seq=seq)
+            opened = host.ask(opening, PATIENCE)
+            opened.add_done_callback(partial(self._opened, partition))
+            yield from self._await([opened])
+            yield from self._until(partial(_is_seen, partition))
+
+    def _opened(self, partition: Partition, opened: Future[int]) -> None:
+        if opened.exception() is None:
+            partition.outlet = opened.result()
+            self._host.supply(partition)
+
+    def _changed(self) -> None:
+        self.is_stale = True
+        self._host.wake()
+
+    def commit(
+        self, cursors: dict[str, Cursor | None] | None = None, outcome: Activity | None = None
+    ) -> Steps[None]:
+        """Wait until all that was published is committed, and these."""
+        if cursors or outcome or not self._committer.rests:
+            self._committer.store(cursors or {}, outcome)
+            yield from self._until(lambda: self._committer.rests)
+
+    def end(self, names: Iterable[str]) -> Steps[None]:
+        """End the streams of partitions."""
+        ended = {name: self.partitions[name] for name in names}
+        # First: records that a later start finds must not take the number of that end.
+        numbered = {n: e.cursor for n, e in ended.items() if e.cursor.stream is not None}
+        yield from self.commit()
+        yield from self.commit({n: replace(each, ending=True) for n, each in numbered.items()})
+        for partition in ended.values():
+            partition.keep = False
+        yield from self.close(ended)
+        yield from self._await([self._host.sync(each.outlet) for each in ended.values()])
+        positions = {name: each.cursor.position for name, each in ended.items()}
+        yield from self.commit({name: Cursor(at) if at else None for name, at in positions.items()})
+
+    def end_again(self) -> Steps[None]:
+        """End the streams whose ends were under way when an earlier attempt failed."""
+        if ending := [name for name, each in self._committer.cursors.items() if each.ending]:
+            yield from self.open(ending, repeats=True)
+            yield from self.end(ending)
+
+    def close(self, names: Iterable[str]) -> Steps[None]:
+        yield from self._await([self._close(self.partitions.pop(name)) for name in list(names)])
+
+    def drop(self) -> None:
+        """Close all without waiting."""
+        partitions, self.partitions = self.partitions, {}
+        for partition in partitions.values():
+            if partition.error is None:
+                self._close(partition)
+
+    def _close(self, partition: Partition) -> Future[Any]:
+        self.is_stale = True
+        names = partition.channel, partition.supplier
+        return self._host.ask(CloseSupplier(*names, partition.keep, self._host.name), PATIENCE)
+
+    def _await(self, futures: list[Future[Any]]) -> Steps[None]:
+        for future in futures:
+            future.add_done_callback(lambda _: self._host.wake())
+            yield from self._until(future.done)
+            with of_the_fabric():
+                future.result()
+
+
+def _is_seen(partition: Partition) -> bool:
+    if partition.error is not None:
+        raise NotTaken from partition.error
+    return partition.seen

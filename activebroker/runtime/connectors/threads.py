@@ -1,0 +1,97 @@
+"""Gives each source of a node a thread, which runs its reader."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Any, Protocol
+
+from activebroker.core.errors import ConnectorFailed
+from activebroker.events import EventType, TypeRegistry
+from activebroker.io import Source, Url
+from activebroker.io.driver.partition import Partition
+from activebroker.io.driver.reader import Reader
+from activebroker.io.driver.readers import Readers
+from activebroker.io.schemes import source_at
+from activebroker.node.inputs import Input
+from activebroker.protocol.messages import CallBody
+from activebroker.protocol.sources import StartSource
+from activebroker.runtime.connectors.instances import OWN, unpack
+
+CLOSING = 2.0  # seconds that the end of a node waits for its sources to be closed
+
+
+class Driver(Protocol):
+    """What sources need of their `Runtime`."""
+
+    name: str
+    registry: TypeRegistry
+
+    @property
+    def orphaned(self) -> str: ...
+    def post(self, input: Input) -> None: ...
+    def ask(self, body: CallBody, patience: float) -> Future[Any]: ...
+    def ask_sync(self, outlet: int) -> Future[Any]: ...
+    def read_to(self, partition: Partition) -> None: ...
+
+
+class SourceThreads(Readers):
+    """`key` is the fabric's signing key."""
+
+    def __init__(self, driver: Driver, key: bytes) -> None:
+        super().__init__(self._started, driver.post)
+        self._driver = driver
+        self._key = key
+        self._threads: list[threading.Thread] = []
+
+    def _started(self, order: StartSource) -> Reader:
+        host = _Host(self._driver, self._key, order)
+        reader = Reader(order, host)
+        thread = threading.Thread(target=host.run, args=[reader], name="activebroker source")
+        thread.daemon = True
+        thread.start()
+        self._threads = [*(each for each in self._threads if each.is_alive()), thread]
+        return reader
+
+    def close(self) -> None:
+        for reader in self.running.values():
+            reader.abort()
+        end = time.monotonic() + CLOSING
+        for thread in self._threads:
+            thread.join(max(0.0, end - time.monotonic()))
+
+
+class _Host:
+    """See `Host`."""
+
+    now: Callable[[], float] = staticmethod(time.monotonic)
+    time_ns: Callable[[], int] = staticmethod(time.time_ns)
+
+    def __init__(self, driver: Driver, key: bytes, order: StartSource) -> None:
+        self.name, self.post, self.ask = driver.name, driver.post, driver.ask
+        self.supply, self.sync = driver.read_to, driver.ask_sync
+        self._driver, self._key, self._order = driver, key, order
+        self._awake = threading.Event()
+        self.wake = self._awake.set
+
+    @property
+    def is_lost(self) -> bool:
+        return bool(self._driver.orphaned)
+
+    def make(self) -> tuple[Source, EventType]:
+        spec, registry = self._order.spec, self._driver.registry
+        cls, given = unpack(spec)
+        if cls is not None:
+            registry.register(EventType.of(cls))
+        if (given := given or OWN.get((self._key, self.name, spec.name))) is None:
+            raise ConnectorFailed("Its program has to add it again.")
+        source = source_at(given) if isinstance(given, Url) else given
+        return source, registry.resolve(self._order.type)
+
+    def run(self, reader: Reader) -> None:
+        for seconds in reader.run():
+            if seconds:
+                self._awake.wait(seconds)
+                self._awake.clear()
