@@ -100,6 +100,8 @@ def plan_move(
     old_outlets = [channel.outlets[stage.id] for stage in old]
     local = request.to == "supplier"
     new = [Stage(graph.new_id(), node, engine) for node in nodes]
+    for stage in new if channel.sink is not None else ():
+        stage.stream = graph.stream(stage.id)  # its marks tell by that which place is the later
     by_node = {stage.node: stage for stage in new}
 
     recovered = channel.recovers

@@ -29,9 +29,7 @@ from activebroker.fabric.bound import Bound
 from activebroker.fabric.closing import CLOSING, Closing, LastClosing, time_left
 from activebroker.fabric.letters import DeadLetters
 from activebroker.fabric.membership import Membership
-from activebroker.filters import FilterSpec, analyse, pack
-from activebroker.filters.filter import Everything
-from activebroker.filters.payload import signed
+from activebroker.filters.sequencer import pack_sink
 from activebroker.io import Connector, Sink, Source, Url
 from activebroker.io.schemes import sink_at, source_at
 from activebroker.protocol.requests import CloseChannel, Derive
@@ -260,10 +258,7 @@ def add_sink(
     """See `Channel.add_sink`."""
     sink, url = _connector(given, options, at, Sink, sink_at)
     spec = _spec(membership, f"{channel}.to", name, sink, url, at, None)
-    everything, key = FilterSpec.of(Everything), membership.signing_key
-    envelope = pack(everything, type, analyse(everything, type), key=key)
-    effects = {"stateful": True, "only_looks": False, "in_step": False, "outputs": None}
-    envelope = signed(envelope, key, name="sink", shared=True, **effects)
+    envelope = pack_sink(type, key=membership.signing_key)
     is_embedded = membership.address is None
     lease = None if at is not None or is_embedded else 0.0
     place = at or CONSUMER

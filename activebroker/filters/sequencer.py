@@ -1,4 +1,5 @@
-"""The envelope of a sequencer, which puts the events of all suppliers of a channel in one order."""
+"""The envelopes of stages that run no code of users: a sequencer, which puts the events of all
+suppliers of a channel in one order, and a sink."""
 
 from __future__ import annotations
 
@@ -20,6 +21,21 @@ def pack_sequencer(type: EventType, *, key: bytes) -> Envelope:
         shared=True,
         commits=True,
         exact=True,
+        only_looks=False,
+        in_step=False,
+        outputs=None,
+    )
+
+
+def pack_sink(type: EventType, *, key: bytes) -> Envelope:
+    """It wants all events, as instances of their class where that can be loaded."""
+    spec = FilterSpec.of(Everything)
+    return signed(
+        pack(spec, type, analyse(spec, type), key=key),
+        key,
+        name="sink",
+        shared=True,
+        stateful=True,
         only_looks=False,
         in_step=False,
         outputs=None,

@@ -14,6 +14,7 @@ from typing import Protocol, TypeVar
 
 import msgspec
 
+from activebroker.core.errors import ConnectorFailed
 from activebroker.events import Batch, sketch
 from activebroker.filters import Failure, RunResult
 from activebroker.matching import Chunk, split
@@ -35,6 +36,9 @@ class Target(Protocol):
     def failed(self, error: Exception) -> bool:
         """Close, and wait before the next attempt. False if the stage is gone."""
 
+    def give_up(self, error: Exception) -> None:
+        """Close, and wait until the stage is gone."""
+
     def done(self, written: int, refused: int) -> None:
         """An attempt has succeeded."""
 
@@ -46,8 +50,13 @@ class Mark(msgspec.Struct, frozen=True):
     """It is stored in the other system, as JSON."""
 
     version: int
+    writer: int  # higher for a later place of the sink
+    number: int  # of the writer's commits
     offsets: Offsets
-    number: int = 0  # tells marks with equal offsets apart, as after a replay of dead letters
+
+
+class Superseded(ConnectorFailed):
+    """A later place has committed: this one is declared dead, and does not know it yet."""
 
 
 class SinkWriter:
@@ -57,12 +66,10 @@ class SinkWriter:
         self.target = target
         self._spec = spec
         self._is_open = False
-        self._had: Offsets | None = None  # by the mark of an earlier place; None until it is known
+        self._had: Offsets = {}  # by the marks of earlier places
         self._saved: Offsets = dict(spec.checkpoint.inputs) if spec.checkpoint else {}
-        self._batches: list[Batch] = []  # since the last commit
-        self._offsets: Offsets = {}  # after them
+        self._pending: list[tuple[Batch, Span | None]] = []  # since the last commit
         self._before: Offsets = {}  # those of the last commit, whose checkpoint may not be stored
-        self._attempted: bytes | None = None  # the mark of a commit whose outcome is unknown
         self._commits = 0
 
     def prepare(self) -> None:
@@ -71,7 +78,6 @@ class SinkWriter:
             self._open()
             self.target.done(0, 0)
         except Exception as error:  # noqa: BLE001 - it is shown, and tried again with the events
-            self._is_open = False
             self.target.failed(error)
 
     def write(self, items: Sequence[Batch | str], spans: Sequence[Span]) -> RunResult:
@@ -83,7 +89,7 @@ class SinkWriter:
         return result
 
     def commit(self) -> None:
-        if self._batches:
+        if self._pending:
             self._persist(self._commit)
 
     def finish(self) -> RunResult:
@@ -101,64 +107,67 @@ class SinkWriter:
                 if not self._is_open:
                     self._open()
                 return action()
+            except Superseded as error:  # to open it again would shut the later place out
+                self.target.give_up(error)
+                return None
             except Exception as error:  # noqa: BLE001 - whatever the other system does
                 self._is_open = False
                 if not self.target.failed(error):
                     return None
 
     def _open(self) -> None:
-        mark = self.target.open()
-        if self._had is None:
-            offsets = {} if mark is None else _read(mark)
-            self._had = {n: at for n, at in offsets.items() if at > self._saved.get(n, NOWHERE)}
-        if mark is not None and mark == self._attempted:
-            self._committed()
-        for batch in self._batches:
-            self.target.write(batch)
+        if (stored := self.target.open()) is not None:
+            mark = msgspec.json.decode(stored, type=Mark)
+            if mark.version != 1:
+                raise ConnectorFailed("A newer release has written to this sink: use that one.")
+            if mark.writer > self._spec.stream:
+                raise Superseded("It has continued at another place.")
+            if mark.writer < self._spec.stream:
+                saved = self._saved
+                new = {n: at for n, at in mark.offsets.items() if at > saved.get(n, NOWHERE)}
+                self._had = later(self._had, new)
+            elif mark.number > self._commits:  # a commit has succeeded without an answer
+                self._committed()
+        for batch, span in self._pending:
+            if (new_rows := self._new(batch, span)) is not None:
+                self.target.write(new_rows)
         self._is_open = True
 
+    def _new(self, batch: Batch, span: Span | None) -> Batch | None:
+        """What no earlier place has committed of a batch."""
+        if span is None or (had := self._had.get(span[0])) is None:
+            return batch
+        _, new = split(Chunk(batch, upto=span[1]), had, self._spec.sequenced_input)
+        return None if new is None else new.batch
+
     def _write(self, batch: Batch, span: Span | None) -> list[Failure]:
-        assert self._had is not None
-        if span is not None and (had := self._had.get(span[0])) is not None:
-            _, new = split(Chunk(batch, upto=span[1]), had, self._spec.sequenced_input)
-            if new is None:
-                return []
-            batch = new.batch
-        refused = self.target.write(batch)
-        self._batches.append(batch)
-        if span is not None:
-            self._offsets[span[0]] = span[1]
-        self.target.done(batch.num_rows - len(refused), len(refused))
-        return [self._failure(batch.slice(row, 1), reason) for row, reason in refused]
+        if (new := self._new(batch, span)) is None:
+            return []
+        refused = self.target.write(new)
+        self._pending.append((new, span))
+        self.target.done(new.num_rows - len(refused), len(refused))
+        return [self._failure(new.slice(row, 1), reason) for row, reason in refused]
 
     def _commit(self) -> None:
-        if self._batches:  # else an attempt has succeeded without an answer
-            assert self._had is not None
+        if self._pending:  # else an attempt has succeeded without an answer
             # A stage takes a checkpoint only when its last one is stored. So a mark needs no
             # offsets that two commits have had, though a channel may have had many suppliers.
-            offsets = later(self._had, self._before | self._offsets)
-            self._attempted = msgspec.json.encode(Mark(1, offsets, self._commits))
-            self.target.commit(self._attempted)
+            offsets = later(self._had, self._before | self._offsets())
+            mark = Mark(1, self._spec.stream, self._commits + 1, offsets)
+            self.target.commit(msgspec.json.encode(mark))
             self._committed()
         self.target.done(0, 0)
 
+    def _offsets(self) -> Offsets:
+        return dict(span for _, span in self._pending if span is not None)
+
     def _committed(self) -> None:
-        assert self._had is not None
-        for name in self._offsets:
-            self._had.pop(name, None)
-        self._before, self._offsets = self._offsets, {}
-        self._batches, self._attempted = [], None
-        self._commits += 1
+        self._before = self._offsets()
+        self._had = {n: at for n, at in self._had.items() if at > self._before.get(n, NOWHERE)}
+        self._pending, self._commits = [], self._commits + 1
 
     def _failure(self, row: Batch, reason: str) -> Failure:
         _, events, unreadable = row.read()
         content = sketch(events[0].content) if events else unreadable[0].content
         about = self._spec.channel, "sink", row.supplier, row.first_seq
         return Failure(*about, f"EventRefused: {reason}", "", content)
-
-
-def _read(mark: bytes) -> Offsets:
-    found = msgspec.json.decode(mark, type=Mark)
-    if found.version != 1:
-        raise ValueError("A newer release of activebroker has written to this sink: use that one.")
-    return found.offsets

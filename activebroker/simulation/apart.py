@@ -15,6 +15,7 @@ from activebroker.simulation.letters import LETTERS, with_letters
 from activebroker.simulation.logs import DAMAGED, DISK_FAULTS
 from activebroker.simulation.outages import restarting
 from activebroker.simulation.pasts import REPLAYING, replaying
+from activebroker.simulation.pipeline_scenarios import PIPELINES, with_pipelines
 from activebroker.simulation.registrars import replicated
 from activebroker.simulation.return_scenarios import RETURNING, returning
 from activebroker.simulation.scenario import (
@@ -61,6 +62,8 @@ def vary(scenario: Scenario) -> Scenario:
     """The scenario, or one of a rare kind that is made of it."""
     if scenario.seed // AIMED == GROUPS:
         return with_groups(random.Random(f"groups {scenario.seed}"), scenario)
+    if scenario.seed // AIMED == PIPELINES:
+        return with_pipelines(random.Random(f"pipelines {scenario.seed}"), scenario)
     if scenario.seed // AIMED == RETURNING:
         return returning(scenario)
     if scenario.seed // AIMED == REPLAYING:

@@ -44,6 +44,8 @@ class Course:
         self.down = False  # all brokers end, or have ended, and none has started again
         self.era = 0  # of the present fabric; see `Node`
         self.leaving: dict[str, float] = {}  # brokers, and after how long each starts anew
+        self.systems: dict[str, Any] = {}  # what sources and sinks connect to, by their names
+        self.threads: list[object] = []  # of sources: collected, a dead one would run on a little
         self.silence = Silence()
         self.record = record
         self.history: list[Happening] = []

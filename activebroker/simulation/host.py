@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
+from activebroker.core.errors import Closed
 from activebroker.directory.deaths import Budget
 from activebroker.events import Batch, TypeRegistry
 from activebroker.filters import Failure
+from activebroker.io.driver.partition import Partition
+from activebroker.io.driver.readers import Readers
 from activebroker.node import effects as fx
 from activebroker.node.effects import Legacy
 from activebroker.node.inputs import (
@@ -39,6 +43,7 @@ from activebroker.simulation.handles import Answered, Intake, Supply
 from activebroker.simulation.logs import MemoryLog
 from activebroker.simulation.machines import idle_ticks
 from activebroker.simulation.network import Network
+from activebroker.simulation.readers import ReaderThread
 from activebroker.simulation.reference import ITEM
 from activebroker.simulation.rows import TOUCHY
 from activebroker.simulation.scenario import HUB
@@ -124,6 +129,8 @@ class Host:
         self.paused = False
         self.slow_until = 0.0
         self.supplies: dict[int, Supply] = {}
+        self.partitions: dict[int, Partition] = {}  # of sources, by outlet
+        self.readers = Readers(lambda order: ReaderThread(world, self, order).reader, self.post)
         self.intakes: dict[int, Intake] = {}
         self.switches: dict[int, Callable[[], None]] = {}  # by new inlet: called when it takes over
         self.reports: list[FailuresReported] = []
@@ -215,7 +222,7 @@ class Host:
         waiting.sort(key=lambda each: each[0])
         for _, input in waiting:
             self.give(input)
-        for outlet in list(self.supplies):
+        for outlet in [*self.supplies, *self.partitions]:
             self.pump(outlet)
 
     def log(self, path: str) -> MemoryLog:
@@ -235,9 +242,14 @@ class Host:
     ) -> Answered:
         return self._ask(lambda id: RequestMade(id, body, PATIENCE), Answered(on_result, on_error))
 
-    def sync(self, outlet: int, on_result: Callable[[Any], None]) -> Answered:
+    def sync(
+        self,
+        outlet: int,
+        on_result: Callable[[Any], None],
+        on_error: Callable[[], None] = lambda: None,
+    ) -> Answered:
         """Ask for the acknowledgement of all that an outlet has taken."""
-        return self._ask(lambda id: SyncAsked(id, outlet), Answered(on_result, lambda: None))
+        return self._ask(lambda id: SyncAsked(id, outlet), Answered(on_result, on_error))
 
     def _ask(self, ask: Callable[[int], Input], answer: Answered) -> Answered:
         self._last_request += 1
@@ -251,12 +263,26 @@ class Host:
             supply.close(self._closed_outlets.pop(outlet))
         return supply
 
+    def read_to(self, partition: Partition) -> None:
+        outlet = partition.outlet
+        self.partitions[outlet] = partition
+        partition.filled = partial(self._resume_outlet, fx.ResumeOutlet(outlet))
+        partition.filled()
+        if self._closed_outlets.pop(outlet, None) is not None:
+            partition.close(Closed("Its outlet has ended."))
+
     def publish(self, outlet: int, batch: Batch) -> None:
         self.supplies[outlet].waiting.append(batch)
         self.pump(outlet)
 
     def pump(self, outlet_id: int) -> None:
         """Hand over what waits, as far as the outlet takes it."""
+        outlet = (
+            None if self.paused or self.node.orphaned else self.node.plane.outlets.get(outlet_id)
+        )
+        if outlet is not None and outlet_id in self.partitions:
+            for input in self.partitions[outlet_id].inputs(outlet):
+                self.give(input)
         if (supply := self.supplies.get(outlet_id)) is None:
             return  # it is not attached yet
         while supply.waiting and supply.closed is None and self.alive and not self.paused:
@@ -352,6 +378,8 @@ class Host:
             self.world.soon(0.0, lambda _: self.pump(effect.outlet))
 
     def _drain_supplier(self, effect: fx.DrainSupplier) -> None:
+        if (partition := self.partitions.get(effect.outlet)) is not None:
+            partition.close(Closed("Its outlet ends."))
         self.world.soon(0.0, lambda _: self._drain(effect))
 
     def _drain(self, effect: fx.DrainSupplier) -> None:
@@ -360,11 +388,14 @@ class Host:
             if supply.waiting and self.alive:
                 self.world.soon(0.01, lambda _: self._drain(effect))
                 return
-        self.give(SupplierDrained(effect.outlet, effect.finished, supply is None or supply.keep))
+        keeper = supply or self.partitions.get(effect.outlet)
+        self.give(SupplierDrained(effect.outlet, effect.finished, keeper is None or keeper.keep))
 
     def _end_supplier(self, effect: fx.EndSupplier) -> None:
         if (supply := self.supplies.get(effect.outlet)) is not None:
             supply.close(effect.finished)
+        elif (partition := self.partitions.pop(effect.outlet, None)) is not None:
+            partition.close(effect.error or Closed("Its outlet has ended."))
         else:
             self._closed_outlets[effect.outlet] = effect.finished
 
@@ -450,6 +481,7 @@ _PERFORM: dict[type, Callable[[Host, Any], None]] = {
     fx.DrainSupplier: Host._drain_supplier,
     fx.EndSupplier: Host._end_supplier,
     fx.ResumeOutlet: Host._resume_outlet,
+    fx.DriveSource: lambda host, effect: host.readers.drive(effect, host.node.plane.outlets),
     fx.LoadStage: _by_workers(Workers.load),
     fx.RunStage: _by_workers(Workers.carry_out),
     fx.OpenLog: _by_workers(Workers.carry_out),

@@ -219,6 +219,7 @@ def leftovers(node: Node) -> dict[str, object]:
         left["checkpoints that wait"] = node.directory._checkpoints.waiting
         left["recoveries that wait"] = node.directory._recoveries._waiting
         left["recoveries remembered"] = node.directory._recoveries._records
+        left["sources"] = node.directory._sources.all
         left["replicas"] = node.directory._sharing.homes
         left["routes in the picture"] = node.directory.routing.routes
         left["subscriptions that wait"] = node.directory.routing.coming

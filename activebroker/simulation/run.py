@@ -22,6 +22,7 @@ from activebroker.simulation.faults import Faults
 from activebroker.simulation.groups import Groups
 from activebroker.simulation.losses import losses
 from activebroker.simulation.outcome import Outcome
+from activebroker.simulation.pipelines import play_pipelines
 from activebroker.simulation.rejoining import Rejoining
 from activebroker.simulation.replays import Replaying
 from activebroker.simulation.returns import Returns
@@ -44,7 +45,7 @@ PATIENCE = 90.0  # virtual seconds in which all that was asked for must end once
 
 def hush() -> None:
     """Keep this process's directories from telling operators of thousands of fabrics."""
-    for part in ("activebroker.node", "activebroker.directory"):
+    for part in ("activebroker.node", "activebroker.directory", "activebroker.io"):
         logging.getLogger(part).setLevel(logging.CRITICAL)
 
 
@@ -68,7 +69,7 @@ def run(scenario: Scenario, record: bool = True) -> Outcome:
         record=record,
     )
     try:
-        _play(world, scenario)
+        (play_pipelines if options.partitions else _play)(world, scenario)
     except Over:
         pass
     except Stuck as stuck:

@@ -57,6 +57,11 @@ Do = Literal[
     "mend",
     "replay",
     "move failing",
+    "add pipeline",
+    "produce",
+    "pause source",
+    "move source",
+    "fail server",
 ]
 
 FaultKind = Literal[
@@ -113,6 +118,8 @@ class Options:
     data: int = 0  # brokers with a data directory, the hub first; needs `rejoining` and `restarts`
     sync: float = 0.0  # the longest time of a write to a data directory
     hasty: float = 0.0  # that a waiting broker founds the fabric, whatever the others have
+    partitions: int = 0  # of a source, which is the only supplier; see `pipelines.py`
+    source: int = 0  # what kind it is
 
     @property
     def brief(self) -> float:

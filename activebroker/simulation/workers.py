@@ -16,12 +16,14 @@ from activebroker.node import effects as fx
 from activebroker.node.executor import Answer, Executor, MakeRunner, Work, python_runner
 from activebroker.node.inputs import Input, StateFailed, WorkDone
 from activebroker.node.logwriter import LogWriter
+from activebroker.node.sinkwriter import SinkWriter
 from activebroker.node.store import Store, StoreWork
-from activebroker.protocol.specs import LOG, StageSpec
+from activebroker.protocol.specs import LOG, SINK, StageSpec
 from activebroker.simulation import edge
 from activebroker.simulation.course import Course
 from activebroker.simulation.logs import MemoryLog
 from activebroker.simulation.reference import KILLS, payload_of
+from activebroker.simulation.systems import Hangs, StoreTarget
 
 SLOWED_WORK = 10.0  # times the work of its filters
 STORE, READER = 0, -1  # in place of stages: the threads for blocks, and for reading ahead
@@ -68,7 +70,11 @@ class Workers:
 
     def load(self, effect: fx.LoadStage) -> None:
         unpack = partial(self._unpack, effect.stage)
-        engines: dict[str, MakeRunner] = {"python": python_runner, LOG: self._log_writer}
+        engines: dict[str, MakeRunner] = {
+            "python": python_runner,
+            LOG: self._log_writer,
+            SINK: self._sink_writer,
+        }
         executor = Executor(effect.stage, unpack, engines, self.store)
 
         def load() -> list[Input]:
@@ -80,6 +86,9 @@ class Workers:
     def _log_writer(self, payload: Payload, envelope: Envelope, stage: StageSpec) -> LogWriter:
         assert stage.log is not None
         return LogWriter(self._host.log(stage.log.path))
+
+    def _sink_writer(self, payload: Payload, envelope: Envelope, stage: StageSpec) -> SinkWriter:
+        return SinkWriter(stage, StoreTarget(self._world.systems[stage.channel]))
 
     def unload(self, effect: fx.UnloadStage) -> None:
         def unload() -> list[Input]:
@@ -96,7 +105,10 @@ class Workers:
                 self._world.violated("worker", f"{self._host.name} runs a stage that has no filter")
             if executor is None:
                 return []
-            answers = executor.carry_out(work)
+            try:
+                answers = executor.carry_out(work)
+            except Hangs:
+                return []
             failures = [failure for answer in answers for failure in _failures(answer)]
             if any(failure.error == f"RuntimeError: {KILLS}" for failure in failures):
                 self._world.counts["hosts killed by filters"] += 1

@@ -73,6 +73,11 @@ class SinkTarget:
         self._shut()
         return not self._gone.wait(self._monitor.failed(error, self._sink, is_final(error)))
 
+    def give_up(self, error: Exception) -> None:
+        self._shut()
+        self._monitor.failed(error, self._sink, final=True)
+        self._gone.wait()
+
     def interrupt(self) -> None:
         self._gone.set()
 
