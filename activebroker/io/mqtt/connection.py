@@ -1,0 +1,193 @@
+"""One connection to an MQTT server, with blocking calls. It never reconnects."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import threading
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Annotated, Any, Literal
+
+import msgspec
+
+from activebroker.core.errors import ConnectorFailed, InvalidOption, MissingExtra, with_extra
+from activebroker.io.tls import TlsOptions, addresses, untrusted
+from activebroker.io.url import Url
+
+if TYPE_CHECKING:
+    from paho.mqtt.client import MQTTMessage
+    from paho.mqtt.reasoncodes import ReasonCode
+
+TIMEOUT = 10.0  # seconds for an answer of the server
+# Reason codes that may pass: unspecified, unavailable, busy, quota or rate exceeded.
+TRANSIENT = frozenset({0x80, 0x83, 0x88, 0x89, 0x91, 0x97, 0x9F})
+_UNSUPPORTED_VERSION = 0x84
+
+
+class MqttOptions(TlsOptions, kw_only=True, frozen=True):
+    version: Literal["5", "3.1.1", 5] = "5"
+    client_id: Annotated[str, msgspec.Meta(min_length=1, max_length=10_000)] | None = None
+    keepalive: Annotated[int, msgspec.Meta(ge=1, le=65_535)] = 5
+
+    @property
+    def is_v5(self) -> bool:
+        return self.version != "3.1.1"
+
+
+def address_of(url: Url, options: MqttOptions) -> tuple[str, int]:
+    """Raises InvalidOption for a URL that cannot work."""
+    if options.has_files and url.scheme != "mqtts":
+        raise InvalidOption(f"{url} has certificates but no TLS. Write mqtts:// for TLS.")
+    first, *others = addresses(url, 8883 if url.scheme == "mqtts" else 1883)
+    if others:
+        raise InvalidOption(f"{url}: expected one host, since a session is kept by one server.")
+    return first
+
+
+class Connection:
+    """Methods raise ConnectionError if the server is away, ConnectorFailed if it refuses."""
+
+    def __init__(self, url: Url, options: MqttOptions, client_id: str, *, clean: bool) -> None:
+        try:
+            from paho.mqtt import client as paho
+            from paho.mqtt.enums import CallbackAPIVersion
+        except ImportError:
+            raise MissingExtra(f"MQTT needs paho-mqtt. {with_extra('mqtt')}") from None
+
+        self.url, self.options, self._clean = url, options, clean
+        self.resumed = False  # the server had the session
+        self.limits: Any = None  # the properties of CONNACK
+        self._answers: dict[int, Any] = {}  # by packet identifier; 0 for CONNACK
+        self._ended: str | None = None
+        self._changed = threading.Condition()
+        self._client = client = paho.Client(
+            CallbackAPIVersion.VERSION2,
+            client_id,
+            clean_session=None if options.is_v5 else clean,
+            protocol=paho.MQTTv5 if options.is_v5 else paho.MQTTv311,
+            reconnect_on_failure=False,
+            manual_ack=True,
+        )
+        client.max_inflight_messages = 0  # the sink counts them, as it knows the server's limit
+        client.on_socket_open = _without_delay
+        client.on_connect = self._on_connect
+        client.on_disconnect = self._on_disconnect
+        client.on_subscribe = client.on_unsubscribe = client.on_publish = self._on_answer
+        if url.user is not None:
+            client.username_pw_set(url.user, url.password)
+        if url.scheme == "mqtts":
+            client.tls_set_context(options.ssl_context())
+
+    def open(self, receive: Callable[[MQTTMessage], None] | None = None, **asked: int) -> None:
+        """Connect. `receive` is called by the client's thread; `asked` are MQTT 5 properties."""
+        from paho.mqtt.packettypes import PacketTypes
+        from paho.mqtt.properties import Properties
+
+        if receive is not None:
+            self._client.on_message = lambda client, data, message: receive(message)
+        more: dict[str, Any] = {}
+        if self.options.is_v5:
+            more = {"clean_start": self._clean, "properties": Properties(PacketTypes.CONNECT)}
+            for name, value in asked.items():
+                setattr(more["properties"], name, value)
+        try:
+            self._client.connect(
+                *address_of(self.url, self.options), self.options.keepalive, **more
+            )
+        except ssl.SSLCertVerificationError as error:
+            raise untrusted(self.url, error) from None
+        except OSError as error:
+            raise ConnectionError(f"Cannot connect to {self.url.host}: {error}.") from None
+        self._client.loop_start()
+        try:
+            reason = self.answer(0)
+        except ConnectionError as error:
+            hint = "Check the port, mqtt:// or mqtts://, `cert`, and `version`."
+            raise ConnectionError(f"{error} It has not accepted the connection. {hint}") from None
+        if reason.is_failure:
+            text = f"{self.url.host} refuses the connection: {reason}."
+            if reason.value in TRANSIENT:
+                raise ConnectionError(text)
+            if reason.value == _UNSUPPORTED_VERSION:
+                raise ConnectorFailed(f"{text} Set the option `version` to 5 or 3.1.1.")
+            raise ConnectorFailed(f"{text} Check the user, the password and `client_id`.")
+
+    def subscribe(self, filter: str, *, retained: Literal["always", "if new", "never"]) -> int:
+        """Ask for a subscription with QoS 1; `answer` has a list of one reason code."""
+        from paho.mqtt.subscribeoptions import SubscribeOptions
+
+        if not self.options.is_v5:
+            return self._sent(*self._client.subscribe(filter, 1))
+        handling = ("always", "if new", "never").index(retained)
+        options = SubscribeOptions(qos=1, retainHandling=handling)
+        return self._sent(*self._client.subscribe(filter, options=options))
+
+    def unsubscribe(self, filters: Sequence[str]) -> int:
+        return self._sent(*self._client.unsubscribe(list(filters)))
+
+    def publish(self, topic: str, payload: bytes, retain: bool) -> int:
+        """Send a message with QoS 1; `answer` has its reason code."""
+        info = self._client.publish(topic, payload, 1, retain)
+        return self._sent(info.rc, info.mid)
+
+    def acknowledge(self, identifier: int) -> None:
+        self._client.ack(identifier, 1)
+
+    def answer(self, identifier: int) -> Any:
+        """Wait for the server's answer to a packet."""
+        with self._changed:
+            self._changed.wait_for(lambda: identifier in self._answers or self._ended, TIMEOUT)
+            if identifier in self._answers:
+                return self._answers.pop(identifier)
+        self.check()
+        raise ConnectionError(f"{self.url.host} has not answered within {TIMEOUT:.0f} s.")
+
+    @property
+    def has_ended(self) -> bool:
+        return self._ended is not None
+
+    def check(self) -> None:
+        if self._ended is not None:
+            raise ConnectionError(f"The connection to {self.url.host} {self._ended}.")
+
+    def close(self) -> None:
+        """Send what is queued, if the server takes it, and disconnect."""
+        if (stream := self._client.socket()) is not None:
+            self._client.disconnect()
+            with self._changed:
+                if not self._changed.wait_for(lambda: self._ended, 1.0):
+                    stream.close()
+        self._client.loop_stop()
+        # The client closes the rest of its sockets only when nothing refers to it.
+        self._client.on_connect = self._client.on_disconnect = self._client.on_message = None
+        self._client.on_subscribe = self._client.on_unsubscribe = self._client.on_publish = None
+        del self._client
+
+    def _sent(self, error: int, identifier: int | None) -> int:
+        if error or identifier is None:
+            self._end("has ended")
+            self.check()
+        return identifier or 0
+
+    def _on_connect(self, client: Any, data: Any, flags: Any, reason: Any, limits: Any) -> None:
+        self.resumed, self.limits = flags.session_present, limits
+        self._on_answer(client, data, 0, reason, limits)
+
+    def _on_answer(self, client: Any, data: Any, identifier: int, reason: Any, _: Any) -> None:
+        with self._changed:
+            self._answers[identifier] = reason
+            self._changed.notify()
+
+    def _on_disconnect(
+        self, client: Any, data: Any, flags: Any, reason: ReasonCode, _: Any
+    ) -> None:
+        self._end("has ended" if reason.value in (0, 0x80) else f"has ended: {reason}")
+
+    def _end(self, how: str) -> None:
+        with self._changed:
+            self._ended = self._ended or how
+            self._changed.notify()
+
+
+def _without_delay(client: Any, data: Any, stream: Any) -> None:
+    stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

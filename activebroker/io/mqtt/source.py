@@ -1,0 +1,244 @@
+"""The MQTT source: a persistent session, whose messages are acknowledged when they are safe."""
+
+from __future__ import annotations
+
+import hashlib
+from collections import deque
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import closing, suppress
+from itertools import combinations
+from typing import TYPE_CHECKING, Annotated
+
+import msgspec
+
+from activebroker.core.errors import ConnectorFailed, InvalidOption
+from activebroker.io.connector import Context
+from activebroker.io.messages import BUFFER, Inbox, Loss, Message, block_of
+from activebroker.io.mqtt.connection import TRANSIENT, Connection, MqttOptions, address_of
+from activebroker.io.narrowing import MOST_FILTERS, filters_for
+from activebroker.io.source import Position, Records, Source
+from activebroker.io.topics import MQTT, Template
+from activebroker.io.url import Url
+from activebroker.records import Block
+from predicate_extract import FALSE, Predicate
+
+if TYPE_CHECKING:
+    from paho.mqtt.client import MQTTMessage
+
+URGENT = 8  # unacknowledged messages. Servers do not tell their window, which may be as low as 10
+REMEMBERED = 100_000  # topics; beyond them, a change of filters may repeat retained messages
+_MOST_FIELDS = 6  # for which all filters that a topic matches are listed
+
+
+class MqttSourceOptions(MqttOptions, kw_only=True, frozen=True):
+    session_expiry: Annotated[int, msgspec.Meta(ge=1, le=2**32 - 1)] = 24 * 60 * 60
+    window: Annotated[int, msgspec.Meta(ge=1, le=65_535)] = 1_000
+    retained: bool = True
+    payload: str | None = None
+    max_filters: Annotated[int, msgspec.Meta(ge=0, le=1_000)] = MOST_FILTERS
+
+
+class MqttSource(Source):
+    """Its position counts the messages since `open`, and lists the session's subscriptions, which
+    a server cannot be asked for."""
+
+    guarantee = "at least once"
+
+    def __init__(self, url: Url) -> None:
+        super().__init__(url)
+        self.options = url.settings(MqttSourceOptions)
+        self.template = Template(url.path, MQTT, wildcards=True)
+        address_of(url, self.options)
+        if self.template.levels[0] == "$share":
+            raise InvalidOption(
+                f"{url} is a shared subscription, whose other members want other events. Remove "
+                "$share and the group's name."
+            )
+        self._connection: Connection | None = None
+
+    def open(self, context: Context, positions: Mapping[str, Position]) -> None:
+        self._type = context.type
+        # Every server takes 23 letters and digits.
+        digest = hashlib.sha256(context.id.encode()).hexdigest()
+        self._client_id = self.options.client_id or f"activebroker{digest[:11]}"
+        self._inbox = Inbox()
+        self._overflowed = False
+        self._unacknowledged: deque[tuple[int, int]] = deque()  # count, packet identifier
+        self._count = 0
+        self._filters: list[str] = list(positions[""]["filters"]) if positions.get("") else []
+        self._subscribed = self._changed = self._owes_retained = False
+        self._seen: set[str] = set()  # topics that are subscribed to since their last message
+        self._purged: set[str] = set()
+        self._last: tuple[str, bytes] | None = None
+        self._connection = Connection(self.url, self.options, self._client_id, clean=False)
+        self._connection.open(
+            self._receive,
+            SessionExpiryInterval=self.options.session_expiry,
+            ReceiveMaximum=self.options.window,
+        )
+        self._session_lost = bool(self._filters) and not self._connection.resumed
+
+    def want(self, predicate: Predicate) -> None:
+        whole = self.template.whole
+        if predicate == FALSE:
+            # What the last consumers wanted is what they will miss when they are back.
+            own = [each for each in self._filters if MQTT.matches(whole, each)]
+            self._subscribe(own or [whole], provisional=not own or self._owes_retained)
+        else:
+            most = self.options.max_filters
+            self._subscribe(filters_for(self.template, self._type, predicate, most))
+
+    def _subscribe(self, filters: list[str], provisional: bool = False) -> None:
+        """New subscriptions are made before old ones end, so that there is no gap. Retained
+        messages wait while nobody has said which of them are wanted."""
+        connection = self._connection
+        assert connection is not None
+        known = self._filters if self._subscribed and provisional >= self._owes_retained else []
+        stale = [each for each in self._filters if each not in filters]
+        asked = {}
+        for each in filters:
+            if each in known:
+                continue
+            if provisional or not self.options.retained:
+                asked[each] = connection.subscribe(each, retained="never")
+            elif self._owes_retained:
+                asked[each] = connection.subscribe(each, retained="always")
+            else:
+                asked[each] = connection.subscribe(each, retained="if new")
+        ending = connection.unsubscribe(stale) if stale else None
+        for each, identifier in asked.items():
+            (reason,) = connection.answer(identifier)
+            text = f"{self.url.host} refuses a subscription to {each!r}"
+            if reason.value == 0:
+                raise ConnectorFailed(f"{text} with QoS 1. Allow QoS 1 at the server.")
+            if reason.is_failure:
+                transient = self.options.is_v5 and reason.value in TRANSIENT
+                raise (ConnectionError if transient else ConnectorFailed)(
+                    f"{text}: {reason}. Check this user's permissions, or set `max_filters` lower."
+                )
+        if ending is not None:
+            connection.answer(ending)
+        if filters != self._filters:
+            self._seen = {each for each in self._seen if _matches(self._filters, each)}
+            self._purged.clear()
+            self._changed = True
+        self._filters, self._subscribed = filters, True
+        self._owes_retained = provisional and self.options.is_v5
+
+    def _receive(self, received: MQTTMessage) -> None:
+        try:
+            topic = received.topic
+        except UnicodeDecodeError:  # which the protocol forbids
+            topic = ""
+        message = Message(topic, received.payload, received.mid, received.retain)
+        if received.qos == 0:
+            self._inbox.add(message)
+        elif self._overflowed or not self._inbox.offer(message):
+            self._overflowed = True  # the server sends it again, and those after it
+
+    def read(self, timeout: float) -> Sequence[Records]:
+        connection = self._connection
+        assert connection is not None
+        connection.check()
+        if self._overflowed and not self._inbox and not self._unacknowledged:
+            raise ConnectionError(
+                f"{self.url.host} has sent more than the buffer of {BUFFER >> 20} MiB holds, and "
+                "repeats the rest after a reconnection. Set `window` or the server's limit lower."
+            )
+        messages, dropped = self._inbox.take(0 if self._changed else timeout)
+        for message in messages:
+            self._count += 1
+            if message.number:
+                self._unacknowledged.append((self._count, message.number))
+        blocks: list[Block] = [Loss(reason) for reason in self._losses(dropped)]
+        if messages or self._changed:
+            blocks.append(block_of(self._new(messages), self.template, self.options.payload))
+        full = len(self._unacknowledged) >= min(URGENT, self.options.window // 2 or 1)
+        urgent, self._changed = full or self._changed, False
+        before = {"count": self._count - len(messages), "filters": self._filters}
+        after = {"count": self._count, "filters": self._filters}
+        return [
+            Records(
+                "",
+                block,
+                before if isinstance(block, Loss) else after,
+                origin=self.template.text,
+                complete=self._filters == [self.template.whole],
+                urgent=urgent,
+            )
+            for block in blocks
+        ]
+
+    def _losses(self, dropped: int) -> Iterable[str]:
+        if self._session_lost:
+            self._session_lost = False
+            yield (
+                f"{self.url.host} no longer had the session, so any messages that it had queued "
+                "are lost. Turn on the server's persistence, or set `session_expiry` higher."
+            )
+        if dropped:
+            yield (
+                f"{dropped:,} messages with QoS 0 were dropped, because consumers did not keep up. "
+                "Publish with QoS 1, for which the server waits."
+            )
+
+    def _new(self, messages: list[Message]) -> list[Message]:
+        """Without retained messages that are known, and without those of other templates."""
+        topics = {each.topic for each in messages}
+        foreign = {each for each in topics if not MQTT.matches(self.template.whole, each)}
+        if self._connection is not None and self._connection.resumed:
+            self._purge(messages, topics - foreign)
+        kept = []
+        for message in messages:
+            known = message.retained and (message.topic in self._seen or not self.options.retained)
+            if not known and message.topic not in foreign:
+                kept.append(message)
+                if len(self._seen) < REMEMBERED:
+                    self._seen.add(message.topic)
+        return kept
+
+    def _purge(self, messages: list[Message], topics: set[str]) -> None:
+        """A resumed session may have subscriptions that no position lists. They show in unwanted
+        or doubled messages: end every other subscription that such a message matches."""
+        connection = self._connection
+        assert connection is not None
+        suspects = {each for each in topics if not _matches(self._filters, each)}
+        for message in messages:
+            if message[:2] == self._last:
+                suspects.add(message.topic)
+            self._last = message[:2]
+        places = list(self.template.places)[:_MOST_FIELDS]
+        subsets = [each for n in range(len(places) + 1) for each in combinations(places, n)]
+        stale: set[str] = set()
+        for topic in list(suspects & topics)[:16]:
+            levels = topic.split(MQTT.separator)
+            stale |= {self.template.filter({at: levels[at] for at in each}) for each in subsets}
+        stale -= {"", *self._filters, *self._purged}
+        if stale:
+            connection.answer(connection.unsubscribe(sorted(stale)))
+            self._purged = stale | self._purged if len(self._purged) < REMEMBERED else stale
+
+    def commit(self, positions: Mapping[str, Position]) -> None:
+        connection = self._connection
+        assert connection is not None
+        count = positions[""]["count"] if positions.get("") else 0
+        while self._unacknowledged and self._unacknowledged[0][0] <= count:
+            connection.acknowledge(self._unacknowledged.popleft()[1])
+
+    def remove(self) -> None:
+        """End the session, unless the user has named it: nobody would resume it."""
+        if self._connection is None or self.options.client_id is not None:
+            return
+        self.close()
+        last = Connection(self.url, self.options, self._client_id, clean=True)
+        with closing(last), suppress(ConnectionError):
+            last.open()
+
+    def close(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.close()
+
+
+def _matches(filters: Sequence[str], topic: str) -> bool:
+    return any(MQTT.matches(each, topic) for each in filters)

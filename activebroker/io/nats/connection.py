@@ -1,0 +1,272 @@
+"""One connection to a NATS server, on an event loop of its own. It never reconnects, so it dials no
+server but those of the URL."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import ssl
+import threading
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from activebroker.core.errors import ConnectorFailed, InvalidOption, MissingExtra, with_extra
+from activebroker.io.tls import TlsOptions, addresses, untrusted
+from activebroker.io.url import Url
+
+if TYPE_CHECKING:
+    from nats.aio.client import Client
+    from nats.aio.subscription import Subscription
+
+T = TypeVar("T")
+Receiver = Callable[[bytes, bytes, bytes, bytes | None], None]  # subject, reply, payload, headers
+TIMEOUT = 5.0  # seconds for an answer of the server
+PORT = 4222
+
+
+class NatsOptions(TlsOptions, kw_only=True, frozen=True):
+    jetstream: bool = True
+    token: str | None = None
+    creds: str | None = None  # a file with a user's JWT and seed
+    tls: bool = False
+
+
+def check_url(url: Url, options: NatsOptions) -> None:
+    """Raises InvalidOption."""
+    addresses(url, PORT)
+    if sum(each is not None for each in (url.user, options.token, options.creds)) > 1:
+        raise InvalidOption(f"{url}: expected only one of a user, `token` and `creds`.")
+
+
+class ApiError(ConnectionError):
+    """An error that JetStream has answered with; `code` is its `err_code`."""
+
+    def __init__(self, host: str, error: dict[str, Any]) -> None:
+        self.code, self.description = error.get("err_code"), error.get("description")
+        super().__init__(f"JetStream at {host} answers: {self.description}.")
+
+
+def status_of(payload: bytes, headers: bytes | None) -> bytes:
+    """The code of a status message, from its line `NATS/1.0 503`; else empty."""
+    return b"" if payload or not headers else bytes(headers[8:12]).partition(b"\r")[0].strip()
+
+
+class Connection:
+    """Methods raise ConnectionError if the server is away, ConnectorFailed if it refuses."""
+
+    def __init__(self, url: Url, options: NatsOptions) -> None:
+        if find_spec("nats") is None or (options.creds and find_spec("nkeys") is None):
+            raise MissingExtra(f"NATS needs nats-py and nkeys. {with_extra('nats')}")
+        self.url, self.options = url, options
+        self.denials: list[str] = []  # of the server, for want of permissions
+        self.changed = asyncio.Event()  # a message or a denial has come, or the connection ended
+        self._receivers: dict[int, Receiver] = {}
+        self._client: Client | None = None
+        self._error: Exception | None = None
+        self._loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self._loop.run_forever, name="nats", daemon=True)
+        self._thread.start()
+
+    @property
+    def client(self) -> Client:
+        assert self._client is not None
+        return self._client
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine on the connection's loop, and wait for it."""
+        from nats.errors import Error
+
+        try:
+            return asyncio.run_coroutine_threadsafe(work, self._loop).result()
+        except (Error, TimeoutError) as error:
+            self.check()
+            what = "has not answered" if isinstance(error, TimeoutError) else f"fails: {error}"
+            raise ConnectionError(f"{self.url.host} {what}.") from None
+
+    def open(self, name: str) -> None:
+        """Connect to the first of the URL's servers that answers."""
+        from nats.errors import Error, SecureConnWantedError
+        from nats.protocol.parser import AUTHORIZATION_VIOLATION
+
+        settings = self._settings()
+        for host, port in addresses(self.url, PORT):
+            server = f"nats://[{host}]:{port}" if ":" in host else f"nats://{host}:{port}"
+            connecting = self._connect(server, name=f"activebroker {name}", **settings)
+            error = self.run(connecting)
+            if error is None:
+                return
+            if isinstance(error, ssl.SSLCertVerificationError):
+                raise untrusted(self.url, error)
+            if isinstance(error, SecureConnWantedError):
+                raise ConnectorFailed(f"{host} offers no TLS. Turn it on at the server.")
+            # The protocol has no codes, but fixed strings.
+            if isinstance(error, Error) and AUTHORIZATION_VIOLATION in str(error).lower():
+                raise ConnectorFailed(
+                    f"{self.url.host} refuses the connection: not authorized. Check the user and "
+                    "password, `token` or `creds`."
+                )
+        raise ConnectionError(f"Cannot connect to {self.url.host}: {str(error) or 'no answer'}.")
+
+    def _settings(self) -> dict[str, Any]:
+        url, options = self.url, self.options
+        settings: dict[str, Any] = {"token": options.token or url.user}
+        if url.password is not None:
+            settings = {"user": url.user, "password": url.password}
+        if options.creds is not None:
+            try:
+                is_valid = b"BEGIN USER NKEY SEED" in Path(options.creds).read_bytes()
+            except OSError as error:
+                raise ConnectorFailed(f"Cannot read the file of `creds`: {error}.") from None
+            if not is_valid:
+                raise ConnectorFailed(f"{options.creds} has no seed. Expected a .creds file.")
+            settings["user_credentials"] = options.creds
+        if options.tls or options.has_files:
+            settings["tls"] = options.ssl_context()
+        return settings
+
+    async def _connect(self, server: str, **settings: Any) -> Exception | None:
+        from nats.errors import Error, NoServersError
+
+        self._client = _client_for(self._receivers, self.changed)
+        try:
+            await self._client.connect(
+                server,
+                allow_reconnect=False,
+                max_reconnect_attempts=1,
+                reconnect_time_wait=0,
+                connect_timeout=3,
+                ping_interval=3,
+                max_outstanding_pings=2,
+                flush_timeout=TIMEOUT,
+                error_cb=self._on_error,  # the default one logs
+                closed_cb=self._on_closed,
+                **settings,
+            )
+        except (Error, OSError) as error:
+            cause = self._error if isinstance(error, NoServersError) else error
+            await self._disconnect()
+            return cause or error
+        return None
+
+    async def _on_error(self, error: Exception) -> None:
+        from nats.protocol.parser import PERMISSIONS_ERR
+
+        self._error = error
+        if PERMISSIONS_ERR in str(error):
+            self.denials.append(str(error).removeprefix("nats: "))
+        self.changed.set()
+
+    async def _on_closed(self) -> None:
+        self.changed.set()
+
+    def check(self, *, denials: bool = True) -> None:
+        if denials and self.denials:
+            raise ConnectorFailed(
+                f"{self.url.host} reports a {self.denials[0]}. Check this user's permissions."
+            )
+        if self._client is None or not self._client.is_connected:
+            cause = self._client and self._client.last_error
+            why = f" ({cause})" if cause else ""
+            raise ConnectionError(f"The connection to {self.url.host} has ended{why}.")
+
+    async def until(self, done: Callable[[], object], timeout: float) -> bool:
+        """Wait until `done` is true, as messages arrive; False after the timeout."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                while not done():
+                    self.check(denials=False)
+                    self.changed.clear()
+                    await self.changed.wait()
+        return bool(done())
+
+    async def subscribe(self, subject: str, receiver: Receiver, queue: str = "") -> Subscription:
+        subscription = await self.client.subscribe(subject, queue)
+        self._receivers[subscription._id] = receiver
+        return subscription
+
+    async def unsubscribe(self, subscription: Subscription) -> None:
+        """Messages that are on their way still reach the receiver."""
+        await subscription.unsubscribe()
+        await self.flush()
+        del self._receivers[subscription._id]
+
+    async def flush(self) -> None:
+        """Return when the server has processed all that was sent."""
+        # A PING is written at once, so it would overtake what the client still holds.
+        while self.client.pending_data_size and self.client.is_connected:
+            await asyncio.sleep(0.001)
+        await self.client.flush(int(TIMEOUT))
+
+    async def api(self, operation: str, **request: Any) -> dict[str, Any]:
+        """Call JetStream. Raises ApiError for an error in its answer."""
+        from nats.errors import NoRespondersError
+
+        body = json.dumps(request).encode() if request else b""
+        try:
+            reply = await self.client.request(f"$JS.API.{operation}", body, TIMEOUT)
+        except NoRespondersError:
+            # A server that has JetStream may still be starting it.
+            kind = ConnectionError if self.client._server_info.get("jetstream") else ConnectorFailed
+            raise kind(
+                f"JetStream does not answer at {self.url.host}. Turn it on at the server, or set "
+                "`jetstream=false` for core NATS, which is at most once."
+            ) from None
+        answer: dict[str, Any] = json.loads(reply.data)
+        if "error" in answer:
+            raise ApiError(self.url.host, answer["error"])
+        return answer
+
+    async def streams(self, filter: str) -> list[str]:
+        """The names of the streams that store subjects which match."""
+        return (await self.api("STREAM.NAMES", subject=filter)).get("streams") or []
+
+    def no_stream(self, filter: str) -> ConnectorFailed:
+        return ConnectorFailed(
+            f"No stream at {self.url.host} stores {filter!r}. Create one, or set `jetstream=false` "
+            "for core NATS, which is at most once."
+        )
+
+    def close(self) -> None:
+        asyncio.run_coroutine_threadsafe(self._shut_down(), self._loop).result()
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join()
+        self._loop.close()
+
+    async def _shut_down(self) -> None:
+        await self._disconnect()
+        others = asyncio.all_tasks() - {asyncio.current_task()}
+        for task in others:
+            task.cancel()
+        await asyncio.gather(*others, return_exceptions=True)
+
+    async def _disconnect(self) -> None:
+        client, self._client = self._client, None
+        if client is None:
+            return
+        writer = getattr(client._transport, "_io_writer", None)
+        with suppress(Exception):  # whatever a broken connection raises
+            await asyncio.wait_for(client.close(), 1.0)
+        if writer is not None:  # to a server that hangs, it would wait for ever to write the rest
+            writer.transport.abort()
+            await asyncio.sleep(0)
+
+
+def _client_for(receivers: dict[int, Receiver], changed: asyncio.Event) -> Client:
+    from nats.aio.client import Client
+
+    class Ordered(Client):
+        """The library queues messages by subscription, which loses their order among several."""
+
+        async def _process_msg(
+            self, sid: int, subject: bytes, reply: bytes, data: bytes, headers: bytes
+        ) -> None:
+            if (receiver := receivers.get(sid)) is None:
+                await super()._process_msg(sid, subject, reply, data, headers)
+            else:
+                receiver(subject, reply, data, headers)
+                changed.set()
+
+    return Ordered()

@@ -1,0 +1,180 @@
+"""The NATS sink: each event is a message, to a stream of JetStream or to core NATS."""
+
+from __future__ import annotations
+
+import json
+import secrets
+from collections import deque
+from collections.abc import Sequence
+from itertools import islice
+from typing import Annotated, Any
+
+import msgspec
+import xxhash
+
+from activebroker.events import Batch
+from activebroker.io.connector import Context
+from activebroker.io.messages import Message, messages_of
+from activebroker.io.nats.connection import TIMEOUT, ApiError, Connection, NatsOptions, check_url
+from activebroker.io.sink import Refused, Sink
+from activebroker.io.topics import NATS, Template
+from activebroker.io.url import Url
+
+_HEADERS = 128  # bytes, at most
+_IN_FLIGHT = 4 << 20  # bytes
+_WRONG_PREDECESSOR = 10070
+_TOO_LARGE = (10054, 10097)
+
+
+class NatsSinkOptions(NatsOptions, kw_only=True, frozen=True):
+    window: Annotated[int, msgspec.Meta(ge=1, le=10_000)] = 256
+
+
+class NatsSink(Sink):
+    """Each message in flight names the one before it, and a stream stores it only after that one:
+    when a message fails, none overtakes it. Another publisher breaks the chain too; then the rest
+    is sent again, in shorter chains.
+
+    An event that is written again after a failure has the same `Nats-Msg-Id`, so the stream drops
+    it within its duplicate window. That does not outlast this process.
+    """
+
+    def __init__(self, url: Url) -> None:
+        super().__init__(url)
+        self.options = url.settings(NatsSinkOptions)
+        self.template = Template(url.path, NATS, wildcards=False)
+        self.guarantee = "at least once" if self.options.jetstream else "at most once"
+        check_url(url, self.options)
+        self._connection: Connection | None = None
+        self._epoch = ""  # it changes at each commit
+
+    def open(self, context: Context) -> None:
+        self.template.check(context.type)
+        self._epoch = self._epoch or secrets.token_hex(16)
+        self._written = 0  # events since the last commit
+        self._window = self.options.window
+        self._replies: dict[bytes, bytes] = {}
+        self._connection = connection = Connection(self.url, self.options)
+        connection.open(context.name)
+        if self.options.jetstream:
+            connection.run(self._prepare(connection))
+
+    async def _prepare(self, connection: Connection) -> None:
+        await self._check_stream(connection)
+        self._inbox = connection.client.new_inbox()
+        await connection.subscribe(f"{self._inbox}.*", self._receive)
+
+    async def _check_stream(self, connection: Connection) -> None:
+        if not await connection.streams(self.template.whole):
+            raise connection.no_stream(self.template.whole)
+
+    def _receive(self, subject: bytes, reply: bytes, payload: bytes, headers: bytes | None) -> None:
+        # Plain subscribers of the subject may answer too. An empty answer: nobody listens.
+        if b'"stream"' in payload or (not payload and headers):
+            self._replies[subject.rpartition(b".")[2]] = payload
+
+    def write(self, batch: Batch) -> Sequence[Refused]:
+        connection = self._connection
+        assert connection is not None
+        connection.check()
+        messages, refused = messages_of(batch, self.template)
+        largest = connection.client.max_payload - _HEADERS * self.options.jetstream
+        fitting = []
+        for message in messages:
+            if len(message.payload) <= largest:
+                fitting.append(message)
+            else:
+                reason = (
+                    f"It has {len(message.payload):,} bytes, and {self.url.host} takes {largest:,}. "
+                    "Make the event smaller, or raise the server's max_payload."
+                )
+                refused.append(Refused(message.number, reason))
+        if self.options.jetstream:
+            identified = deque(zip(self._ids(batch, fitting), fitting, strict=True))
+            refused += connection.run(self._store(connection, identified))
+        else:
+            connection.run(self._publish(connection, fitting))
+        self._written += len(batch)
+        return sorted(refused)
+
+    def _ids(self, batch: Batch, messages: list[Message]) -> list[str]:
+        # Events that are alike in all else differ in how many were written before them.
+        seqs, start = batch.seqs.tolist(), f"{self._epoch} {batch.supplier!r}"
+        return [
+            xxhash.xxh3_128_hexdigest(f"{start} {seqs[row]} {self._written + row} ".encode() + data)
+            for _, data, row, *_ in messages
+        ]
+
+    async def _publish(self, connection: Connection, messages: list[Message]) -> None:
+        for message in messages:
+            await connection.client.publish(message.topic, message.payload)
+        await connection.flush()
+        connection.check()
+
+    async def _store(
+        self, connection: Connection, waiting: deque[tuple[str, Message]]
+    ) -> list[Refused]:
+        refused = []
+        while waiting:
+            answers = await self._send(connection, list(islice(waiting, self._window)))
+            for done, answer in enumerate(answers):
+                code = answer.get("error", {}).get("err_code")
+                if code == _WRONG_PREDECESSOR and done:
+                    self._window = done
+                    break
+                message = waiting.popleft()[1]
+                if "error" in answer or "seq" not in answer:
+                    reason = await self._reason(connection, message, answer)
+                    refused.append(Refused(message.number, reason))
+                    break
+            else:
+                self._window = min(self._window + 1 + self._window // 4, self.options.window)
+        return refused
+
+    async def _send(
+        self, connection: Connection, chain: list[tuple[str, Message]]
+    ) -> list[dict[str, Any]]:
+        """The answers to the first messages of a chain; an empty one where there is none."""
+        self._replies.clear()
+        connection.denials.clear()
+        ids: list[str] = []
+        size = 0
+        for id, message in chain:
+            headers = {"Nats-Msg-Id": id} | ({"Nats-Expected-Last-Msg-Id": ids[-1]} if ids else {})
+            ids.append(id)
+            reply = f"{self._inbox}.{id}"
+            await connection.client.publish(message.topic, message.payload, reply, headers)
+            if (size := size + message.size) > _IN_FLIGHT:
+                break
+        replies, denials = self._replies, connection.denials
+        is_whole = await connection.until(lambda: len(replies) + len(denials) >= len(ids), TIMEOUT)
+        denial = {"denied": denials[0]} if is_whole and denials else {}
+        found = [replies.get(id.encode()) for id in ids]
+        return [denial if each is None else json.loads(each or "{}") for each in found]
+
+    async def _reason(
+        self, connection: Connection, message: Message, answer: dict[str, Any]
+    ) -> str:
+        """Why a message can never be stored. Raises if it may be, later."""
+        host, subject = self.url.host, message.topic
+        if "denied" in answer:
+            connection.denials.clear()
+            return f"{host} reports a {answer['denied']}. Check this user's permissions."
+        if "error" in answer:
+            error = ApiError(host, answer["error"])
+            if error.code not in _TOO_LARGE:
+                raise error
+            return f"{error} Make the event smaller, or raise the stream's max_msg_size."
+        if await connection.streams(subject):
+            raise ConnectionError(f"The stream for {subject!r} at {host} has not answered.")
+        await self._check_stream(connection)
+        return f"No stream at {host} stores {subject!r}. Add that subject to a stream."
+
+    def commit(self, mark: bytes) -> None:
+        """The server has acknowledged all that was written."""
+        self._epoch, self._written = secrets.token_hex(16), 0
+
+    def close(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.close()

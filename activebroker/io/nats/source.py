@@ -1,0 +1,193 @@
+"""The NATS source: a stream of JetStream, or subscriptions of core NATS."""
+
+from __future__ import annotations
+
+import re
+import secrets
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Annotated, Literal
+
+import msgspec
+
+from activebroker.core.errors import ConnectorFailed, InvalidOption
+from activebroker.io.connector import Context
+from activebroker.io.messages import Inbox, Loss, Message, block_of
+from activebroker.io.narrowing import MOST_FILTERS, filters_for
+from activebroker.io.nats.connection import Connection, NatsOptions, check_url
+from activebroker.io.nats.stream import MOST_CONSUMERS, Part, StreamReader
+from activebroker.io.source import Position, Records, Source
+from activebroker.io.topics import NATS, Template
+from activebroker.io.url import Url
+from predicate_extract import FALSE, Predicate
+
+if TYPE_CHECKING:
+    from nats.aio.subscription import Subscription
+
+
+class NatsSourceOptions(NatsOptions, kw_only=True, frozen=True):
+    stream: str | None = None
+    start: Literal["earliest", "latest"] = "earliest"
+    follow: bool = True
+    on_data_loss: Literal["fail", "skip"] = "fail"
+    payload: str | None = None
+    max_filters: Annotated[int, msgspec.Meta(ge=0, le=1_000)] = MOST_FILTERS
+
+
+class NatsSource(Source):
+    """With JetStream, records are numbered by the stream's sequences, and the position is one."""
+
+    def __init__(self, url: Url) -> None:
+        super().__init__(url)
+        self.options = options = url.settings(NatsSourceOptions)
+        self.template = Template(url.path, NATS, wildcards=True)
+        self.guarantee = "exactly once" if options.jetstream else "at most once"
+        check_url(url, options)
+        if options.stream is not None and not re.fullmatch(r"[^\s.*>/\\]{1,255}", options.stream):
+            raise InvalidOption(
+                f"{url}: the name of a stream has no space, dot, slash or wildcard."
+            )
+        for name in ("stream", "start", "follow", "on_data_loss"):
+            if name in url.options and not options.jetstream:
+                raise InvalidOption(f"{url}: the option `{name}` needs JetStream.")
+        self._connection: Connection | None = None
+        self._reader: StreamReader | None = None
+
+    def open(self, context: Context, positions: Mapping[str, Position]) -> None:
+        options = self.options
+        self._type = context.type
+        self._filters: list[str] | None = None
+        self._connection = connection = Connection(self.url, options)
+        connection.open(context.name)
+        if not options.jetstream:
+            self._subscriptions = _Subscriptions(connection)
+            return
+        self._reader = reader = StreamReader(connection, self.template.whole)
+        self._is_new = not positions.get("")
+        latest = options.start == "latest"
+        config = connection.run(reader.open(options.stream, positions.get(""), latest=latest))
+        self._end = reader.last
+        has_holes = config.get("max_msgs_per_subject", 0) > 0 or config.get("allow_msg_ttl")
+        if (
+            has_holes
+            and not config.get("discard_new_per_subject")
+            and options.on_data_loss == "fail"
+        ):
+            raise ConnectorFailed(
+                f"The stream {reader.name} deletes single messages, by a limit for each subject or "
+                "a time to live, which a reader cannot notice. To read what it still has, set "
+                "`on_data_loss=skip`."
+            )
+
+    def want(self, predicate: Predicate) -> None:
+        connection = self._connection
+        assert connection is not None
+        if predicate == FALSE:  # a stream keeps its messages; without one, what is subscribed stays
+            if self._reader is None and self._filters is None:
+                connection.run(self._subscriptions.select([self.template.whole]))
+            return
+        most = self.options.max_filters
+        for limit in (most, min(most, MOST_CONSUMERS), min(most, 1)):
+            filters = filters_for(self.template, self._type, predicate, limit)
+            reader = self._reader or self._subscriptions
+            if filters == self._filters or connection.run(reader.select(filters)):
+                break
+            self._filters = None
+        self._filters = filters
+
+    def read(self, timeout: float) -> Sequence[Records] | None:
+        connection, reader = self._connection, self._reader
+        assert connection is not None
+        if reader is None:
+            connection.check()
+            return self._from_subscriptions(*self._subscriptions.inbox.take(timeout))
+        if self._is_new:
+            self._is_new = False
+            return [self._records([], reader.position)]
+        if not self.options.follow and reader.seq >= self._end:
+            return None
+        if self._filters is None:
+            return []
+        part = connection.run(reader.read(timeout))
+        return [] if part is None else self._from_stream(part, reader)
+
+    def _from_stream(self, part: Part, reader: StreamReader) -> list[Records]:
+        if not part.deleted:
+            return [self._records(part.messages, reader.position, part.lag)]
+        first, last = part.deleted[0], part.deleted[-1]
+        reason = (
+            f"The stream {reader.name} has deleted messages from sequence {first:,} to {last:,} "
+            "before they were read. Raise its limits, so that it keeps them longer."
+        )
+        if self.options.on_data_loss == "fail":
+            raise ConnectorFailed(
+                f"{reason} To continue without them, add the source with `on_data_loss=skip`.",
+                first=first,
+                last=last,
+            )
+        before = [each for each in part.messages if each.number < first]
+        loss = Loss(reason), reader.position | {"seq": first}
+        return [
+            self._records(before, reader.position | {"seq": first - 1}),
+            Records("", *loss, seqs=first, origin=self.template.text),
+            self._records(part.messages[len(before) :], reader.position, part.lag),
+        ]
+
+    def _from_subscriptions(self, messages: list[Message], dropped: int) -> list[Records]:
+        found = [self._records(messages)] if messages else []
+        if dropped:
+            reason = (
+                f"{dropped:,} messages were dropped, because consumers did not keep up. Use "
+                "JetStream, which keeps them."
+            )
+            found.append(Records("", Loss(reason), origin=self.template.text))
+        return found
+
+    def _records(
+        self, messages: list[Message], position: Position = None, lag: int | None = None
+    ) -> Records:
+        whole = self.template.whole
+        if self._reader is not None and self._reader.is_unfiltered:
+            messages = [each for each in messages if NATS.matches(whole, each.topic)]
+        return Records(
+            "",
+            block_of(messages, self.template, self.options.payload),
+            position,
+            seqs=[each.number for each in messages] if position else None,
+            times=[each.time for each in messages] if position else None,
+            origin=self.template.text,
+            complete=self._filters in (None, [whole]),
+            lag=lag,
+        )
+
+    def close(self) -> None:
+        connection, self._connection = self._connection, None
+        reader, self._reader = self._reader, None
+        if connection is not None:
+            if reader is not None:
+                connection.run(reader.close())
+            connection.close()
+
+
+class _Subscriptions:
+    """Those of core NATS. They form a queue group of their own: while old and new ones overlap, the
+    server then sends a message to only one of them."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+        self.inbox = Inbox()
+        self._group = f"activebroker-{secrets.token_hex(8)}"
+        self._current: dict[str, Subscription] = {}
+
+    async def select(self, filters: Sequence[str]) -> bool:
+        connection = self.connection
+        for each in filters:
+            if each not in self._current:
+                self._current[each] = await connection.subscribe(each, self._receive, self._group)
+        await connection.flush()
+        connection.check()
+        for each in self._current.keys() - set(filters):
+            await connection.unsubscribe(self._current.pop(each))
+        return True
+
+    def _receive(self, subject: bytes, reply: bytes, payload: bytes, headers: bytes | None) -> None:
+        self.inbox.add(Message(subject.decode(errors="replace"), payload))

@@ -1,0 +1,203 @@
+"""Reads a stream of JetStream in order, from a sequence on, through one or several consumers."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+from activebroker.core.errors import ConnectorFailed
+from activebroker.io.messages import Message
+from activebroker.io.nats.connection import ApiError, Connection
+from activebroker.io.nats.consumer import Consumer
+from activebroker.io.source import Position
+
+MOST_CONSUMERS = 16  # where each filter needs its own
+PACE = 0.01  # seconds between two questions about the stream while messages come
+IDLE = 0.5  # the same while none come
+_NO_STREAM, _NOT_A_SUBSET = 10059, 10093
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """What a stream has after the previous part."""
+
+    messages: list[Message]
+    deleted: range  # sequences among which messages were deleted before they could be read
+    lag: int
+
+
+class StreamReader:
+    """`seq` is the sequence up to which all is handed out. Runs on the connection's loop."""
+
+    def __init__(self, connection: Connection, whole: str) -> None:
+        self.connection, self.whole = connection, whole
+        self.takes_several = True  # filters in one consumer, as far as is known
+        self._consumers: list[Consumer] = []
+        self._filters: Sequence[str] = ()
+        self._asked = 0.0
+
+    async def open(self, name: str | None, position: Position, *, latest: bool) -> dict[str, Any]:
+        """Return the stream's configuration."""
+        self._known = position
+        self.name: str = position["stream"] if position else name or await self._only_stream()
+        self.seq: int = position["seq"] if position else 0
+        info = await self._inspect()
+        if not position:
+            self.seq = self.last if latest else max(self._first - 1, 0)
+        config: dict[str, Any] = info["config"]
+        if config["retention"] != "limits":
+            raise ConnectorFailed(
+                f"The stream {self.name} has the retention policy {config['retention']!r}, so what "
+                "was read cannot be read again after a crash. Use a stream with 'limits'."
+            )
+        return config
+
+    async def _only_stream(self) -> str:
+        names = await self.connection.streams(self.whole)
+        if not names:
+            raise self.connection.no_stream(self.whole)
+        if len(names) > 1:
+            raise ConnectorFailed(
+                f"The streams {', '.join(names)} all store subjects of {self.whole!r}. Choose one "
+                "with the option `stream`."
+            )
+        return names[0]
+
+    @property
+    def position(self) -> Position:
+        return self._known | {"seq": self.seq}
+
+    @property
+    def is_unfiltered(self) -> bool:
+        return any(">" in each.filters for each in self._consumers)
+
+    async def _inspect(self) -> dict[str, Any]:
+        again = "Close the source and add it again, to read the stream from its beginning."
+        try:
+            info = await self.connection.api(f"STREAM.INFO.{self.name}")
+        except ApiError as error:
+            if error.code != _NO_STREAM:
+                raise
+            host = self.connection.url.host
+            raise ConnectorFailed(f"{host} has no stream {self.name}. Create it. {again}") from None
+        state, known = info["state"], self._known
+        self._first, self.last = state["first_seq"], state["last_seq"]
+        self._asked = time.monotonic()
+        parse = datetime.fromisoformat
+        # Servers may forget when a stream was created; an old message also shows that it is ours.
+        is_same = not known or (
+            info["created"] == known["created"]
+            or (state["messages"] and parse(state["first_ts"]) <= parse(known["time"]))
+        )
+        if not is_same or self.last < self.seq:
+            what = "has lost its newest messages" if is_same else "was deleted and created again"
+            raise ConnectorFailed(
+                f"The stream {self.name} {what} since it was read up to sequence {self.seq:,}. "
+                + again
+            )
+        self._known = {"stream": self.name, "created": info["created"], "time": state["last_ts"]}
+        return info
+
+    async def select(self, filters: Sequence[str]) -> bool:
+        """Continue after `seq` with these filters. False, with none in force, if they are too many
+        for this server."""
+        await self.clear()
+        try:
+            if filters and self.takes_several and not await self._add(filters):
+                self.takes_several = False
+                await self.clear()
+            if not self.takes_several:
+                if len(filters) > MOST_CONSUMERS:
+                    return False
+                for each in filters:
+                    if not self.is_unfiltered:
+                        await self._add([each])
+        except ApiError:
+            if len(filters) == 1:
+                raise
+            await self.clear()  # the account has a limit on consumers, say
+            return False
+        self._filters = filters
+        return True
+
+    async def _add(self, filters: Sequence[str]) -> bool:
+        consumer = Consumer(self.connection, self.name, filters, self.seq)
+        self._consumers.append(consumer)
+        try:
+            return await consumer.create()
+        except ApiError as error:
+            if error.code != _NOT_A_SUBSET or len(filters) > 1:
+                raise
+        # Older servers take no filter that lies outside the stream's subjects.
+        self._consumers.pop()
+        if self.name in await self.connection.streams(filters[0]):
+            await self.clear()
+            return await self._add([">"])
+        return True
+
+    async def clear(self) -> None:
+        consumers, self._consumers = self._consumers, []
+        for each in consumers:
+            await each.delete()
+
+    async def read(self, timeout: float) -> Part | None:
+        """None if the position has not changed."""
+        self.connection.check()
+        if any(each.is_broken for each in self._consumers):
+            await self._inspect()
+            if not await self.select(self._filters):
+                raise ConnectionError(f"The consumers of {self.name} cannot be created again.")
+        consumers = self._consumers
+        for each in consumers:
+            await each.pull()
+        await asyncio.sleep(self._asked + PACE - time.monotonic())
+        has_come = await self.connection.until(lambda: any(c.messages for c in consumers), timeout)
+        if not has_come and self.last <= self.seq:
+            if time.monotonic() < self._asked + IDLE:
+                return None
+            await self._inspect()
+        # No message is handed out while another consumer may still get an earlier one.
+        last = max(each.horizon for each in consumers) if has_come else self.last
+        behind = [each for each in consumers if each.horizon < last and not each.messages]
+        for each in await asyncio.gather(
+            *(each.look_ahead(last) for each in behind), return_exceptions=True
+        ):
+            if each is not None:
+                raise each
+        horizon = min((each.horizon for each in consumers), default=last)
+        if horizon <= self.seq:
+            return None
+        messages = []
+        for consumer in consumers:
+            while consumer.messages and consumer.messages[0].number <= horizon:
+                if (message := consumer.messages.popleft()).number > self.seq:
+                    messages.append(message)
+            await consumer.pull()
+        messages.sort(key=lambda message: message.number)
+        deleted = await self._deleted(messages, horizon)
+        self.seq = horizon
+        return Part(messages, deleted, sum(c.pending + len(c.messages) for c in consumers))
+
+    async def _deleted(self, messages: list[Message], horizon: int) -> range:
+        """A sequence that has not come is another subject's, unless the stream now begins later."""
+        if len(messages) < horizon - self.seq or self.last < horizon:
+            await self._inspect()
+        if not self._consumers:
+            return range(0)
+        start, stop = self.seq + 1, min(self._first, horizon + 1)
+        for message in messages:
+            start += message.number == start
+        for message in reversed(messages):
+            stop -= message.number == stop - 1
+        return range(start, stop)
+
+    async def close(self) -> None:
+        """Consumers that cannot be deleted now expire."""
+        with suppress(Exception):
+            self.connection.check()
+            await asyncio.wait_for(self.clear(), 1.0)

@@ -1,0 +1,64 @@
+"""The options of a connector for TLS, and the addresses of its servers."""
+
+from __future__ import annotations
+
+import ssl
+from urllib.parse import urlsplit
+
+import msgspec
+
+from activebroker.core.errors import ConnectorFailed, InvalidOption
+from activebroker.io.url import Url
+
+
+class TlsOptions(msgspec.Struct, kw_only=True, frozen=True):
+    """Paths of PEM files, where the connector runs."""
+
+    ca: str | None = None  # instead of the system's authorities
+    cert: str | None = None  # of the client
+    key: str | None = None  # unless it is in `cert`
+    key_password: str | None = None
+
+    @property
+    def has_files(self) -> bool:
+        return bool(self.ca or self.cert or self.key)
+
+    def ssl_context(self) -> ssl.SSLContext:
+        """Raises ConnectorFailed."""
+        if self.key and not self.cert:
+            raise ConnectorFailed("The option `key` needs the option `cert`.")
+        files = f"ca={self.ca}"
+        try:
+            context = ssl.create_default_context(cafile=self.ca)
+            if self.cert:
+                files = f"cert={self.cert}, key={self.key}"
+                # Without a password, OpenSSL would ask for one on the terminal.
+                context.load_cert_chain(self.cert, self.key, self.key_password or "")
+        except OSError as error:
+            raise ConnectorFailed(
+                f"Cannot load {files}: {error}. Expected PEM files where the connector runs, and "
+                "`key_password` for an encrypted key."
+            ) from None
+        return context
+
+
+def untrusted(url: Url, error: ssl.SSLCertVerificationError) -> ConnectorFailed:
+    return ConnectorFailed(
+        f"The certificate of {url.host} is not trusted: {error.verify_message}. Give its authority "
+        "with the option `ca`, and use a host name that it has."
+    )
+
+
+def addresses(url: Url, default_port: int) -> list[tuple[str, int]]:
+    """The hosts and ports of a URL. Raises InvalidOption."""
+    found = []
+    for each in url.host.split(","):
+        try:
+            parts = urlsplit(f"//{each}")
+            host, port = parts.hostname, default_port if parts.port is None else parts.port
+        except ValueError:
+            host, port = None, 0
+        if not host or not port:
+            raise InvalidOption(f"{url}: expected a host, and perhaps a port from 1 to 65535.")
+        found.append((host, port))
+    return found

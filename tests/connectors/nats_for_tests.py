@@ -1,0 +1,143 @@
+"""A real NATS server with JetStream: the first `nats-server` on the PATH."""
+
+import asyncio
+import json
+import secrets
+from http.client import HTTPConnection
+
+import nats
+from brokers_for_tests import until
+from messaging_for_tests import Server, program
+from systems_for_tests import free_port
+
+
+class Nats(Server):
+    """`settings` are further lines of its configuration; `login` is how the tests connect."""
+
+    def __init__(self, folder, settings="", jetstream=True, **login):
+        super().__init__(folder)
+        self.settings, self.jetstream, self.login = settings, jetstream, login
+        self.monitor = free_port()
+        self.root = None
+
+    def command(self):
+        config = self.folder / "nats.conf"
+        store = f'jetstream {{store_dir: "{self.folder}"}}' if self.jetstream else ""
+        config.write_text(
+            f"listen: 127.0.0.1:{self.port}\nhttp: 127.0.0.1:{self.monitor}\n"
+            f"{store}\n{self.settings}\n"
+        )
+        return [program("nats-server"), "-c", config]
+
+    def restart(self):
+        """A server that is killed may lose what it has acknowledged, until it is written."""
+        if self.process is not None:
+            self.process.terminate()
+            self.process.wait()
+        super().restart()
+
+    def run(self, work):
+        """The result of `await work(client)`."""
+
+        async def connected():
+            url = f"nats://127.0.0.1:{self.port}"
+            client = await nats.connect(url, allow_reconnect=False, **self.login)
+            try:
+                return await work(client)
+            finally:
+                await client.close()
+
+        return asyncio.run(connected())
+
+    def api(self, operation, **request):
+        body = json.dumps(request).encode() if request else b""
+        reply = self.run(lambda client: client.request(f"$JS.API.{operation}", body, 30))
+        answer = json.loads(reply.data)
+        assert "error" not in answer, answer
+        return answer
+
+    def create(self, name, *subjects, **config):
+        self.api(f"STREAM.CREATE.{name}", name=name, subjects=subjects, **config)
+
+    def fresh(self):
+        for name in self.api("STREAM.NAMES")["streams"] or ():
+            self.api(f"STREAM.DELETE.{name}")
+        self.root = secrets.token_hex(4)
+        self.create("IN", f"in{self.root}")
+        self.create("OUT", f"out{self.root}")
+        self.seen = []
+
+    def url(self, path, login=""):
+        return f"nats://{login}127.0.0.1:{self.port}/{path}"
+
+    def source_url(self):
+        return self.url(f"in{self.root}")
+
+    def sink_url(self):
+        return self.url(f"out{self.root}")
+
+    def publish(self, messages, stored=True):
+        async def work(client):
+            for at, message in enumerate(messages, 1):
+                if stored and (at % 500 == 0 or at == len(messages)):
+                    assert b"error" not in (await client.request(*message, 30)).data
+                else:
+                    await client.publish(*message)
+            while client.pending_data_size:
+                await asyncio.sleep(0.001)
+            await client.flush()
+
+        self.run(work)
+
+    def put(self, records):
+        self.publish([(f"in{self.root}", each) for each in records])
+
+    def stored(self, stream, after=0):
+        """The subjects and payloads of a stream's messages."""
+
+        async def work(client):
+            context = client.jetstream()
+            count = (await context.stream_info(stream)).state.last_seq - after
+            if not count:
+                return []
+            config = nats.js.api.ConsumerConfig(
+                deliver_policy="by_start_sequence", opt_start_seq=after + 1, ack_policy="none"
+            )
+            name = (await context.add_consumer(stream, config)).name
+            inbox = await client.subscribe(client.new_inbox())
+            request = f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{name}"
+            found = []
+            while len(found) < count:
+                some = min(count - len(found), 1000)
+                await client.publish(request, b"%d" % some, inbox.subject)
+                found += [await inbox.next_msg(30) for _ in range(some)]
+            await context.delete_consumer(stream, name)
+            return [(each.subject, each.data) for each in found]
+
+        return self.run(work)
+
+    def written(self):
+        if self.process is not None:
+            self.seen += [json.loads(data) for _, data in self.stored("OUT", len(self.seen))]
+        return list(self.seen)
+
+    def consumers(self, stream):
+        return self.api(f"CONSUMER.LIST.{stream}")["consumers"]
+
+    def unread(self):
+        found = self.consumers("IN")
+        return sum(each["num_pending"] for each in found) if found else None
+
+    def source_connection(self):
+        """What the server has counted of the one connector that is connected."""
+
+        def ours():
+            http = HTTPConnection("127.0.0.1", self.monitor)
+            http.request("GET", "/connz?subs=1")
+            with http.getresponse() as response:
+                found = json.load(response)["connections"]
+            http.close()
+            found = [each for each in found if each.get("name", "").startswith("activebroker")]
+            return len(found) == 1 and found[0]
+
+        return until(ours, "there is one connector")
