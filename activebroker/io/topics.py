@@ -14,6 +14,7 @@ from urllib.parse import quote, unquote
 
 from activebroker.core.errors import ConnectorFailed, InvalidOption, shortened, suggestion
 from activebroker.events import EventType
+from activebroker.records.plain import output_keys
 
 _PLACEHOLDER = re.compile(r"\{([^{}]+)\}")
 # Control characters, surrogates and non-characters, for which servers close the connection.
@@ -146,11 +147,14 @@ class Template:
 
     def check(self, type: EventType) -> None:
         """Raise ConnectorFailed if events of this type lack a field."""
+        if type.untyped:
+            return
+        keys = list(output_keys(type.cls).values())
         for name in self.places.values():
-            if not type.untyped and name not in type.field_names:
+            if name not in keys:
                 raise ConnectorFailed(
                     f"The {self.syntax.noun} {self.text!r} needs the field {name!r}, which "
-                    f"{type.name} lacks.{suggestion(name, type.field_names)}"
+                    f"{type.name} lacks.{suggestion(name, keys)}"
                 )
 
     def topic(self, row: Any) -> str:

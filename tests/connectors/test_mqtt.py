@@ -203,7 +203,9 @@ def test_a_message_that_is_too_large_costs_only_itself(tmp_path, version, limit)
     events = [Reading("eu", "rain", n, "x" * 5_000 * (n in (2, 3))) for n in range(6)]
     with Mqtt(tmp_path, f"{OPEN}{limit} 1000") as server:
         url = server.url(TEMPLATE)
-        with reading(url) as reader, writing(url, version=version) as sink:
+        # In this case Mosquitto acknowledges what it drops, so only the user can tell the limit.
+        told = {"max_bytes": 1000} if (version, limit) == ("3.1.1", "message_size_limit") else {}
+        with reading(url) as reader, writing(url, version=version, **told) as sink:
             refused = sink.write(batch(events))
             assert list(dict.fromkeys(reader.through(5))) == [0, 1, 4, 5]
             assert [each.row for each in refused] == [2, 3]

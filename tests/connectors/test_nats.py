@@ -5,17 +5,20 @@ import json
 import signal
 import threading
 import time
+from contextlib import ExitStack, suppress
 
 import pytest
 from brokers_for_tests import until
 from messaging_for_tests import READING, Reading, batch, certificates, payload, reading, writing
 from nats_for_tests import Nats
+from systems_for_tests import free_port
 
 from activebroker.core.errors import ConnectorFailed, InvalidOption
 from activebroker.io import Context, Url, messages
 from activebroker.io.nats import NatsSink, NatsSource
 
 pytestmark = pytest.mark.xdist_group("nats")
+windows = pytest.mark.parametrize("window", [1, 256])
 TEMPLATE = "w.{region}.{kind}"
 REGIONS = ["eu", "us", "as", "af"]
 
@@ -83,6 +86,7 @@ def test_unwanted_messages_never_leave_the_server(server, url, wanted, jetstream
         assert delivered == (100 * len(wanted) + 1) * jetstream
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("jetstream", [True, False])
 def test_changes_of_filters_keep_each_wanted_message_once_and_in_order(server, url, jetstream):
     conditions = ["region IN ('eu', 'as')", "TRUE", "region IN ('eu', 'us', 'as')", "kind = 'rain'"]
@@ -253,20 +257,22 @@ def test_a_source_gets_back_what_a_sink_has_put_into_levels(server, url):
         assert reader.until(lambda found: len(found) == len(events)) == events
 
 
-def test_an_event_that_no_stream_takes_costs_only_itself(server):
+@windows
+def test_an_event_that_no_stream_takes_costs_only_itself(server, window):
     server.create("W", "w.eu.*", max_msg_size=1_000)
     events = [Reading("us" if n == 4 else "eu", "a", n, "x" * 2_000 * (n == 1)) for n in range(7)]
-    with writing(server.url(TEMPLATE)) as sink:
+    with writing(server.url(TEMPLATE), window=window) as sink:
         large, homeless = sink.write(batch(events))
     assert (large.row, homeless.row) == (1, 4)
     assert "max_msg_size" in large.reason and "No stream" in homeless.reason
     assert numbers(server) == [0, 2, 3, 5, 6]
 
 
-def test_no_event_overtakes_one_that_failed_and_none_is_stored_twice(server):
+@windows
+def test_no_event_overtakes_one_that_failed_and_none_is_stored_twice(server, window):
     server.create("W", "w.>", max_bytes=4_000, discard="new")
     events = batch([Reading("eu", "rain", n, "x" * 5_000 * (n == 2)) for n in range(5)])
-    with writing(server.url(TEMPLATE)) as sink:
+    with writing(server.url(TEMPLATE), window=window) as sink:
         with pytest.raises(ConnectionError, match="maximum bytes"):
             sink.write(events)
         assert numbers(server) == [0, 1]
@@ -275,6 +281,13 @@ def test_no_event_overtakes_one_that_failed_and_none_is_stored_twice(server):
         sink.open(Context("out", "b1", READING))
         assert sink.write(events) == []
     assert numbers(server) == [0, 1, 2, 3, 4]
+
+
+def test_a_stream_that_sources_the_output_gets_all_of_it(server, url):
+    server.api("STREAM.CREATE.X", name="X", sources=[{"name": "W", "filter_subject": "w.eu.*"}])
+    with writing(url) as sink:
+        sink.write(batch([Reading(REGIONS[n % 4], "rain", n) for n in range(12)]))
+    until(lambda: numbers(server, "X") == [0, 4, 8], "the other stream has its messages")
 
 
 def test_events_that_are_alike_are_all_stored(server, url):
@@ -286,13 +299,14 @@ def test_events_that_are_alike_are_all_stored(server, url):
     assert numbers(server) == [0] * 4
 
 
-def test_sinks_share_a_stream_and_one_writes_to_several(server):
+@windows
+def test_sinks_share_a_stream_and_one_writes_to_several(server, window):
     server.create("W", "w.eu.*")
     server.create("X", "w.us.*")
 
     def write(first):
         events = [Reading("eu" if n % 20 else "us", "a", n) for n in range(first, first + 300)]
-        with writing(server.url(TEMPLATE)) as sink:
+        with writing(server.url(TEMPLATE), window=window) as sink:
             assert sink.write(batch(events)) == []
 
     other = threading.Thread(target=write, args=(300,))
@@ -303,13 +317,14 @@ def test_sinks_share_a_stream_and_one_writes_to_several(server):
     assert found == [n for n in range(600) if n % 20] and len(numbers(server, "X")) == 30
 
 
-def test_permissions(tmp_path):
+@windows
+def test_permissions(tmp_path, window):
     rules = '{publish: {deny: "w.us.*"}, subscribe: {deny: "w.us.*"}}'
     users = f"authorization {{users: [{{user: ann, password: pw, permissions: {rules}}}]}}"
     with Nats(tmp_path, users, user="ann", password="pw") as server:
         server.create("W", "w.>")
         url = server.url(TEMPLATE, "ann:pw@")
-        with writing(url) as sink:
+        with writing(url, window=window) as sink:
             refused = sink.write(batch([Reading(REGIONS[n % 4], "a", n) for n in range(7)]))
         assert [each.row for each in refused] == [1, 5] and "permissions" in refused[0].reason
         assert numbers(server) == [0, 2, 3, 4, 6]
@@ -396,6 +411,34 @@ def test_the_servers_of_the_url_are_tried_in_turn(tmp_path, server):
     with Nats(tmp_path, jetstream=False) as ended:
         pass
     round_trip(f"nats://127.0.0.1:{ended.port},127.0.0.1:{server.port}/{TEMPLATE}")
+
+
+@pytest.mark.slow
+def test_in_a_cluster_only_the_servers_of_the_url_are_dialled(tmp_path):
+    ports = [free_port() for _ in range(3)]
+    routes = ", ".join(f"nats://127.0.0.1:{port}" for port in ports)
+    with ExitStack() as stack:
+        servers = []
+        for port in ports:
+            (folder := tmp_path / str(port)).mkdir()
+            cluster = f"cluster {{name: c, listen: 127.0.0.1:{port}, routes: [{routes}]}}"
+            servers.append(stack.enter_context(Nats(folder, f"server_name: s{port}\n{cluster}")))
+        until(lambda: any("new metadata leader" in each.log for each in servers), "it has a leader")
+
+        def create():
+            with suppress(AssertionError):  # until the leader knows its peers
+                return servers[0].create("W", "w.>", num_replicas=3) is None
+
+        until(create, "the stream is there")
+        url = servers[0].url(TEMPLATE)
+        with reading(url, "region IN ('eu', 'as')") as reader, writing(url, window=256) as sink:
+            assert not sink.write(batch([Reading(REGIONS[n % 4], "a", n) for n in range(2_001)]))
+            assert reader.through(2_000) == list(range(0, 2_001, 2))
+            servers[0].kill()
+            with pytest.raises(ConnectionError):
+                reader.until(len)
+        with pytest.raises(ConnectionError), reading(url):
+            pass
 
 
 @pytest.mark.parametrize(

@@ -76,7 +76,9 @@ class Connection:
         if url.user is not None:
             client.username_pw_set(url.user, url.password)
         if url.scheme == "mqtts":
-            client.tls_set_context(options.ssl_context())
+            context = options.ssl_context()
+            context.sslsocket_class = _TlsSocket
+            client.tls_set_context(context)
 
     def open(self, receive: Callable[[MQTTMessage], None] | None = None, **asked: int) -> None:
         """Connect. `receive` is called by the client's thread; `asked` are MQTT 5 properties."""
@@ -187,6 +189,17 @@ class Connection:
         with self._changed:
             self._ended = self._ended or how
             self._changed.notify()
+
+
+class _TlsSocket(ssl.SSLSocket):
+    """The client would leave it open after a failed handshake."""
+
+    def do_handshake(self, block: bool = False) -> None:
+        try:
+            super().do_handshake(block)
+        except OSError:
+            self.close()
+            raise
 
 
 def _without_delay(client: Any, data: Any, stream: Any) -> None:

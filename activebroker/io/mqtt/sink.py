@@ -26,6 +26,7 @@ _FRAMING = 10  # bytes of a packet beside its topic and payload, at most
 class MqttSinkOptions(MqttOptions, kw_only=True, frozen=True):
     retain: bool = False
     window: Annotated[int, msgspec.Meta(ge=1, le=10_000)] = 100
+    max_bytes: Annotated[int, msgspec.Meta(ge=1, le=LARGEST)] = LARGEST
 
 
 class MqttSink(Sink):
@@ -54,7 +55,7 @@ class MqttSink(Sink):
             raise ConnectorFailed(f"{self.url.host} does not take QoS 1. Allow it at the server.")
         if self.options.retain and not getattr(limits, "RetainAvailable", True):
             raise ConnectorFailed(f"{self.url.host} retains nothing. Remove the option `retain`.")
-        self._largest: int = getattr(limits, "MaximumPacketSize", LARGEST)
+        self._largest: int = min(self.options.max_bytes, getattr(limits, "MaximumPacketSize", LARGEST))
         self._window: int = min(self.options.window, getattr(limits, "ReceiveMaximum", 65_535))
 
     def write(self, batch: Batch) -> Sequence[Refused]:

@@ -49,11 +49,6 @@ class ApiError(ConnectionError):
         super().__init__(f"JetStream at {host} answers: {self.description}.")
 
 
-def status_of(payload: bytes, headers: bytes | None) -> bytes:
-    """The code of a status message, from its line `NATS/1.0 503`; else empty."""
-    return b"" if payload or not headers else bytes(headers[8:12]).partition(b"\r")[0].strip()
-
-
 class Connection:
     """Methods raise ConnectionError if the server is away, ConnectorFailed if it refuses."""
 

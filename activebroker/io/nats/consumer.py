@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 from activebroker.io.messages import Message
-from activebroker.io.nats.connection import TIMEOUT, ApiError, Connection, status_of
+from activebroker.io.nats.connection import TIMEOUT, ApiError, Connection
 
 BATCH = 4_000  # messages of a pull request
 BYTES = 1 << 20  # the same in bytes, beside the largest message
@@ -28,6 +28,7 @@ class Consumer:
         self.horizon = after
         self.messages: deque[Message] = deque()
         self.pending = 0  # at the server
+        self.refusal = ""  # the status of a request that has failed
         self._name = ""
         self._received = self._requests = self._expected = 0
         self._requested = time.monotonic()
@@ -52,6 +53,7 @@ class Consumer:
         operation = f"CONSUMER.CREATE.{self.stream}"
         info = await self.connection.api(operation, stream_name=self.stream, config=config)
         self._name, self.pending = info["name"], info["num_pending"]
+        self._batch = min(BATCH, info["config"].get("max_batch") or BATCH)
         self._subscription = await self.connection.subscribe(f"{self._inbox}.*", self._receive)
         # Before 2.10, a server ignores `filter_subjects` without an error.
         return len(self.filters) == 1 or bool(info["config"].get("filter_subjects"))
@@ -75,9 +77,9 @@ class Consumer:
             return
         client = self.connection.client
         self._requests += 1
-        self._expected, self._requested = BATCH, time.monotonic()
+        self._expected, self._requested = self._batch, time.monotonic()
         self._bytes = BYTES + client.max_payload
-        request = {"batch": BATCH, "max_bytes": self._bytes, "expires": int(EXPIRY * _NANOS)}
+        request = {"batch": self._batch, "max_bytes": self._bytes, "expires": int(EXPIRY * _NANOS)}
         subject = f"$JS.API.CONSUMER.MSG.NEXT.{self.stream}.{self._name}"
         await client.publish(subject, json.dumps(request).encode(), self._reply)
 
@@ -88,8 +90,11 @@ class Consumer:
     def _receive(self, subject: bytes, reply: bytes, payload: bytes, headers: bytes | None) -> None:
         if not reply:  # a status: the request has expired or is full, or the consumer is gone
             if subject.decode() == self._reply:
+                line = bytes(headers or b"").partition(b"\r")[0].decode(errors="replace")
+                status = line.partition(" ")[2]  # NATS/1.0 408 Request Timeout
+                if self._expected == self._batch and not status.startswith("408"):
+                    self._broken, self.refusal = True, status
                 self._expected = 0
-                self._broken |= status_of(payload, headers) not in (b"404", b"408", b"409")
             return
         tokens = reply.split(b".")
         seq, count, stored, pending = map(int, tokens[5:9] if len(tokens) == 9 else tokens[7:11])

@@ -20,6 +20,7 @@ from activebroker.io.sink import Refused, Sink
 from activebroker.io.topics import NATS, Template
 from activebroker.io.url import Url
 
+WINDOW = 256  # messages in flight
 _HEADERS = 128  # bytes, at most
 _IN_FLIGHT = 4 << 20  # bytes
 _WRONG_PREDECESSOR = 10070
@@ -27,7 +28,7 @@ _TOO_LARGE = (10054, 10097)
 
 
 class NatsSinkOptions(NatsOptions, kw_only=True, frozen=True):
-    window: Annotated[int, msgspec.Meta(ge=1, le=10_000)] = 256
+    window: Annotated[int, msgspec.Meta(ge=1, le=10_000)] | None = None
 
 
 class NatsSink(Sink):
@@ -52,10 +53,13 @@ class NatsSink(Sink):
         self.template.check(context.type)
         self._epoch = self._epoch or secrets.token_hex(16)
         self._written = 0  # events since the last commit
-        self._window = self.options.window
         self._replies: dict[bytes, bytes] = {}
         self._connection = connection = Connection(self.url, self.options)
         connection.open(context.name)
+        # With an older server, the header of a chain may stop the streams that source this one.
+        version = connection.client.connected_server_version
+        usual = WINDOW if (version.major, version.minor) >= (2, 11) else 1
+        self._window = self._widest = self.options.window or usual
         if self.options.jetstream:
             connection.run(self._prepare(connection))
 
@@ -128,7 +132,7 @@ class NatsSink(Sink):
                     refused.append(Refused(message.number, reason))
                     break
             else:
-                self._window = min(self._window + 1 + self._window // 4, self.options.window)
+                self._window = min(self._window + 1 + self._window // 4, self._widest)
         return refused
 
     async def _send(

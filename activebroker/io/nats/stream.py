@@ -40,6 +40,7 @@ class StreamReader:
         self._consumers: list[Consumer] = []
         self._filters: Sequence[str] = ()
         self._asked = 0.0
+        self._refused_at: int | None = None
 
     async def open(self, name: str | None, position: Position, *, latest: bool) -> dict[str, Any]:
         """Return the stream's configuration."""
@@ -149,9 +150,7 @@ class StreamReader:
         """None if the position has not changed."""
         self.connection.check()
         if any(each.is_broken for each in self._consumers):
-            await self._inspect()
-            if not await self.select(self._filters):
-                raise ConnectionError(f"The consumers of {self.name} cannot be created again.")
+            await self._renew()
         consumers = self._consumers
         for each in consumers:
             await each.pull()
@@ -182,6 +181,15 @@ class StreamReader:
         deleted = await self._deleted(messages, horizon)
         self.seq = horizon
         return Part(messages, deleted, sum(c.pending + len(c.messages) for c in consumers))
+
+    async def _renew(self) -> None:
+        await self._inspect()
+        refusal = max(each.refusal for each in self._consumers)
+        if refusal and self._refused_at == self.seq:
+            raise ConnectionError(f"The stream {self.name} answers requests with {refusal}.")
+        self._refused_at = self.seq if refusal else None
+        if not await self.select(self._filters):
+            raise ConnectionError(f"The consumers of {self.name} cannot be created again.")
 
     async def _deleted(self, messages: list[Message], horizon: int) -> range:
         """A sequence that has not come is another subject's, unless the stream now begins later."""
