@@ -63,7 +63,7 @@ class Mqtt(Server):
         return [program("mosquitto"), "-c", config]
 
     def stop(self):
-        """Mosquitto has its sessions and queues in memory, and saves them when it is told to end."""
+        """Mosquitto has its sessions and queues in memory, and saves them at an orderly end."""
         self._end_reader()
         if self.process is not None:
             self.process.terminate()

@@ -41,6 +41,7 @@ def test_levels_fill_fields_and_a_bad_message_costs_only_itself(server, version)
         assert [each.data for each in reader.bad] == [b"{"]
 
 
+@pytest.mark.slow
 def test_a_payload_may_be_the_value_of_a_field(server):
     with reading(server.url(TEMPLATE), payload="n") as reader:
         server.publish([("w/eu/rain", b"21")])
@@ -74,6 +75,7 @@ def test_what_is_not_committed_comes_again(server, version):
         assert not reader.bad
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("version", "window"), [("5", 30), ("3.1.1", 20)])
 def test_the_server_waits_for_commits_which_are_asked_for(server, version, window):
     with reading(server.url(TEMPLATE), version=version, window=30) as reader:
@@ -84,6 +86,7 @@ def test_the_server_waits_for_commits_which_are_asked_for(server, version, windo
         assert reader.through(199) == list(range(window, 200))
 
 
+@pytest.mark.slow
 @versions
 def test_a_change_of_filters_leaves_no_gap(server, version):
     stop, sent = threading.Event(), []
@@ -120,6 +123,7 @@ def test_a_retained_message_comes_once(server, version):
         assert reader.through(3) == [3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("wanted", "retained"), [("region = 'eu'", [0]), ("TRUE", [0, 1])])
 def test_while_nobody_listens_messages_are_kept_and_retained_ones_wait(server, wanted, retained):
     send(server, ("eu", 0), ("us", 1), retain=True)
@@ -131,6 +135,7 @@ def test_while_nobody_listens_messages_are_kept_and_retained_ones_wait(server, w
         assert sorted(reader.through(3)) == [*retained, 2, 3]
 
 
+@pytest.mark.slow
 @versions
 def test_a_resumed_session_loses_the_subscriptions_that_are_not_wanted(server, version):
     url = server.url(TEMPLATE)
@@ -141,6 +146,7 @@ def test_a_resumed_session_loses_the_subscriptions_that_are_not_wanted(server, v
         assert reader.through(1) == [1]
 
 
+@pytest.mark.slow
 @versions
 @pytest.mark.parametrize("earlier", ["TRUE", "region = 'us'", "region = 'eu' AND kind = 'rain'"])
 def test_subscriptions_that_no_position_lists_end_when_they_show(server, version, earlier):
@@ -154,6 +160,7 @@ def test_subscriptions_that_no_position_lists_end_when_they_show(server, version
         assert [n for n in reader.through(5) if n > 2] == [4, 5]
 
 
+@pytest.mark.slow
 def test_a_lost_session_is_reported_and_a_removed_source_leaves_none(server):
     with reading(server.url(TEMPLATE)) as reader:
         reader.poll()
@@ -163,6 +170,7 @@ def test_a_lost_session_is_reported_and_a_removed_source_leaves_none(server):
         assert ["no longer had the session" in each.reason for each in reader.bad] == [True]
 
 
+@pytest.mark.slow
 def test_messages_with_qos_0_that_do_not_fit_are_counted(server, monkeypatch):
     monkeypatch.setattr(messages, "BUFFER", 3_000)
     with reading(server.url(TEMPLATE)) as reader:
@@ -173,6 +181,7 @@ def test_messages_with_qos_0_that_do_not_fit_are_counted(server, monkeypatch):
         assert reader.bad[0].reason.startswith("90 messages with QoS 0 were dropped")
 
 
+@pytest.mark.slow
 def test_messages_with_qos_1_that_do_not_fit_come_after_a_reconnection(server, monkeypatch):
     monkeypatch.setattr(messages, "BUFFER", 3_000)
     url = server.url(TEMPLATE)
@@ -197,6 +206,7 @@ def test_a_source_gets_back_what_a_sink_has_put_into_levels(server, version):
         assert reader.until(lambda found: len(found) == len(events)) == events
 
 
+@pytest.mark.slow
 @versions
 @pytest.mark.parametrize("limit", ["max_packet_size", "message_size_limit"])
 def test_a_message_that_is_too_large_costs_only_itself(tmp_path, version, limit):
@@ -211,6 +221,7 @@ def test_a_message_that_is_too_large_costs_only_itself(tmp_path, version, limit)
             assert [each.row for each in refused] == [2, 3]
 
 
+@pytest.mark.slow
 def test_a_topic_that_is_not_allowed_costs_only_its_event(tmp_path):
     (tmp_path / "acl").write_text("topic readwrite w/eu/#\n")
     with Mqtt(tmp_path, f"{OPEN}acl_file {tmp_path}/acl") as server:
@@ -219,6 +230,7 @@ def test_a_topic_that_is_not_allowed_costs_only_its_event(tmp_path):
         assert refused.row == 1 and "'w/us/rain': Not authorized" in refused.reason
 
 
+@pytest.mark.slow
 @versions
 def test_a_refused_subscription_is_an_error(tmp_path, version):
     plugins = [*Path("/usr/lib").glob("*/mosquitto_dynamic_security.so")]
@@ -233,6 +245,7 @@ def test_a_refused_subscription_is_an_error(tmp_path, version):
         pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("connect", [reading, writing])
 def test_a_server_without_qos_1_is_refused(tmp_path, connect):
     with (
@@ -261,6 +274,7 @@ def test_users_and_passwords(tmp_path, version, caplog):
     assert "cret" not in caplog.text + str(raised.value)
 
 
+@pytest.mark.slow
 def test_tls_with_a_client_certificate(tmp_path):
     files = certificates(tmp_path)
     settings = (
@@ -280,9 +294,8 @@ def test_tls_with_a_client_certificate(tmp_path):
             pass
 
 
-@pytest.mark.parametrize(
-    "ending", [signal.SIGKILL, pytest.param(signal.SIGSTOP, marks=pytest.mark.slow)]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("ending", [signal.SIGKILL, signal.SIGSTOP])
 def test_a_server_that_is_away_is_noticed(tmp_path, ending):
     with Mqtt(tmp_path) as server:
         url = server.url(TEMPLATE)

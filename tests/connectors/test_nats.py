@@ -60,6 +60,7 @@ def test_records_have_the_sequences_of_the_stream_and_resume_there(server, url):
         assert reader.through(3) == [2, 3] and seqs(reader) == [4, 5]
 
 
+@pytest.mark.slow
 def test_a_source_may_start_at_the_end_or_end_there(server, url):
     send(server, range(3))
     with reading(url, start="latest") as reader:
@@ -122,6 +123,7 @@ def test_a_wider_predicate_applies_to_all_that_was_not_returned(server, url):
         assert reader.through(5) == [1, 2, 3, 4, 5]
 
 
+@pytest.mark.slow
 def test_many_filters_or_a_limit_on_consumers_give_wider_ones(server):
     server.create("W", "w.>", max_consumers=2)
     many = ", ".join(f"'r{n}'" for n in range(40))
@@ -131,6 +133,7 @@ def test_many_filters_or_a_limit_on_consumers_give_wider_ones(server):
             assert reader.through(n) == [n]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("wanted", "expected"),
     [("TRUE", [0, 1, 4]), ("kind = 'rain'", [0, 1, 4]), ("region IN ('eu', 'no')", [0, 4])],
@@ -170,6 +173,7 @@ def test_messages_that_were_deleted_unread_are_reported(server, wanted, reopened
         assert ["from sequence 1 to 8" in each.reason for each in reader.bad] == [True]
 
 
+@pytest.mark.slow
 def test_the_position_advances_over_unwanted_messages(server, url):
     with reading(url, "region = 'eu'") as reader:
         send(server, range(5), ["us"])
@@ -180,6 +184,7 @@ def test_the_position_advances_over_unwanted_messages(server, url):
         assert reader.through(5) == [5]
 
 
+@pytest.mark.slow
 def test_a_stream_that_was_created_again_is_reported(server, url):
     send(server, range(2))
     with reading(url) as reader:
@@ -216,6 +221,7 @@ def test_a_consumer_that_was_deleted_is_created_again(server, url):
         assert reader.through(2) == [1, 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("streams", "problem"),
     [
@@ -233,6 +239,7 @@ def test_streams_that_cannot_keep_the_guarantee_are_refused(server, streams, pro
         pass
 
 
+@pytest.mark.slow
 def test_core_nats_is_at_most_once_and_counts_what_does_not_fit(tmp_path, monkeypatch):
     monkeypatch.setattr(messages, "BUFFER", 3_000)
     with Nats(tmp_path, jetstream=False) as server:
@@ -257,6 +264,7 @@ def test_a_source_gets_back_what_a_sink_has_put_into_levels(server, url):
         assert reader.until(lambda found: len(found) == len(events)) == events
 
 
+@pytest.mark.slow
 @windows
 def test_an_event_that_no_stream_takes_costs_only_itself(server, window):
     server.create("W", "w.eu.*", max_msg_size=1_000)
@@ -268,6 +276,7 @@ def test_an_event_that_no_stream_takes_costs_only_itself(server, window):
     assert numbers(server) == [0, 2, 3, 5, 6]
 
 
+@pytest.mark.slow
 @windows
 def test_no_event_overtakes_one_that_failed_and_none_is_stored_twice(server, window):
     server.create("W", "w.>", max_bytes=4_000, discard="new")
@@ -283,6 +292,7 @@ def test_no_event_overtakes_one_that_failed_and_none_is_stored_twice(server, win
     assert numbers(server) == [0, 1, 2, 3, 4]
 
 
+@pytest.mark.slow
 def test_a_stream_that_sources_the_output_gets_all_of_it(server, url):
     server.api("STREAM.CREATE.X", name="X", sources=[{"name": "W", "filter_subject": "w.eu.*"}])
     with writing(url) as sink:
@@ -290,6 +300,7 @@ def test_a_stream_that_sources_the_output_gets_all_of_it(server, url):
     until(lambda: numbers(server, "X") == [0, 4, 8], "the other stream has its messages")
 
 
+@pytest.mark.slow
 def test_events_that_are_alike_are_all_stored(server, url):
     with writing(url) as sink:
         for _ in range(2):
@@ -299,6 +310,7 @@ def test_events_that_are_alike_are_all_stored(server, url):
     assert numbers(server) == [0] * 4
 
 
+@pytest.mark.slow
 @windows
 def test_sinks_share_a_stream_and_one_writes_to_several(server, window):
     server.create("W", "w.eu.*")
@@ -317,6 +329,7 @@ def test_sinks_share_a_stream_and_one_writes_to_several(server, window):
     assert found == [n for n in range(600) if n % 20] and len(numbers(server, "X")) == 30
 
 
+@pytest.mark.slow
 @windows
 def test_permissions(tmp_path, window):
     rules = '{publish: {deny: "w.us.*"}, subscribe: {deny: "w.us.*"}}'
@@ -344,6 +357,7 @@ def round_trip(url, **options):
         assert reader.through(1) == [1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "login"),
     [('user: ann, password: "s3/cret"', "ann:s3%2Fcret@"), ('token: "s3cret"', "s3cret@")],
@@ -358,6 +372,7 @@ def test_passwords_and_tokens(tmp_path, settings, login, caplog):
     assert "cret" not in caplog.text + str(raised.value)
 
 
+@pytest.mark.slow
 def test_a_credentials_file(tmp_path):
     import nkeys
 
@@ -393,6 +408,7 @@ def test_a_credentials_file(tmp_path):
             round_trip(server.url(TEMPLATE), creds=str(tmp_path / "nats.conf"))
 
 
+@pytest.mark.slow
 def test_tls_with_a_client_certificate(tmp_path, server):
     files = certificates(tmp_path)
     settings = (
@@ -407,6 +423,7 @@ def test_tls_with_a_client_certificate(tmp_path, server):
         round_trip(server.url(TEMPLATE), tls=True)
 
 
+@pytest.mark.slow
 def test_the_servers_of_the_url_are_tried_in_turn(tmp_path, server):
     with Nats(tmp_path, jetstream=False) as ended:
         pass
@@ -441,9 +458,8 @@ def test_in_a_cluster_only_the_servers_of_the_url_are_dialled(tmp_path):
             pass
 
 
-@pytest.mark.parametrize(
-    "ending", [signal.SIGKILL, pytest.param(signal.SIGSTOP, marks=pytest.mark.slow)]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("ending", [signal.SIGKILL, signal.SIGSTOP])
 def test_a_server_that_is_away_is_noticed(tmp_path, ending):
     with Nats(tmp_path) as server:
         server.create("W", "w.>")

@@ -89,7 +89,8 @@ class Connection:
             self._client.on_message = lambda client, data, message: receive(message)
         more: dict[str, Any] = {}
         if self.options.is_v5:
-            more = {"clean_start": self._clean, "properties": Properties(PacketTypes.CONNECT)}
+            make: Any = Properties  # not annotated
+            more = {"clean_start": self._clean, "properties": make(PacketTypes.CONNECT)}
             for name, value in asked.items():
                 setattr(more["properties"], name, value)
         try:

@@ -55,7 +55,9 @@ class MqttSink(Sink):
             raise ConnectorFailed(f"{self.url.host} does not take QoS 1. Allow it at the server.")
         if self.options.retain and not getattr(limits, "RetainAvailable", True):
             raise ConnectorFailed(f"{self.url.host} retains nothing. Remove the option `retain`.")
-        self._largest: int = min(self.options.max_bytes, getattr(limits, "MaximumPacketSize", LARGEST))
+        self._largest: int = min(
+            self.options.max_bytes, getattr(limits, "MaximumPacketSize", LARGEST)
+        )
         self._window: int = min(self.options.window, getattr(limits, "ReceiveMaximum", 65_535))
 
     def write(self, batch: Batch) -> Sequence[Refused]:

@@ -130,7 +130,7 @@ class MqttSource(Source):
             topic = received.topic
         except UnicodeDecodeError:  # which the protocol forbids
             topic = ""
-        message = Message(topic, received.payload, received.mid, received.retain)
+        message = Message(topic, bytes(received.payload), received.mid, received.retain)
         if received.qos == 0:
             self._inbox.add(message)
         elif self._overflowed or not self._inbox.offer(message):

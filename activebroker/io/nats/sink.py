@@ -89,8 +89,8 @@ class NatsSink(Sink):
                 fitting.append(message)
             else:
                 reason = (
-                    f"It has {len(message.payload):,} bytes, and {self.url.host} takes {largest:,}. "
-                    "Make the event smaller, or raise the server's max_payload."
+                    f"It has {len(message.payload):,} bytes, and {self.url.host} takes "
+                    f"{largest:,}. Make the event smaller, or raise the server's max_payload."
                 )
                 refused.append(Refused(message.number, reason))
         if self.options.jetstream:

@@ -163,11 +163,11 @@ class StreamReader:
         # No message is handed out while another consumer may still get an earlier one.
         last = max(each.horizon for each in consumers) if has_come else self.last
         behind = [each for each in consumers if each.horizon < last and not each.messages]
-        for each in await asyncio.gather(
+        for error in await asyncio.gather(
             *(each.look_ahead(last) for each in behind), return_exceptions=True
         ):
-            if each is not None:
-                raise each
+            if error is not None:
+                raise error
         horizon = min((each.horizon for each in consumers), default=last)
         if horizon <= self.seq:
             return None
