@@ -1,0 +1,172 @@
+"""A connector's view of a Kafka cluster: its clients, its metadata, and what its errors mean."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from concurrent.futures import Future, wait
+from contextlib import contextmanager
+from typing import Any, TypeVar
+
+from confluent_kafka import (
+    Consumer,
+    IsolationLevel,
+    KafkaError,
+    KafkaException,
+    TopicCollection,
+    TopicPartition,
+)
+from confluent_kafka.admin import AdminClient, ConfigResource, OffsetSpec, ResourceType
+
+from activebroker.core.errors import ConnectorFailed
+from activebroker.io.kafka.settings import Options, client_config
+from activebroker.io.url import Url
+
+log = logging.getLogger(__package__)
+T = TypeVar("T")
+
+_DENIED = {
+    KafkaError.CLUSTER_AUTHORIZATION_FAILED,
+    KafkaError.GROUP_AUTHORIZATION_FAILED,
+    KafkaError.TOPIC_AUTHORIZATION_FAILED,
+    KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+}
+_INVALID = {
+    KafkaError._INVALID_ARG,
+    KafkaError.INVALID_RECORD,
+    KafkaError.INVALID_TRANSACTION_TIMEOUT,
+    KafkaError.POLICY_VIOLATION,
+}
+_LOGIN = {KafkaError._AUTHENTICATION, KafkaError._SSL}
+_MISSING = {KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_TOPIC}
+
+_CONSUMER = {
+    "isolation.level": "read_committed",
+    "enable.auto.commit": False,
+    "auto.offset.reset": "error",
+    "allow.auto.create.topics": False,
+    "enable.partition.eof": True,  # which tells the offset after markers and aborted records
+    "queued.max.messages.kbytes": 8192,
+    "queued.min.messages": 30_000,
+    "fetch.queue.backoff.ms": 10,  # by default a full queue is refilled after a second
+    "fetch.wait.max.ms": 100,
+}
+
+
+class NoTopic(ConnectionError):
+    """A topic does not exist, or not yet."""
+
+
+class Reports:
+    """Takes what librdkafka logs and reports in the background, which it would print."""
+
+    def __init__(self, url: Url) -> None:
+        self._url = url
+        self.last: KafkaError | None = None  # of a connection
+
+    def log(self, level: int, message: str, *args: object) -> None:
+        if log.isEnabledFor(logging.DEBUG):
+            log.debug("%s", self._url.scrubbed(message % args))
+
+    def error(self, error: KafkaError) -> None:
+        if error.code() != KafkaError._ALL_BROKERS_DOWN:  # which does not say why
+            self.last = error
+
+
+class Cluster:
+    """Methods raise KafkaException, which `explaining` turns into the errors of connectors."""
+
+    def __init__(self, url: Url, options: Options) -> None:
+        self.url, self.timeout = url, options.timeout
+        self._config = client_config(url, options)
+        self._reports = Reports(url)
+        self._reached = False
+        with self.explaining("configure the client"):
+            self.admin = self.client(AdminClient, {"allow.auto.create.topics": False})
+
+    def client(self, kind: Callable[[dict[str, Any]], T], defaults: Mapping[str, Any]) -> T:
+        reports = {"logger": self._reports, "error_cb": self._reports.error}
+        return kind({**defaults, **self._config, **reports})
+
+    def consumer(self, group: str) -> Consumer:
+        return self.client(Consumer, _CONSUMER | {"group.id": group})
+
+    def close(self) -> None:
+        del self.admin  # an exception's traceback may keep this object, but not its threads
+
+    def describe(self, topic: str) -> Future[Any]:
+        """Ask for a topic's id and partitions. This never creates it."""
+        asked = TopicCollection([topic])
+        return self.admin.describe_topics(asked, request_timeout=self.timeout)[topic]
+
+    def answer(self, future: Future[T]) -> T:
+        while not wait([future], 0.1).done:
+            self.admin.poll(0)
+        self.admin.poll(0)
+        result = future.result()
+        self._reached, self._reports.last = True, None
+        return result
+
+    def offsets(
+        self, topic: str, partitions: Iterable[int], *, end: bool, committed: bool = True
+    ) -> dict[int, int]:
+        """The first offset of each partition, or its end. The `committed` end lies before the
+        first transaction that is open."""
+        spec = OffsetSpec.latest() if end else OffsetSpec.earliest()  # type: ignore[no-untyped-call]
+        level = IsolationLevel.READ_COMMITTED if committed else IsolationLevel.READ_UNCOMMITTED
+        if not (asked := {TopicPartition(topic, each): spec for each in partitions}):
+            return {}
+        found = self.admin.list_offsets(asked, isolation_level=level, request_timeout=self.timeout)
+        return {each.partition: self.answer(future).offset for each, future in found.items()}
+
+    def topic_config(self, topic: str) -> dict[str, str]:
+        asked = ConfigResource(ResourceType.TOPIC, topic)
+        found = self.admin.describe_configs([asked], request_timeout=self.timeout)
+        return {name: entry.value for name, entry in self.answer(found[asked]).items()}
+
+    def patiently(self, ask: Callable[[], T]) -> T:
+        """Repeat a request about a topic or partition that is being created."""
+        deadline = time.monotonic() + self.timeout
+        while True:
+            try:
+                return ask()
+            except KafkaException as error:
+                young = {*_MISSING, KafkaError.NOT_LEADER_FOR_PARTITION}
+                if code_of(error) not in young or time.monotonic() > deadline:
+                    raise
+            time.sleep(0.05)
+
+    @contextmanager
+    def explaining(self, doing: str) -> Iterator[None]:
+        """Raise ConnectorFailed for what a person has to repair, else ConnectionError."""
+        try:
+            yield
+        except KafkaException as error:
+            raise self._explained(error.args[0], doing) from None
+
+    def _explained(self, error: KafkaError, doing: str) -> Exception:
+        code, last = error.code(), self._reports.last
+        text = self.url.scrubbed(f"Cannot {doing} at {self.url}: {error.str().rstrip('.')}.")
+        if code in _DENIED:
+            remedy = "Grant the rights that the manual's page on Kafka lists."
+            return ConnectorFailed(f"{text} {remedy}", cause="access_denied", code=error.name())
+        if code in _INVALID:
+            return ConnectorFailed(text, cause="invalid", code=error.name())
+        if code in _MISSING:
+            return NoTopic(f"{text} Check the topic's name, or create it.")
+        if last is not None:
+            text += self.url.scrubbed(f" The last connection error: {last.str()}")
+            # These codes also come from a server that is shutting down in a handshake.
+            if last.code() in _LOGIN and not self._reached:
+                return ConnectorFailed(text, cause="login_refused", code=last.name())
+        return ConnectionError(text)
+
+
+def code_of(error: KafkaException) -> int:
+    code: int = error.args[0].code()
+    return code
+
+
+def timed_out(what: str) -> KafkaException:
+    return KafkaException(KafkaError(KafkaError._TIMED_OUT, what))

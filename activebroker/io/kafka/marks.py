@@ -1,0 +1,108 @@
+"""The marks of sinks, in a compacted topic, where a transaction stores them with its events.
+
+The metadata of a group's offsets would be too small for a mark, and expires with an idle group.
+A mark is cut into pieces with the keys `ID/0`, `ID/1`, …; each begins with the format's version and
+the number of pieces. Pieces beyond that number are left from a longer mark.
+"""
+
+from __future__ import annotations
+
+import struct
+import time
+from collections.abc import Iterator
+
+from confluent_kafka import OFFSET_BEGINNING, KafkaError, KafkaException, Message, TopicPartition
+from confluent_kafka.admin import NewTopic  # type: ignore[attr-defined]
+
+from activebroker.core.errors import Cause, ConnectorFailed
+from activebroker.io.kafka.cluster import Cluster, code_of, timed_out
+
+VERSION = 1
+_HEAD = struct.Struct(">BI")
+# Only closed segments are compacted, and a sink reads the topic when it opens.
+_CONFIG = {"cleanup.policy": "compact", "segment.bytes": str(16 << 20)}
+
+
+class Marks:
+    """Of one sink. They are in partition 0, so that added partitions change nothing."""
+
+    def __init__(self, cluster: Cluster, topic: str, id: str) -> None:
+        self.topic, self._cluster, self._prefix = topic, cluster, f"{id}/".encode()
+
+    def prepare(self) -> int:
+        """Create the topic if it is missing. Returns its limit on the size of messages."""
+        cluster = self._cluster
+        try:
+            config = cluster.topic_config(self.topic)
+        except KafkaException as error:
+            if code_of(error) != KafkaError.UNKNOWN_TOPIC_OR_PART:
+                raise
+            self._create()
+            config = cluster.patiently(lambda: cluster.topic_config(self.topic))
+        if "delete" in config["cleanup.policy"]:
+            raise ConnectorFailed(
+                f"{cluster.url}: Kafka deletes old records of the topic {self.topic!r}, so events "
+                "could be written twice. Set its cleanup.policy to compact.",
+                cause="marks_expire",
+            )
+        return int(config["max.message.bytes"])
+
+    def pieces(self, mark: bytes, size: int) -> Iterator[tuple[bytes, bytes]]:
+        """The keys and values that store a mark; each pair has up to `size` bytes."""
+        size -= len(self._prefix) + 10 + _HEAD.size
+        starts = range(0, len(mark) or 1, size)
+        head = _HEAD.pack(VERSION, len(starts))
+        for number, start in enumerate(starts):
+            yield b"%s%d" % (self._prefix, number), head + mark[start : start + size]
+
+    def last(self, group: str) -> bytes | None:
+        """The last committed mark. Call it after former producers have been fenced."""
+        pieces = {}
+        for message in self._messages(group):
+            if (key := message.key() or b"").startswith(self._prefix):
+                pieces[key] = message.value()
+        if not (first := pieces.get(self._prefix + b"0")):
+            return None
+        if first[0] > VERSION:
+            text = f"A newer release has written this sink's mark in {self.topic!r}. Upgrade."
+            raise ConnectorFailed(text, cause=Cause.NEWER_FORMAT, path=self.topic)
+        count = _HEAD.unpack_from(first)[1]
+        found = [pieces.get(b"%s%d" % (self._prefix, number)) or b"" for number in range(count)]
+        if not all(found):
+            text = f"A part of this sink's mark was deleted from {self.topic!r}. Add the sink anew."
+            raise ConnectorFailed(text, cause="damaged")
+        return b"".join(each[_HEAD.size :] for each in found)
+
+    def _create(self) -> None:
+        cluster = self._cluster
+        new = NewTopic(self.topic, 1, config=_CONFIG)
+        try:
+            asked = cluster.admin.create_topics([new], request_timeout=cluster.timeout)
+            cluster.answer(asked[self.topic])
+        except KafkaException as error:
+            if code_of(error) != KafkaError.TOPIC_ALREADY_EXISTS:
+                raise
+
+    def _messages(self, group: str) -> Iterator[Message]:
+        # Another sink's open transaction hides what follows it, perhaps our mark: so the end that
+        # has to be reached is that of the log, not that of what is committed.
+        cluster = self._cluster
+        end = cluster.patiently(lambda: cluster.offsets(self.topic, [0], end=True, committed=False))
+        consumer = cluster.consumer(group)
+        try:
+            consumer.assign([TopicPartition(self.topic, 0, OFFSET_BEGINNING)])
+            reached, deadline = 0, time.monotonic() + cluster.timeout
+            while reached < end[0]:
+                if time.monotonic() > deadline:
+                    raise timed_out("Another sink's transaction is open, or Kafka does not answer")
+                for message in consumer.consume(10_000, 0.02):
+                    deadline = time.monotonic() + cluster.timeout
+                    if (error := message.error()) is None:
+                        reached = (message.offset() or 0) + 1
+                        yield message
+                    elif error.code() == KafkaError._PARTITION_EOF:
+                        reached = message.offset() or 0
+                    elif error.code() != KafkaError.GROUP_AUTHORIZATION_FAILED:
+                        raise KafkaException(error)
+        finally:
+            consumer.close()

@@ -1,0 +1,184 @@
+"""The Kafka sink. Events and their mark are written in one transaction."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, suppress
+from typing import Any
+
+import msgspec
+from confluent_kafka import KafkaError, KafkaException, Message, Producer
+
+from activebroker.core.errors import ConnectorFailed, InvalidOption, suggestion
+from activebroker.events import Batch, EventType
+from activebroker.io.connector import Context
+from activebroker.io.kafka.avro import Writer
+from activebroker.io.kafka.cluster import Cluster, timed_out
+from activebroker.io.kafka.marks import Marks
+from activebroker.io.kafka.settings import SinkOptions, check_topic, options_of
+from activebroker.io.sink import Refused, Sink
+from activebroker.io.url import Url
+from activebroker.records import json_messages, plain_rows
+
+FRAMING, HEADER_FRAMING = 128, 10  # bytes that Kafka adds at most to a message, and to a header
+LAST_WAIT = 2.0  # seconds that `close` takes to abort a transaction
+
+
+class KafkaSink(Sink):
+    """Writes each event once, for consumers with `isolation.level=read_committed`."""
+
+    guarantee = "exactly once"
+
+    def __init__(self, url: Url) -> None:
+        super().__init__(url)
+        self._options = options_of(url, SinkOptions)
+        check_topic(self._options.marks_topic)
+        if self._options.marks_topic == url.path:
+            raise InvalidOption(f"{url} is the topic of the sinks' marks. Write to another one.")
+        self._topic = url.path
+        self._headers = self._options.header_fields
+        self._opened = ExitStack()
+
+    def open(self, context: Context) -> bytes | None:
+        options, name = self._options, f"activebroker-{context.id}"
+        self._check_fields(context.type)
+        self._begun = False
+        self._failures: list[KafkaError] = []  # of deliveries
+        self._avro = None
+        if options.registry is not None:
+            self._avro = Writer(self.url, options)
+            self._opened.callback(self._avro.close)
+            self._avro.prepare(options)
+        self._cluster = cluster = Cluster(self.url, options)
+        self._opened.callback(cluster.close)
+        self._marks = Marks(cluster, options.marks_topic, context.id)
+        with cluster.explaining("describe the topic and its configuration"):
+            self._learn_topic()
+        with cluster.explaining(f"prepare the topic of marks {self._marks.topic!r}"):
+            self._marks_limit = min(self._marks.prepare(), self._limit)
+        with cluster.explaining(f"start transactions as {name!r}"):
+            self._producer = cluster.client(Producer, self._producer_config(name))
+            self._opened.callback(self._drop_producer)
+            # This fences the sink's former producer, and ends the transaction that it left open.
+            self._producer.init_transactions(cluster.timeout)
+        with cluster.explaining(f"read the topic of marks {self._marks.topic!r}"):
+            return self._marks.last(name)
+
+    def write(self, batch: Batch) -> Sequence[Refused]:
+        key_field, headers, avro = self._options.key, self._headers, self._avro
+        rows = plain_rows(batch) if key_field or headers or avro else None
+        values = list(map(avro.encode, rows)) if avro and rows else json_messages(batch)
+        refused = []
+        with self._cluster.explaining("write"):
+            for index, value in enumerate(values):
+                if isinstance(value, Exception):
+                    refused.append(Refused(index, str(value)))
+                    continue
+                key, own, size = None, None, len(value)
+                if rows is not None:
+                    row = rows[index] if isinstance(rows[index], dict) else {}
+                    key = _encoded(row.get(key_field))
+                    own = [(n, _encoded(row[f])) for n, f in headers.items() if f in row]
+                    size += len(key or b"")
+                    size += sum(len(n.encode()) + len(v or b"") + HEADER_FRAMING for n, v in own)
+                if size + FRAMING > self._limit:
+                    reason = (
+                        f"The message has {size:,} bytes, and {self._limit - FRAMING:,} fit. "
+                        "Raise the topic's max.message.bytes."
+                    )
+                    refused.append(Refused(index, reason))
+                elif key is None and self._compacted:
+                    reason = f"The topic is compacted and needs a key, but {key_field!r} is None."
+                    refused.append(Refused(index, reason))
+                else:
+                    self._produce(self._topic, value, key, -1, own)
+            self._producer.poll(0)
+            self._check()
+        return refused
+
+    def commit(self, mark: bytes) -> None:
+        with self._cluster.explaining("commit"):
+            for key, value in self._marks.pieces(mark, self._marks_limit - FRAMING):
+                self._produce(self._marks.topic, value, key, 0, None)
+            self._wait(self._producer.flush, 0)
+            self._producer.commit_transaction(self._cluster.timeout)
+            self._begun = False
+
+    def close(self) -> None:
+        self._opened.close()
+
+    def _check_fields(self, type: EventType) -> None:
+        raise NotImplementedError
+
+    def _learn_topic(self) -> None:
+        cluster = self._cluster
+        cluster.answer(cluster.describe(self._topic))
+        config = cluster.topic_config(self._topic)
+        self._compacted = "compact" in config["cleanup.policy"]
+        if self._compacted and self._options.key is None:
+            text = f"{self.url} is compacted, so it needs keys. Name a field in the option `key`."
+            raise ConnectorFailed(text, cause="invalid")
+        # A message that the broker refused would abort its transaction each time.
+        self._limit = min(int(config["max.message.bytes"]), 1_000_000_000)
+        with suppress(KeyError, ValueError):  # librdkafka reports a value that is no number
+            self._limit = min(self._limit, int(self.url.options["message.max.bytes"]))
+
+    def _producer_config(self, name: str) -> dict[str, Any]:
+        failures = self._failures  # the producer must not refer to this object: see `close`
+
+        def report(error: KafkaError, _: Message) -> None:
+            if not failures:
+                failures.append(error)
+
+        return {
+            "transactional.id": name,
+            "partitioner": "murmur2_random",  # a key's partition is the one that Java's client takes
+            "message.max.bytes": max(self._limit, 1000),
+            "batch.size": min(self._marks_limit - FRAMING, 1_000_000),
+            "queue.buffering.max.kbytes": max(16 << 10, self._limit >> 9),
+            "delivery.report.only.error": True,
+            "on_delivery": report,
+        }
+
+    def _produce(self, topic: str, value: bytes, key: Any, partition: int, headers: Any) -> None:
+        if not self._begun:
+            self._producer.begin_transaction()
+            self._begun = True
+        while True:
+            try:
+                return self._producer.produce(topic, value, key, partition, headers=headers)
+            except BufferError:
+                self._wait(self._producer.poll, len(self._producer) // 2)
+            except KafkaException:  # which says only that the transaction has failed
+                self._producer.poll(0)
+                self._check()
+                raise
+
+    def _wait(self, serve: Callable[[float], int], most: int) -> None:
+        """Until at most so many messages are undelivered, as long as their number falls."""
+        fewest, deadline = len(self._producer), time.monotonic() + self._cluster.timeout
+        while (left := len(self._producer)) > most:
+            if left < fewest:
+                fewest, deadline = left, time.monotonic() + self._cluster.timeout
+            elif time.monotonic() > deadline:
+                raise timed_out(f"No message was acknowledged for {self._cluster.timeout:g} s")
+            serve(0.05)
+            self._check()
+
+    def _check(self) -> None:
+        if self._failures:
+            raise KafkaException(self._failures[0])
+
+    def _drop_producer(self) -> None:
+        if self._begun:  # consumers would wait until the transaction's timeout
+            with suppress(KafkaException):
+                self._producer.abort_transaction(LAST_WAIT)
+        del self._producer  # its own `close` would wait for all deliveries
+
+
+def _encoded(value: Any) -> bytes | None:
+    """A key or a header: a string as UTF-8, any other value as JSON."""
+    if value is None:
+        return None
+    return value.encode() if isinstance(value, str) else msgspec.json.encode(value)
