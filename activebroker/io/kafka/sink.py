@@ -14,7 +14,7 @@ from activebroker.core.errors import ConnectorFailed, InvalidOption, suggestion
 from activebroker.events import Batch, EventType
 from activebroker.io.connector import Context
 from activebroker.io.kafka.avro import Writer
-from activebroker.io.kafka.cluster import Cluster, timed_out
+from activebroker.io.kafka.cluster import Cluster, code_of, timed_out
 from activebroker.io.kafka.marks import Marks
 from activebroker.io.kafka.settings import SinkOptions, check_topic, options_of
 from activebroker.io.sink import Refused, Sink
@@ -113,8 +113,14 @@ class KafkaSink(Sink):
 
     def _learn_topic(self) -> None:
         cluster = self._cluster
-        cluster.answer(cluster.describe(self._topic))
-        config = cluster.topic_config(self._topic)
+        try:
+            cluster.answer(cluster.describe(self._topic))
+        except KafkaException as error:
+            if code_of(error) != KafkaError.UNKNOWN_TOPIC_OR_PART:
+                raise
+            # A producer's question creates the topic, if the cluster is configured that way.
+            cluster.client(Producer, {}).list_topics(self._topic, cluster.timeout)
+        config = cluster.patiently(lambda: cluster.topic_config(self._topic))
         self._compacted = "compact" in config["cleanup.policy"]
         if self._compacted and self._options.key is None:
             text = f"{self.url} is compacted, so it needs keys. Name a field in the option `key`."
