@@ -150,7 +150,9 @@ class Writer(_Registry):
         self._head = b"\0" + id.to_bytes(4)
 
     def encode(self, row: Any) -> bytes | Exception:
-        """A row of `plain_rows` as a message's value, or why it cannot be one."""
+        """A row of `plain_contents` as a message's value, or why it cannot be one."""
+        if isinstance(row, Exception):
+            return row
         stream = io.BytesIO()
         stream.write(self._head)
         try:

@@ -78,12 +78,11 @@ class Blocks:
                 records.append(self._avro_record(self._avro, value, fields[row] if fields else {}))
             except Undecodable as error:
                 records.append(BadRecord(row, value or b"", str(error)))
-        return Mappings(records, fields=fields, originals=values), messages
+        return Mappings(records, fields, values), messages
 
     def _fields(self, message: Any) -> dict[str, Any]:
         fields = {}
-        if self._headers:
-            wanted = self._headers
+        if wanted := self._headers:
             fields = {wanted[name]: value for name, value in _headers(message) if name in wanted}
         if self._options.key and (key := message.key()) is not None:
             fields[self._options.key] = key

@@ -7,11 +7,11 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from typing import Any
 
-import msgspec
 from confluent_kafka import KafkaError, KafkaException, Message, Producer
 
 from activebroker.core.errors import ConnectorFailed, InvalidOption, suggestion
 from activebroker.events import Batch, EventType
+from activebroker.events.columns.json_text import dumps
 from activebroker.io.connector import Context
 from activebroker.io.kafka.avro import Writer
 from activebroker.io.kafka.cluster import Cluster, code_of, timed_out
@@ -19,7 +19,8 @@ from activebroker.io.kafka.marks import Marks
 from activebroker.io.kafka.settings import SinkOptions, check_topic, options_of
 from activebroker.io.sink import Refused, Sink
 from activebroker.io.url import Url
-from activebroker.records import json_messages, plain_rows
+from activebroker.records.encoders import json_messages, plain_contents
+from activebroker.records.plain import output_keys
 
 FRAMING, HEADER_FRAMING = 128, 10  # bytes that Kafka adds at most to a message, and to a header
 LAST_WAIT = 2.0  # seconds that `close` takes to abort a transaction
@@ -37,12 +38,13 @@ class KafkaSink(Sink):
         if self._options.marks_topic == url.path:
             raise InvalidOption(f"{url} is the topic of the sinks' marks. Write to another one.")
         self._topic = url.path
-        self._headers = self._options.header_fields
         self._opened = ExitStack()
 
     def open(self, context: Context) -> bytes | None:
         options, name = self._options, f"activebroker-{context.id}"
-        self._check_fields(context.type)
+        self._key = options.key and self._path(context.type, options.key)
+        named = options.header_fields.items()
+        self._headers = [(each.encode(), self._path(context.type, field)) for each, field in named]
         self._begun = False
         self._failures: list[KafkaError] = []  # of deliveries
         self._avro = None
@@ -66,33 +68,25 @@ class KafkaSink(Sink):
             return self._marks.last(name)
 
     def write(self, batch: Batch) -> Sequence[Refused]:
-        key_field, headers, avro = self._options.key, self._headers, self._avro
-        rows = plain_rows(batch) if key_field or headers or avro else None
-        values = list(map(avro.encode, rows)) if avro and rows else json_messages(batch)
+        keyed = self._key is not None or bool(self._headers)
+        rows = plain_contents(batch) if keyed or self._avro else []
+        values = list(map(self._avro.encode, rows)) if self._avro else json_messages(batch)
         refused = []
         with self._cluster.explaining("write"):
             for index, value in enumerate(values):
                 if isinstance(value, Exception):
                     refused.append(Refused(index, str(value)))
                     continue
-                key, own, size = None, None, len(value)
-                if rows is not None:
-                    row = rows[index] if isinstance(rows[index], dict) else {}
-                    key = _encoded(row.get(key_field))
-                    own = [(n, _encoded(row[f])) for n, f in headers.items() if f in row]
+                key, headers, size = None, None, len(value)
+                if keyed:
+                    key = _field(rows[index], self._key)
+                    headers = [(name, _field(rows[index], path)) for name, path in self._headers]
                     size += len(key or b"")
-                    size += sum(len(n.encode()) + len(v or b"") + HEADER_FRAMING for n, v in own)
-                if size + FRAMING > self._limit:
-                    reason = (
-                        f"The message has {size:,} bytes, and {self._limit - FRAMING:,} fit. "
-                        "Raise the topic's max.message.bytes."
-                    )
-                    refused.append(Refused(index, reason))
-                elif key is None and self._compacted:
-                    reason = f"The topic is compacted and needs a key, but {key_field!r} is None."
+                    size += sum(len(name) + len(v or b"") + HEADER_FRAMING for name, v in headers)
+                if reason := self._refusal(key, size):
                     refused.append(Refused(index, reason))
                 else:
-                    self._produce(self._topic, value, key, -1, own)
+                    self._produce(self._topic, value, key, -1, headers)
             self._producer.poll(0)
             self._check()
         return refused
@@ -108,8 +102,31 @@ class KafkaSink(Sink):
     def close(self) -> None:
         self._opened.close()
 
-    def _check_fields(self, type: EventType) -> None:
-        raise NotImplementedError
+    def _path(self, type: EventType, field: str) -> Sequence[str]:
+        """The keys under which a field, perhaps a nested one, is found in an event's JSON."""
+        first, *rest = field.split(".")
+        if type.untyped:
+            return [first, *rest]
+        keys = {name: name for name in type.field_names} | dict(output_keys(type.cls))
+        if field in keys.values():
+            return [field]
+        if first not in keys and first not in keys.values():
+            raise ConnectorFailed(
+                f"{self.url}: {type.name} has no field {first!r}.{suggestion(first, keys)}",
+                cause="invalid",
+            )
+        return [keys.get(first, first), *rest]
+
+    def _refusal(self, key: bytes | None, size: int) -> str | None:
+        """A message that the broker refused would abort its transaction each time."""
+        if size + FRAMING > self._limit:
+            return (
+                f"The message has {size:,} bytes, and {self._limit - FRAMING:,} fit. Raise the "
+                "topic's max.message.bytes."
+            )
+        if key is None and self._compacted:
+            return f"The topic is compacted and needs a key, but {self._options.key!r} has no value."
+        return None
 
     def _learn_topic(self) -> None:
         cluster = self._cluster
@@ -125,7 +142,6 @@ class KafkaSink(Sink):
         if self._compacted and self._options.key is None:
             text = f"{self.url} is compacted, so it needs keys. Name a field in the option `key`."
             raise ConnectorFailed(text, cause="invalid")
-        # A message that the broker refused would abort its transaction each time.
         self._limit = min(int(config["max.message.bytes"]), 1_000_000_000)
         with suppress(KeyError, ValueError):  # librdkafka reports a value that is no number
             self._limit = min(self._limit, int(self.url.options["message.max.bytes"]))
@@ -183,8 +199,14 @@ class KafkaSink(Sink):
         del self._producer  # its own `close` would wait for all deliveries
 
 
-def _encoded(value: Any) -> bytes | None:
+def _field(row: Any, path: Sequence[str] | None) -> bytes | None:
     """A key or a header: a string as UTF-8, any other value as JSON."""
+    if path is None:
+        return None
+    if not isinstance(row, dict) or (value := row.get(".".join(path))) is None:
+        value = row
+        for key in path:
+            value = value.get(key) if isinstance(value, dict) else None
     if value is None:
         return None
-    return value.encode() if isinstance(value, str) else msgspec.json.encode(value)
+    return value.encode() if isinstance(value, str) else dumps(value)
