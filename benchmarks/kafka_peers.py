@@ -51,7 +51,9 @@ class Results:
 
 
 def is_wanted(flight: dict[str, Any]) -> bool:
-    return flight["origin"] == "JFK" and flight["dep_delay"] is not None and flight["dep_delay"] > 115
+    return (
+        flight["origin"] == "JFK" and flight["dep_delay"] is not None and flight["dep_delay"] > 115
+    )
 
 
 def ours(host: str, topic: str, results: Results) -> None:

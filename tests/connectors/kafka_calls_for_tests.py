@@ -68,7 +68,9 @@ class Read:
 
 def batch_of(contents):
     kind = JSON if isinstance(contents[0], dict) else EventType.of(type(contents[0]))
-    return build_batch(kind, [Event(each, kind.name, "s", seq, 0) for seq, each in enumerate(contents)])
+    return build_batch(
+        kind, [Event(each, kind.name, "s", seq, 0) for seq, each in enumerate(contents)]
+    )
 
 
 class Calls(ExitStack):

@@ -142,7 +142,9 @@ def test_damaged_values_cost_only_themselves(kafka, calls, registry):
     assert len(read.events) + len(read.bad) == len(values)
 
 
-def test_a_registry_that_is_away_or_elsewhere_makes_no_dead_letters(kafka, calls, registry, tmp_path):
+def test_a_registry_that_is_away_or_elsewhere_makes_no_dead_letters(
+    kafka, calls, registry, tmp_path
+):
     kafka.put([encoded(registry, kafka.input, SCHEMA, asdict(ORDER))])
     away = Registry(tmp_path).url  # not started
     with pytest.raises(ConnectionError, match="schema registry"):

@@ -51,7 +51,9 @@ def test_a_round_trip_logs_no_password(kafka, calls, listener, caplog, capfd):
 def test_a_wrong_password_is_named_as_the_cause(kafka, calls, connector, caplog):
     caplog.set_level(logging.DEBUG, "activebroker")
     with pytest.raises(ConnectorFailed, match="Invalid username or password") as caught:
-        getattr(calls, connector)(kafka.input, host=login("admin", kafka.sasl, "hunter2"), timeout=3)
+        getattr(calls, connector)(
+            kafka.input, host=login("admin", kafka.sasl, "hunter2"), timeout=3
+        )
     assert caught.value.cause == "login_refused"
     assert "Invalid username or password" in caplog.text
     assert "hunter2" not in f"{caught.value} {caplog.text}"

@@ -182,7 +182,10 @@ def test_keys_and_headers_fill_fields(kafka, calls):
     options = {"key": "customer", "headers": "tenant,trace-id:trace", "follow": False}
     read = calls.source(topic, type=Order, **options).all()
     assert read.contents == [Order(1, 42, "acme", "007"), Order(2, 9)]
-    assert [(seq, bad.data) for seq, bad in read.bad] == [(2, b'{"cents": 3}'), (3, b'{"cents": 4}')]
+    assert [(seq, bad.data) for seq, bad in read.bad] == [
+        (2, b'{"cents": 3}'),
+        (3, b'{"cents": 4}'),
+    ]
 
 
 def test_tombstones_have_their_key_or_are_left_out(kafka, calls):

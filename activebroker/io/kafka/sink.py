@@ -125,7 +125,9 @@ class KafkaSink(Sink):
                 "topic's max.message.bytes."
             )
         if key is None and self._compacted:
-            return f"The topic is compacted and needs a key, but {self._options.key!r} has no value."
+            return (
+                f"The topic is compacted and needs a key, but {self._options.key!r} has no value."
+            )
         return None
 
     def _learn_topic(self) -> None:

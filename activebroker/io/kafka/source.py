@@ -122,7 +122,9 @@ class KafkaSource(Source):
         self._news += [self._records(each, urgent=True) for each in offsets]
 
     def _assign(self, offsets: Mapping[int, int]) -> None:
-        self._consumer.incremental_assign([TopicPartition(self._topic, *e) for e in offsets.items()])
+        self._consumer.incremental_assign(
+            [TopicPartition(self._topic, *e) for e in offsets.items()]
+        )
         self._next.update(offsets)
         self._names = [str(each) for each in self._next]
 
