@@ -178,7 +178,11 @@ def test_keys_and_headers_fill_fields(kafka, calls):
     kafka.send(topic, [b'{"cents": 1, "customer": 9}'], key=b"42", headers=headers)
     kafka.send(topic, [b'{"cents": 2, "customer": 9}'], headers=[("trace-id", None)])
     kafka.send(topic, [b'{"cents": 3}'], key=b"\xff")
-    kafka.send(topic, [b'{"cents": 4}'], headers=[(b"\xff", b"a")])
+    kafka.send(topic, [b'{"cents": 4}'], headers=[("spoilt", b"a")])
+    [segment] = (kafka.folder / "data" / f"{topic}-0").glob("*.log")
+    with segment.open("r+b") as file:  # this client would not send a name that is not UTF-8
+        file.seek(file.read().index(b"spoilt"))
+        file.write(b"\xff")
     options = {"key": "customer", "headers": "tenant,trace-id:trace", "follow": False}
     read = calls.source(topic, type=Order, **options).all()
     assert read.contents == [Order(1, 42, "acme", "007"), Order(2, 9)]

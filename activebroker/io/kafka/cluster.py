@@ -40,6 +40,12 @@ _INVALID = {
 }
 _LOGIN = {KafkaError._AUTHENTICATION, KafkaError._SSL}
 _MISSING = {KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_TOPIC}
+_YOUNG = {
+    *_MISSING,
+    KafkaError._UNKNOWN_PARTITION,
+    KafkaError.LEADER_NOT_AVAILABLE,
+    KafkaError.NOT_LEADER_FOR_PARTITION,
+}
 
 _CONSUMER = {
     "isolation.level": "read_committed",
@@ -132,8 +138,7 @@ class Cluster:
             try:
                 return ask()
             except KafkaException as error:
-                young = {*_MISSING, KafkaError.NOT_LEADER_FOR_PARTITION}
-                if code_of(error) not in young or time.monotonic() > deadline:
+                if code_of(error) not in _YOUNG or time.monotonic() > deadline:
                     raise
             time.sleep(0.05)
 

@@ -87,6 +87,7 @@ class Marks:
         # Another sink's open transaction hides what follows it, perhaps our mark: so the end that
         # has to be reached is that of the log, not that of what is committed.
         cluster = self._cluster
+        cluster.patiently(lambda: cluster.answer(cluster.describe(self.topic)))  # names a denial
         end = cluster.patiently(lambda: cluster.offsets(self.topic, [0], end=True, committed=False))
         consumer = cluster.consumer(group)
         try:

@@ -16,6 +16,7 @@ from activebroker.io.url import Url
 from activebroker.records import BadRecord, Block, JsonMessages, Mappings
 
 _LATEST = (2**63 - 1) // 1_000_000  # the last millisecond that an event's time can have
+_NOT_UTF8 = b"\xff"  # as a field's value, it makes a bad record
 
 
 def by_partition(messages: list[Message], partitions: int) -> dict[int, list[Message]]:
@@ -83,7 +84,10 @@ class Blocks:
     def _fields(self, message: Any) -> dict[str, Any]:
         fields = {}
         if wanted := self._headers:
-            fields = {wanted[name]: value for name, value in _headers(message) if name in wanted}
+            try:
+                fields = {wanted[n]: value for n, value in message.headers() or () if n in wanted}
+            except SystemError:  # the client cannot read headers if a name is not UTF-8
+                fields = dict.fromkeys(wanted.values(), _NOT_UTF8)
         if self._options.key and (key := message.key()) is not None:
             fields[self._options.key] = key
         return fields
@@ -95,7 +99,3 @@ class Blocks:
         if self._options.key_format == "avro" and (name := self._options.key) in fields:
             record[name] = avro.decode(fields.pop(name), "key")
         return record
-
-
-def _headers(message: Any) -> list[tuple[str, bytes | None]]:
-    return message.headers() or []

@@ -22,7 +22,7 @@ from activebroker.io.url import Url
 from activebroker.records.encoders import json_messages, plain_contents
 from activebroker.records.plain import output_keys
 
-FRAMING, HEADER_FRAMING = 128, 10  # bytes that Kafka adds at most to a message, and to a header
+FRAMING, PER_HEADER = 128, 10  # bytes that Kafka adds at most to a message, and to a header
 LAST_WAIT = 2.0  # seconds that `close` takes to abort a transaction
 
 
@@ -44,7 +44,7 @@ class KafkaSink(Sink):
         options, name = self._options, f"activebroker-{context.id}"
         self._key = options.key and self._path(context.type, options.key)
         named = options.header_fields.items()
-        self._headers = [(each.encode(), self._path(context.type, field)) for each, field in named]
+        self._headers = [(header, self._path(context.type, field)) for header, field in named]
         self._begun = False
         self._failures: list[KafkaError] = []  # of deliveries
         self._avro = None
@@ -82,7 +82,7 @@ class KafkaSink(Sink):
                     key = _field(rows[index], self._key)
                     headers = [(name, _field(rows[index], path)) for name, path in self._headers]
                     size += len(key or b"")
-                    size += sum(len(name) + len(v or b"") + HEADER_FRAMING for name, v in headers)
+                    size += sum(len(n.encode()) + len(v or b"") + PER_HEADER for n, v in headers)
                 if reason := self._refusal(key, size):
                     refused.append(Refused(index, reason))
                 else:
@@ -126,7 +126,7 @@ class KafkaSink(Sink):
             )
         if key is None and self._compacted:
             return (
-                f"The topic is compacted and needs a key, but {self._options.key!r} has no value."
+                f"A compacted topic needs a key, but {self._options.key!r} has no value."
             )
         return None
 
