@@ -19,12 +19,12 @@ _LATEST = (2**63 - 1) // 1_000_000  # the last millisecond that an event's time 
 _NOT_UTF8 = b"\xff"  # as a field's value, it makes a bad record
 
 
-def by_partition(messages: list[Message], partitions: int) -> dict[int, list[Message]]:
+def by_partition(messages: list[Any], partitions: int) -> dict[int, list[Any]]:
     if partitions == 1 or not messages:
         return {0: messages}
     numbers = np.fromiter(map(Message.partition, messages), np.int32, len(messages))
     starts = [0, *(np.flatnonzero(numbers[1:] != numbers[:-1]) + 1).tolist()]
-    found: dict[int, list[Message]] = {}
+    found: dict[int, list[Any]] = {}
     for start, end in zip(starts, [*starts[1:], len(messages)], strict=True):
         found.setdefault(int(numbers[start]), []).extend(messages[start:end])
     return found

@@ -125,9 +125,7 @@ class KafkaSink(Sink):
                 "topic's max.message.bytes."
             )
         if key is None and self._compacted:
-            return (
-                f"A compacted topic needs a key, but {self._options.key!r} has no value."
-            )
+            return f"A compacted topic needs a key, but {self._options.key!r} has no value."
         return None
 
     def _learn_topic(self) -> None:
@@ -157,7 +155,7 @@ class KafkaSink(Sink):
 
         return {
             "transactional.id": name,
-            "partitioner": "murmur2_random",  # a key's partition is the one that Java's client takes
+            "partitioner": "murmur2_random",  # as in Java's client
             "message.max.bytes": max(self._limit, 1000),
             "batch.size": min(self._marks_limit - FRAMING, 1_000_000),
             "queue.buffering.max.kbytes": max(16 << 10, self._limit >> 9),
@@ -192,6 +190,8 @@ class KafkaSink(Sink):
 
     def _check(self) -> None:
         if self._failures:
+            if self._failures[0].code() in (KafkaError._PURGE_QUEUE, KafkaError._PURGE_INFLIGHT):
+                self._producer.begin_transaction()  # raises why the open transaction has failed
             raise KafkaException(self._failures[0])
 
     def _drop_producer(self) -> None:

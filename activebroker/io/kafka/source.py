@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack
 from itertools import filterfalse
@@ -155,7 +155,7 @@ class KafkaSource(Source):
 
     def _consume(self, timeout: float) -> list[Records]:
         # With a timeout, `consume` would wait until it has as many as it was asked for.
-        consume = self._consumer.consume
+        consume: Callable[..., list[Any]] = self._consumer.consume
         messages = consume(self._count, 0)
         if not messages and (messages := consume(1, timeout)):
             messages += consume(self._count, 0)
