@@ -91,7 +91,22 @@ def main() -> None:
         sys.stdout = Path(os.devnull).open("w")  # noqa: SIM115
     if isinstance(sys.stdout, TextIOWrapper):  # users' names and texts may be more than it can show
         sys.stdout.reconfigure(errors="backslashreplace")
+    if sys.argv[1:2] in (["run"], ["pub"], ["sub"]):
+        _without_pandas()
     app()
+
+
+def _without_pandas() -> None:
+    """Make pyarrow's first array without its import of pandas, which takes longer than all the rest
+    of the start. pyarrow imports it later if it is needed."""
+    if "pandas" not in sys.modules:
+        import pyarrow as pa
+
+        sys.modules["pandas"] = None  # type: ignore[assignment]
+        try:
+            pa.array([0])
+        finally:
+            del sys.modules["pandas"]
 
 
 def _show(error: Exception) -> None:

@@ -13,7 +13,8 @@ from typing import Annotated, get_type_hints
 
 import typer
 
-from activebroker.cli.config import read_options
+from activebroker.cli.config import options_in, read_document
+from activebroker.cli.declared import Declared, Declaring, has_secrets, take_declared
 from activebroker.cli.log_lines import log_to_stderr
 from activebroker.core.errors import Closed, DeadlineExceeded, InvalidOption, Unreachable
 from activebroker.directory.deaths import Budget
@@ -35,11 +36,16 @@ def _configure(context: typer.Context, path: Path | None) -> Path | None:
     """Let a file give the defaults of the other options."""
     if path is not None and not context.resilient_parsing:
         types = get_type_hints(broker)
-        del types["config"], types["return"]
-        context.default_map = read_options(path, types)
-        if "key" in context.default_map and os.name == "posix" and path.stat().st_mode & 0o004:
+        del types["context"], types["config"], types["return"]
+        document = read_document(path)
+        context.obj = declared = take_declared(path, document)
+        context.default_map = options_in(path, document, types)
+        has_key = "key" in context.default_map
+        is_public = os.name == "posix" and path.stat().st_mode & 0o004
+        if is_public and (has_key or any(map(has_secrets, declared))):
             log_to_stderr()
-            log.warning("%s has the fabric's key, and all users may read it: chmod o-r.", path)
+            secret = "the fabric's key" if has_key else "a password"
+            log.warning("%s has %s, and all users may read it: chmod o-r.", path, secret)
     return path
 
 
@@ -50,6 +56,7 @@ def _directory(given: str | Path) -> Path:
 
 
 def broker(
+    context: typer.Context,
     listen: Annotated[
         str,
         typer.Option(
@@ -138,7 +145,8 @@ def broker(
             metavar="FILE",
             is_eager=True,
             callback=_configure,
-            help='A TOML file of these options, as in name = "atlanta". Flags override it.',
+            help='A TOML file of these options, as in name = "atlanta", and of sources and sinks. '
+            "Flags override it.",
         ),
     ] = None,
 ) -> None:
@@ -166,15 +174,25 @@ def broker(
         )
     except KeyboardInterrupt:  # while it waits for the other brokers
         return
+    declared: list[Declared] = context.obj or []
+    declaring, node = None, None
     try:
         with contextlib.suppress(KeyboardInterrupt):
             typer.echo(_welcome(name, broker.node.transport.address or listen, data))
             while not broker.node.dismissed:
+                if declared and node is not broker.node:  # its fabric may be a new one
+                    node = broker.node
+                    if declaring is not None:
+                        declaring.stop()
+                    declaring = Declaring(declared, name, node.transport.address or listen, key)
+                    declaring.start()
                 # No endless wait: a signal that another thread happens to receive ends none.
                 time.sleep(LOOK_UP)
                 if broker.node.failure is not None:  # which the node has logged
                     raise typer.Exit(FAILED)
                 broker.look()
+        if declaring is not None:
+            declaring.stop()
         _leave(broker.node)
     finally:
         broker.close()

@@ -52,7 +52,7 @@ def _entries(fabric: Fabric, topology: Topology, names: list[str]) -> Iterator[E
 
 def move(
     address: Address,
-    channel: Annotated[str, typer.Argument(help="The derived channel whose filter moves.")],
+    channel: Annotated[str, typer.Argument(help="A derived channel, a source or a sink.")],
     to: Annotated[str, typer.Option(metavar="PLACE", help="A broker's name, or 'supplier'.")],
     timeout: Annotated[
         float, typer.Option(metavar="SECONDS", min=0.1, help="For each phase of the move.")
@@ -60,10 +60,11 @@ def move(
     key: Key = None,
     as_json: AsJson = False,
 ) -> None:
-    """Move a channel's filter, with its state, while events flow."""
+    """Move a channel's filter with its state, a source or a sink, while events flow."""
     check_lasting(to)
     with visit("move", address, key) as fabric:
-        fabric.channel(channel).move(to, timeout=timeout)
+        is_connector = any(each["name"] == channel for each in fabric.status()["connectors"])
+        (fabric.connector if is_connector else fabric.channel)(channel).move(to, timeout=timeout)
     report_outcome(f"{channel} runs at {to}.", {"channel": channel, "at": to}, as_json)
 
 

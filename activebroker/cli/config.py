@@ -21,21 +21,21 @@ _EXPECTED = {
 }
 
 
-def read_options(path: Path, types: Mapping[str, Any]) -> dict[str, Any]:
+def options_in(path: Path, document: Mapping[str, Any], types: Mapping[str, Any]) -> dict[str, Any]:
     """The values in a file, by the names of `types`. A key is the name of a flag, with hyphens or
     underscores. A relative path starts at the file's directory.
 
     Raises InvalidOption.
     """
     options: dict[str, Any] = {}
-    for key, value in _parse(path).items():
+    for key, value in document.items():
         name = key.replace("-", "_")
         if name not in types:
             known = [each.replace("_", "-") for each in types]
             hint = (
                 f" Options are at the top of the file: remove the line [{key}]."
                 if isinstance(value, dict)
-                else suggestion(key.lower(), known)
+                else suggestion(key.lower(), [*known, "source", "sink"])
             )
             raise InvalidOption(f"{path}: there is no option {key!r}.{hint}", option=key)
         if name in options:
@@ -62,7 +62,8 @@ def _value(path: Path, key: str, value: Any, kind: type) -> Any:
     raise InvalidOption(f"{path}: {key} is {expected}; got {got}.", option=key)
 
 
-def _parse(path: Path) -> dict[str, Any]:
+def read_document(path: Path) -> dict[str, Any]:
+    """The content of a TOML file. Raises InvalidOption."""
     # Editors on Windows append Ctrl-Z, and web pages have no-break spaces.
     text = re.sub("\r\n?", "\n", _text(path)).removesuffix("\x1a")
     text = re.sub(r"(?m)^[\w\- \t\xa0=]+", lambda found: found[0].replace("\xa0", " "), text)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import signal
+import sys
 import time
 from collections.abc import Generator
 from typing import Annotated
@@ -23,7 +24,9 @@ STILL_FAILING = 1  # exit code of a replay
 
 def errors(
     address: Address,
-    channel: Annotated[str, typer.Argument(help="A derived channel.")],
+    channel: Annotated[
+        str, typer.Argument(help="A derived channel, a channel with a source, or a sink.")
+    ],
     follow: Annotated[
         bool, typer.Option("--follow", "-f", help="Also show later failures, until Ctrl-C.")
     ] = False,
@@ -35,6 +38,10 @@ def errors(
         ),
     ] = False,
     discard: Annotated[bool, typer.Option("--discard", help="Delete the dead letters.")] = False,
+    raw: Annotated[
+        bool,
+        typer.Option("--raw", help="Print only a source's bad records, as they were read."),
+    ] = False,
     numbers: Annotated[
         list[int] | None,
         typer.Option("--number", min=1, help="Only the letter with this number; may be repeated."),
@@ -42,7 +49,7 @@ def errors(
     key: Key = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON, a line a letter.")] = False,
 ) -> None:
-    """Show the events on which a channel's filter has raised; replay or discard them."""
+    """Show a channel's failed events or bad records; replay or discard them."""
     if follow + replay + discard > 1 or (follow and numbers):
         raise InvalidOption(
             "Give only one of --follow, --replay and --discard; --follow takes no --number."
@@ -52,10 +59,10 @@ def errors(
         following = contextlib.closing(_follow(address, key, channel))
         with contextlib.suppress(KeyboardInterrupt), following as coming:
             for each in coming:
-                _show(each, traceback, as_json)
+                _show(each, traceback, as_json, raw)
         return
     with visit("errors", address, key) as fabric:
-        letters = _derived(fabric, channel).errors
+        letters = _failing(fabric, channel).errors
         chosen = [each for each in letters if not numbers or each.number in numbers]
         if unknown := sorted(set(numbers or ()) - {each.number for each in chosen}):
             raise InvalidOption(f"Channel {channel!r} keeps no dead letter {unknown[0]}.")
@@ -71,17 +78,21 @@ def errors(
             raise typer.Exit(STILL_FAILING if left else 0)
         else:
             for each in chosen:
-                _show(each, traceback, as_json)
+                _show(each, traceback, as_json, raw)
             counts = letters.counts()
             _note(_totals(channel, counts["kept"], counts["dropped"]))
 
 
-def _derived(fabric: Fabric, name: str) -> Channel:
-    channel = fabric.channel(name)
-    if channel.parent is None:
+def _failing(fabric: Fabric, name: str) -> Channel:
+    """The name of a source stands for its channel."""
+    connectors = fabric.status()["connectors"]
+    sources = {each["name"]: each["channel"] for each in connectors if each["kind"] == "source"}
+    channel = fabric.channel(sources.get(name, name))
+    has_source = channel.name in sources.values()
+    if channel.parent is None and not has_source and not channel.errors.counts()["failed"]:
         raise InvalidOption(
-            f"Channel {name!r} has no filter, and so no dead letters: name a channel that is "
-            "derived from it.",
+            f"Channel {name!r} has no filter and no source, and so no dead letters: name a channel "
+            "that is derived from it.",
             channel=name,
         )
     return channel
@@ -93,7 +104,8 @@ def _follow(address: str, key: str | None, name: str) -> Generator[DeadLetter, N
     while True:
         try:
             with visit("errors", address, key) as fabric:
-                letters, has_begun, is_away = _derived(fabric, name).errors, True, False
+                channel, has_begun, is_away = _failing(fabric, name), True, False
+                letters = channel.errors
                 if letters.counts()["last"] < last:  # the fabric is restored from a backup
                     last = 0
                 while True:
@@ -102,7 +114,7 @@ def _follow(address: str, key: str | None, name: str) -> Generator[DeadLetter, N
                             _note(f"Letters {last + 1} to {each.number - 1} are not kept.")
                         last = each.number
                         yield each
-                    fabric.channel(name)  # raises once it has ended
+                    fabric.channel(channel.name)  # raises once it has ended
                     time.sleep(LOOK_UP)
         except (Unreachable, DeadlineExceeded) as error:
             if not has_begun:
@@ -122,15 +134,29 @@ def _note(text: str) -> None:
     typer.echo(visible(text), err=True)
 
 
-def _show(letter: DeadLetter, traceback: bool, as_json: bool) -> None:
-    if as_json:
-        print_json(letter.as_dict())
+def _show(letter: DeadLetter, traceback: bool, as_json: bool, raw: bool) -> None:
+    if raw:
+        _show_record(letter)
+        return
+    if as_json:  # msgspec writes bytes in base64
+        record = {} if letter.record is None else {"record": letter.record}
+        print_json(letter.as_dict() | record)
         return
     where = f"event {letter.seq} of {letter.supplier}" if letter.seq >= 0 else "a hook"
+    where = letter.origin or where
     typer.echo(visible(f"{letter.number}: {letter.filter}, {where}: {letter.error}"))
     for line in [letter.content, *(letter.traceback.split("\n") if traceback else ())]:
         if line:
             typer.echo(f"    {visible(line)}")
+
+
+def _show_record(letter: DeadLetter) -> None:
+    if letter.record is None:
+        _note(f"Letter {letter.number} has no record that a source has read.")
+    elif sys.stdout.isatty():
+        typer.echo(visible(letter.record.decode(errors="backslashreplace").rstrip("\r\n"), "\n"))
+    else:
+        typer.echo(letter.record.removesuffix(b"\n") + b"\n", nl=False)
 
 
 def _totals(channel: str, kept: int, dropped: int) -> str:

@@ -14,7 +14,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from activebroker.core.errors import InvalidFilter, suggestion
-from activebroker.events import EventType
+from activebroker.events import JSON, EventType
 from activebroker.filters import FIFOFilter
 from activebroker.filters.folders import what_was_raised
 
@@ -43,6 +43,8 @@ def load(target: str) -> Any:
 
 def load_type(target: str) -> EventType:
     """The event type that `--type` names. Raises InvalidFilter, EventTypeError."""
+    if target.lower() == "json":
+        return JSON
     found = load(target)
     if not isinstance(found, type):
         raise InvalidFilter(f"--type names a dataclass; {target} is {found!r}.")

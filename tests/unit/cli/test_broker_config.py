@@ -70,7 +70,7 @@ def test_it_takes_every_option(file):
     file.write_text("listen = 'x'")
     spelt = {bool: "true", int: "9"}
     defaults = options(file)
-    names = inspect.signature(broker).parameters.keys() - {"config"}
+    names = inspect.signature(broker).parameters.keys() - {"config", "context"}
     file.write_text("".join(f"{n} = {spelt.get(type(defaults[n]), repr('y'))}\n" for n in names))
     file.chmod(0o600)
     assert all(str(options(file)[name]).endswith(("True", "9", "y")) for name in names)

@@ -1,0 +1,1 @@
+"""The parts of `activebroker run`: a fabric in this process, with sources, a filter and a sink."""

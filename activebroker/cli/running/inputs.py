@@ -1,0 +1,175 @@
+"""The sources of a run: they can be sampled before their channel exists, and ended early."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import BinaryIO
+
+import pyarrow as pa
+
+from activebroker.core.errors import ConnectorFailed, error_line
+from activebroker.events import JSON, EventType
+from activebroker.io import Context, Position, Records, Source, Url
+from activebroker.io.schemes import source_at
+from activebroker.io.url import FILE
+from activebroker.records import Block, Decoded
+from activebroker.records.inferred import keys_of
+from activebroker.runtime.connectors.monitor import FIRST_WAIT, LONGEST_WAIT, is_final
+from predicate_extract import TRUE, Field, Predicate
+from predicate_extract.algebra.header import HEADER
+from predicate_extract.algebra.substitution import substituted
+
+_UNKNOWN = Field(
+    ("unknown",)
+)  # no dict has it: a condition on it raises, and so leaves nothing out
+
+
+class Input(Source):
+    """Stands before a source. What was sampled of a pipe or a server is kept, unacknowledged, and
+    comes first; a file is simply read again.
+
+    `id` names its sessions at a server. With `forgets`, these are deleted after `stop`.
+    """
+
+    def __init__(self, url: Url, id: str, forgets: bool) -> None:
+        super().__init__(url.expanded())
+        self.inner = source_at(self.url)
+        self.guarantee = self.inner.guarantee
+        self.ended = threading.Event()
+        self.sampled: list[Records] = []
+        self.bad_records: BinaryIO | None = None
+        self._id, self._forgets = id, forgets
+        self._is_open = self._is_sampling = self._is_stopped = self._has_ended = False
+        self._type: EventType | None = None  # of the channel, if the source was opened without it
+        self._retry_at, self._wait, self._reported = 0.0, FIRST_WAIT, ""
+
+    @property
+    def is_endless(self) -> bool:
+        follow = self.url.options.get("follow", self.url.scheme != FILE)
+        return str(follow).lower() not in ("false", "0")
+
+    @property
+    def is_file(self) -> bool:
+        return self.url.scheme == FILE and self.inner.guarantee == "exactly once"
+
+    def sample(self, timeout: float, report: Callable[[str], None]) -> bool:
+        """Add to `sampled`; False at the source's end. A server that is away is reported, and tried
+        again by a later call. Raises what retrying does not repair."""
+        if self._has_ended:
+            return False
+        if (left := self._retry_at - time.monotonic()) > 0:
+            time.sleep(min(left, timeout))
+            return True
+        try:
+            self._sample(timeout)
+        except Exception as error:  # noqa: BLE001 - whatever the other system does
+            self.close()
+            if is_final(error):
+                raise ConnectorFailed(self.url.scrubbed(str(error))) from None
+            if (text := self.url.scrubbed(error_line(error))) != self._reported:
+                report(f"Waiting for {self.url}: {text}")
+            self._retry_at, self._reported = time.monotonic() + self._wait, text
+            self._wait = min(2 * self._wait, LONGEST_WAIT)
+        return not self._has_ended
+
+    def _sample(self, timeout: float) -> None:
+        if not self._is_open:
+            self._is_open = self._is_sampling = True
+            positions = {e.partition: e.position for e in self.sampled if e.position is not None}
+            self.inner.open(Context(str(self.url), self._id, JSON), positions)
+            self.inner.partitions()
+            self.inner.want(TRUE)
+        self.inner.partitions()
+        found = self.inner.read(timeout)
+        self._has_ended = found is None
+        self.sampled += found or ()
+        if found and self.is_file:  # one that is followed waits for this
+            self.inner.commit({each.partition: each.position for each in found})
+
+    def end_sample(self) -> None:
+        if self.is_file:
+            self.close()
+            self.sampled, self._has_ended = [], False
+
+    def stop(self) -> None:
+        """End after the records that have been read."""
+        self._is_stopped = True
+
+    def open(self, context: Context, positions: Mapping[str, Position]) -> None:
+        self._type = context.type if self._is_sampling else None
+        if not self._is_sampling:
+            later = {e.partition: e.position for e in self.sampled if e.position is not None}
+            self._is_open = True
+            self.inner.open(replace(context, id=self._id), {**positions, **later})
+        self.guarantee = self.inner.guarantee
+
+    def partitions(self) -> Sequence[str]:
+        return self.inner.partitions()
+
+    def want(self, predicate: Predicate) -> None:
+        self.inner.want(predicate if self._type is None else _on_json(predicate, self._type))
+
+    def read(self, timeout: float) -> Sequence[Records] | None:
+        found: Sequence[Records] | None = None
+        if self.sampled:
+            found, self.sampled = self.sampled, []
+        elif not (self._has_ended or self._is_stopped):
+            found = self.inner.read(timeout)
+        if found is None:
+            self.ended.set()
+        elif (file := self.bad_records) is not None:
+            return [replace(each, block=_Watched(each.block, file)) for each in found]
+        return found
+
+    def commit(self, positions: Mapping[str, Position]) -> None:
+        self.inner.commit(positions)
+
+    def close(self) -> None:
+        if self._is_open:
+            self._is_open = self._is_sampling = False
+            if self._forgets and (self._is_stopped or self.ended.is_set()):
+                with suppress(Exception):  # its server is away, and lets the session expire
+                    self.inner.remove()
+            self.inner.close()
+
+
+def _on_json(predicate: Predicate, type: EventType) -> Predicate:
+    """For a source that was opened for JSON: only strings are the same there as in `type`."""
+    if type is JSON:
+        return predicate
+    keys = keys_of(type.cls)
+    strings = {
+        Field((each.name,)): Field((keys[each.name],), (True,))
+        for each in type.schema
+        if pa.types.is_string(each.type) and not each.metadata
+    }
+    known = strings | {each: each for each in HEADER.values()}
+    return substituted(predicate, lambda field: known.get(field, _UNKNOWN))
+
+
+class _Watched(Block):
+    """Writes its bad records to a file: all of them, where a channel keeps only so many."""
+
+    def __init__(self, block: Block, file: BinaryIO) -> None:
+        self._block, self._file = block, file
+        self._written: set[int] = set()
+
+    def __len__(self) -> int:
+        return len(self._block)
+
+    def decode(self, type: EventType, wanted: Predicate) -> Decoded:
+        decoded = self._block.decode(type, wanted)
+        if new := [each for each in decoded.bad if each.row not in self._written]:
+            self._written.update(each.row for each in new)
+            texts = (bytes(each.data) for each in new)
+            try:
+                self._file.write(b"".join(e if e.endswith(b"\n") else e + b"\n" for e in texts))
+                self._file.flush()
+            except OSError as error:
+                text = f"{self._file.name} cannot be written: {error.strerror}."
+                raise ConnectorFailed(text, cause="cannot_write") from error
+        return decoded

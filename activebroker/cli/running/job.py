@@ -1,0 +1,167 @@
+"""What a run is to do, and the channels that do it: input → where → filter → sink."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from activebroker.cli.conditions import where_of
+from activebroker.cli.running.access import Access, declared_type
+from activebroker.cli.running.inputs import Input
+from activebroker.cli.running.progress import Reporter
+from activebroker.cli.running.sampling import Sample
+from activebroker.cli.running.saved import Saved
+from activebroker.core.errors import ChannelTypeConflict, InvalidOption, UpgradeFailed, shortened
+from activebroker.events import ANY, JSON, EventType
+from activebroker.fabric import Channel, Fabric
+from activebroker.fabric.since import condition
+from activebroker.filters import FIFOFilter, FilterSpec, KeyedFilter
+from activebroker.filters.where import Where
+from activebroker.io import Url
+from activebroker.io.files.formats import by_name
+from activebroker.io.url import FILE
+from activebroker.records import describe_type, type_from
+
+INPUT, WHERE, FILTER, OUTPUT = "input", "where", "filter", "output"
+HERE = "consumer"
+
+
+@dataclass(frozen=True)
+class Job:
+    """`filter` is as for `derive`, or a mapping of rules."""
+
+    filter: object | None
+    where: str | None
+    type: EventType | None
+    sources: Sequence[Url]
+    sink: Url
+    data: Path | None
+    on_spark: bool
+
+    @property
+    def filters(self) -> list[object]:
+        if isinstance(self.filter, Mapping):
+            return list(self.filter.values())
+        return [] if self.filter is None else [self.filter]
+
+    @property
+    def acts_at_the_end(self) -> bool:
+        """Whether the filter may hold events back until its stream ends."""
+        for cls in (FilterSpec.of(each).cls for each in self.filters):
+            is_timed = issubclass(cls, KeyedFilter) and (cls.time or cls.ttl is not None)
+            if is_timed or cls.on_end is not FIFOFilter.on_end:
+                return True
+        return False
+
+    @property
+    def needs_columns(self) -> bool:
+        """Whether each field must have one type."""
+        options = self.sink.options
+        named = by_name(self.sink.path)[1] if self.sink.scheme == FILE else None
+        format = options.get("format", "avro" if "registry" in options else named)
+        return self.on_spark or format in ("parquet", "avro")
+
+    def settings(self) -> dict[str, str]:
+        """What cannot change from one run to the next."""
+        kind = "a folder of rules" if isinstance(self.filter, Mapping) else "a filter"
+        return {
+            "filter": "without a filter" if self.filter is None else f"with {kind}",
+            "where": "without --where" if self.where is None else "with --where",
+            "to": "to standard output" if self.sink.path == "-" else f"to {identity(self.sink)}",
+            "at": "on Spark" if self.on_spark else "in this process",
+        }
+
+    def inputs(self, saved: Saved) -> list[Input]:
+        ids = (hashlib.sha256(ascii((saved.id, identity(e))).encode()) for e in self.sources)
+        return [
+            Input(url, id.hexdigest()[:16], forgets=self.data is None)
+            for url, id in zip(self.sources, ids, strict=True)
+        ]
+
+    def event_type(
+        self, inputs: Sequence[Input], saved: Saved, reporter: Reporter
+    ) -> EventType | None:
+        """As given, declared, saved or inferred. None if the sources have no record to tell it."""
+        declared = {each for each in map(declared_type, self.filters) if each is not None}
+        if self.type is None and len(declared) > 1:
+            names = ", ".join(sorted(each.name for each in declared))
+            raise InvalidOption(f"The rules declare several types ({names}): choose with --type.")
+        if known := self.type or next(iter(declared), None):
+            return known
+        access = Access.of(self.filters)
+        if saved.has_type:
+            return JSON if saved.shape is None else EventType.of(type_from(saved.shape))
+        if access.by_key:
+            return JSON
+        sample = Sample(inputs, reporter.warn)
+        if sample.is_empty:
+            return None
+        reads = set(() if self.where is None else condition(self.where, ANY).fields())
+        if not self.filters and sample.is_json and not self.needs_columns:
+            keys = sample.keys()
+            for name in sorted({str(e.path[0]) for e in reads if e.path}.difference(keys)):
+                if not name.startswith("$"):
+                    sample.check(name, keys, reporter.warn)
+            return JSON
+        saved.shape = sample.shape(access.fields | reads, self.needs_columns, reporter.warn)
+        cls = type_from(saved.shape)
+        reporter.inform(f"Inferred type: {shortened(describe_type(cls), 1000)}")
+        return EventType.of(cls)
+
+    def channels(self, fabric: Fabric, type: EventType, reporter: Reporter) -> list[Channel]:
+        """From the input to the one that the sink writes."""
+        existing = {each["name"] for each in fabric.status()["channels"] if not each["closed"]}
+        try:
+            chain = [fabric.channel(INPUT, type.cls)]
+            if self.where is not None:
+                where = Where, where_of(self.where, type).to_json()
+                chain.append(self._derive(fabric, chain[-1], WHERE, where, existing, reporter))
+            if self.filter is not None:
+                filter = self.filter
+                chain.append(self._derive(fabric, chain[-1], FILTER, filter, existing, reporter))
+        except (ChannelTypeConflict, UpgradeFailed) as error:
+            raise InvalidOption(
+                f"{self.data} cannot continue with this filter and type: {error} Change that back, "
+                "or begin again with another --data directory."
+            ) from error
+        return chain
+
+    def _derive(
+        self,
+        fabric: Fabric,
+        parent: Channel,
+        name: str,
+        filter: object,
+        existing: set[str],
+        reporter: Reporter,
+    ) -> Channel:
+        if name in existing:
+            channel = fabric.channel(name)
+            if channel.upgrade(filter):
+                reporter.warn(
+                    f"{'--where' if name == WHERE else 'The filter'} has changed. It applies to "
+                    "the records that are not read yet, and keeps the state of before."
+                )
+            return channel
+        if isinstance(filter, Mapping):
+            return parent.derive_each(filter, at=HERE, name=name, keep=True)
+        at = "spark" if self.on_spark and name == FILTER else HERE
+        return parent.derive(filter, at=at, name=name, keep=True)
+
+    def output(self, saved: Saved, stdout: int) -> Url:
+        """A file is replaced, as by `>`, unless an earlier run has begun it."""
+        if self.sink.scheme != FILE:
+            return self.sink
+        if self.sink.path in ("-", "/dev/stdout"):
+            return replace(self.sink, path="-" if stdout == 1 else f"/dev/fd/{stdout}")
+        mode = "append" if saved.has_output else self.sink.options.get("mode", "overwrite")
+        return replace(self.sink, options={**self.sink.options, "mode": mode})
+
+
+def identity(url: Url) -> str:
+    """The same from any working directory, and without passwords."""
+    if url.scheme != FILE or url.path == "-":
+        return str(url)
+    return str(Path(url.path).expanduser().resolve())

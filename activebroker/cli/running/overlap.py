@@ -1,0 +1,63 @@
+"""A run never writes to a file that it reads."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Iterable, Iterator
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+from activebroker.core.errors import InvalidOption
+from activebroker.io import Url
+from activebroker.io.files.listing import Listing, is_stream, status
+from activebroker.io.url import FILE
+
+
+def check_apart(inputs: Iterable[Url], flag: str, output: Url, stdout: int) -> None:
+    """Raise InvalidOption if an output is an input, or would become one."""
+    for each in inputs:
+        if _overlap(each, output, stdout):
+            what = "Standard output" if output.path == "-" else f"{flag} {output}"
+            whose = "standard input" if each.path == "-" else str(each)
+            raise InvalidOption(
+                f"{what} is also read, as {whose}: the run would destroy its input, or read its "
+                "own output. Write somewhere else."
+            )
+
+
+def _overlap(input: Url, output: Url, stdout: int) -> bool:
+    if FILE not in (input.scheme, output.scheme):
+        return (input.scheme, input.host, input.path) == (output.scheme, output.host, output.path)
+    if input.scheme != output.scheme:
+        return False
+    if set(_files(input.path, 0)) & set(_files(output.path, stdout)):
+        return True
+    if is_stream(input.path) or is_stream(output.path):
+        return False
+    listing = Listing(input.path)
+    written = Path(output.path).expanduser().resolve()
+    if not listing.is_pattern:
+        read = listing.path.resolve()
+        return written.is_relative_to(read) or read.is_relative_to(written)
+    if not written.is_relative_to(root := listing.root.resolve()):
+        return False
+    return _matches(written.relative_to(root).parts, listing.path.relative_to(listing.root).parts)
+
+
+def _matches(names: tuple[str, ...], pattern: tuple[str, ...]) -> bool:
+    """Whether a path is found by a pattern, or is below a folder that is."""
+    if not pattern or not names:
+        return not pattern
+    if pattern[0] == "**":
+        return _matches(names, pattern[1:]) or _matches(names[1:], pattern)
+    return fnmatchcase(names[0], pattern[0]) and _matches(names[1:], pattern[1:])
+
+
+def _files(path: str, descriptor: int) -> Iterator[tuple[int, int]]:
+    """The identities of the regular files that a path stands for: links do not hide them."""
+    if path in ("-", "/dev/stdout"):
+        found: Iterable[os.stat_result | None] = [os.fstat(descriptor)]
+    else:
+        found = [status(path)] if is_stream(path) else Listing(path).files().values()
+    return ((e.st_dev, e.st_ino) for e in found if e is not None and stat.S_ISREG(e.st_mode))

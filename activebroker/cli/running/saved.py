@@ -1,0 +1,78 @@
+"""What a run notes in its data directory, beside the fabric's own files."""
+
+from __future__ import annotations
+
+import os
+import secrets
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from activebroker.core.errors import Cause, DataDamaged, DataUnavailable, InvalidOption
+from activebroker.log.disk import sync_directory
+from activebroker.storage.directory import DATABASE
+
+NAME, VERSION = "run.json", 1
+
+
+class Saved(msgspec.Struct, kw_only=True):
+    """`settings` are what a later run must have, too, each as its message words it."""
+
+    version: int = VERSION
+    id: str = msgspec.field(default_factory=lambda: secrets.token_hex(8))
+    settings: dict[str, str] = {}
+    has_type: bool = False
+    shape: dict[str, Any] | None = None  # of the inferred type; None for dicts and declared types
+    has_output: bool = False  # later runs append to it
+    reported: dict[str, int] = {}  # by channel: the failures that a summary has counted
+    shown: dict[str, int] = {}  # and the number of the last of their letters
+
+    @classmethod
+    def load(cls, folder: Path | None, settings: dict[str, str]) -> Saved:
+        """Raises InvalidOption if the directory is of another run; DataDamaged, DataUnavailable."""
+        if folder is None:
+            return cls(settings=settings)
+        path = folder / NAME
+        try:
+            found = msgspec.json.decode(path.read_bytes(), type=dict[str, Any])
+            if isinstance(version := found.get("version"), int) and version > VERSION:
+                text = f"A later release of activebroker has written {path}: use that one."
+                raise DataUnavailable(text, cause=Cause.NEWER_FORMAT, path=str(path))
+            saved = msgspec.convert(found, cls)
+        except msgspec.DecodeError as error:
+            text = f"{path} is damaged: {error}. Delete {folder} to begin again."
+            raise DataDamaged(text, path=str(path)) from None
+        if not saved.has_type:  # that run has ended before it began
+            saved.settings = settings
+        for name, now in settings.items():
+            if (before := saved.settings.get(name)) != now:
+                raise InvalidOption(
+                    f"{folder} continues a run {before}, and this one is {now}. Repeat that "
+                    "command, or begin again with another --data directory."
+                )
+        return saved
+
+    def store(self, folder: Path | None) -> None:
+        if folder is None:
+            return
+        new = folder / f"{NAME}.new"
+        with new.open("wb") as file:
+            file.write(msgspec.json.encode(self))
+            file.flush()
+            os.fsync(file.fileno())
+        new.replace(folder / NAME)
+        sync_directory(folder)
+
+
+def claim(folder: Path) -> None:
+    """Before a fabric opens it, which would resume a program's sources. Raises InvalidOption."""
+    if (folder / NAME).exists():
+        return
+    if (folder / DATABASE).exists():
+        raise InvalidOption(
+            f"{folder} is the data directory of a broker or a program, not of a run: name another."
+        )
+    folder.parent.mkdir(parents=True, exist_ok=True)
+    folder.mkdir(mode=0o700, exist_ok=True)
+    Saved().store(folder)
