@@ -14,11 +14,11 @@ import pyarrow as pa
 from activebroker.core.errors import ConnectorFailed, error_line
 from activebroker.events import JSON, EventType
 from activebroker.io import Context, Position, Records, Source, Url
+from activebroker.io.driver.monitor import FIRST_WAIT, LONGEST_WAIT, is_final
 from activebroker.io.schemes import source_at
 from activebroker.io.url import FILE
 from activebroker.records import Block, Decoded
 from activebroker.records.inferred import keys_of
-from activebroker.runtime.connectors.monitor import FIRST_WAIT, LONGEST_WAIT, is_final
 from predicate_extract import TRUE, Field, Predicate
 from predicate_extract.algebra.header import HEADER
 from predicate_extract.algebra.substitution import substituted

@@ -13,11 +13,12 @@ from contextlib import contextmanager, redirect_stdout
 from types import FrameType
 
 from activebroker.cli.running.progress import Reporter
+from activebroker.io.driver import monitor
 
 GRACE = 5.0  # seconds for events that are on their way when a signal comes
 SIGNALS = signal.SIGINT, signal.SIGTERM
 # The run reports the failures of filters and connectors itself.
-_REPORTED = ("activebroker.runtime.connectors.monitor",)
+_REPORTED = (monitor.log.name,)
 
 
 @contextmanager
