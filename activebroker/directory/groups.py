@@ -29,6 +29,7 @@ from activebroker.directory.context import Context, Done
 from activebroker.directory.names import log_of, source_named
 from activebroker.directory.parts import Derived
 from activebroker.events import schema_of
+from activebroker.events.columns.generic import kind_of
 from activebroker.protocol.groups import (
     Assignment,
     AwaitGroup,
@@ -330,7 +331,8 @@ def _check_key(log: Derived, key: Key) -> None:
                 f"The key names the field {name!r}, which events of type {log.type.name} lack."
                 + suggestion(name, fields)
             )
-        if pa.types.is_nested(type := fields[name].type) or isinstance(type, pa.BaseExtensionType):
+        type = "Json" if kind_of(fields[name]) == "json" else fields[name].type
+        if isinstance(type, str | pa.BaseExtensionType) or pa.types.is_nested(type):
             raise InvalidSubscription(
                 f"The key names the field {name!r} of type {type}: choose fields with single "
                 "values, such as strings or numbers."

@@ -4,7 +4,7 @@ from activebroker.events.batch import Batch, Reading, Unreadable, concat, in_ord
 from activebroker.events.building import build_batch, encode, json_batch
 from activebroker.events.columns.annotations import Precision, Shape, Zone
 from activebroker.events.columns.json_text import Json
-from activebroker.events.columns.kinds import Misfit, sketch
+from activebroker.events.columns.kinds import Misfit, Origin, sketch
 from activebroker.events.columns.piecewise import piecewise
 from activebroker.events.event import Event
 from activebroker.events.schemas import type_of
@@ -28,6 +28,7 @@ __all__ = [
     "EventType",
     "Json",
     "Misfit",
+    "Origin",
     "Precision",
     "Reading",
     "Shape",

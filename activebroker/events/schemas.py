@@ -13,7 +13,7 @@ from activebroker.events.types import ANY, EventType
 
 
 def type_of(given: Any) -> EventType:
-    """The event type that a dataclass, a `pyarrow.Schema` or `object` stands for.
+    """The event type that a class, a `pyarrow.Schema` or `object` stands for.
 
     Raises EventTypeError.
     """
@@ -53,6 +53,16 @@ def _declared(field: pa.Field) -> pa.Field:
         arrow = pa.binary()
     elif types.is_timestamp(arrow):
         arrow = pa.timestamp("us", arrow.tz)
+    elif types.is_duration(arrow):
+        arrow = pa.duration("us")
+    elif types.is_time(arrow):
+        arrow = pa.time64("us")
+    elif arrow == pa.uuid():
+        arrow, metadata = pa.string(), {"activebroker.kind": "uuid"}
+    elif types.is_map(arrow):
+        entry = [arrow.key_field.with_name("key"), arrow.item_field.with_name("value")]
+        item = pa.field("item", pa.struct(map(_declared, entry)), nullable=False)
+        arrow, metadata = pa.list_(item), {"activebroker.kind": "dict"}
     elif types.is_date(arrow):
         arrow = pa.date32()
     elif types.is_decimal(arrow) and arrow.precision <= 38:

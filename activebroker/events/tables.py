@@ -11,6 +11,7 @@ import pyarrow as pa
 from activebroker.events.batch import Batch
 from activebroker.events.building import bounded, encode, is_bounded
 from activebroker.events.columns.kinds import Kind, Misfit, Origin, unpacked
+from activebroker.events.columns.libraries import model_of
 from activebroker.events.columns.piecewise import piecewise
 from activebroker.events.columns.records import Record
 from activebroker.events.types import EventType, refusal
@@ -18,7 +19,13 @@ from activebroker.events.unnumbered import Unnumbered
 
 
 def from_table(
-    type: EventType, rows: Any, channel: str, supplier: str, first_seq: int, time: int
+    type: EventType,
+    rows: Any,
+    channel: str,
+    supplier: str,
+    first_seq: int,
+    time: int,
+    origin: Origin = Origin.ROWS,
 ) -> list[Batch]:
     """Make batches of `rows`, numbered from `first_seq`, all with one `time` (ns).
 
@@ -27,7 +34,8 @@ def from_table(
     objects or mappings. Columns may come in any order and are cast where no value changes; a
     field with a default needs none. It is one batch,
     unless the rows are too large for that. Raises `EventRefused` naming channel, row,
-    field, what was expected and what was given.
+    field, what was expected and what was given. With the `origin` PYTHON, columns hold the values of the
+    fields themselves: no date is parsed, and no validator runs.
     """
     try:
         if isinstance(rows, (list, tuple)):
@@ -39,13 +47,15 @@ def from_table(
             whole = Unnumbered(supplier, type, rows, fitting, rows.num_rows, first_seq, time)
             if is_bounded(whole):
                 return [whole]
+        if _is_frame(rows) and _validates(record):
+            return _from_objects(type, _frame_rows(record, rows), supplier, first_seq, time)
         table = _table(record, rows)
 
         def conform(part: Sequence[int]) -> Batch:
             some = table if len(part) == len(table) else table.slice(part[0], len(part))
             columns = dict(zip(some.schema.names, map(_contiguous, some.columns), strict=True))
             seq = first_seq + (part[0] if part else 0)
-            arrays = record.conform(columns, len(part))
+            arrays = record.conform(columns, len(part), origin)
             content = pa.RecordBatch.from_arrays(arrays, schema=record.schema)
             return bounded(Unnumbered(supplier, type, content, arrays, len(part), seq, time))
 
@@ -90,18 +100,48 @@ def _from_objects(
     return piecewise(range(len(contents)), store, _refuse)
 
 
+def _is_frame(rows: Any) -> bool:
+    pandas = sys.modules.get("pandas")
+    return pandas is not None and isinstance(rows, pandas.DataFrame)
+
+
+def _validates(record: Record) -> bool:
+    """Whether a class, or one inside it, has validators: its objects must not pass them twice."""
+    inside = (model_of(cls) for kind in record.fields.values() for cls in kind.classes)
+    return any(model is not None and model.validates for model in (record.model, *inside))
+
+
+def _frame_rows(record: Record, frame: Any) -> list[dict[str, Any]]:
+    """The rows of a data frame as mappings."""
+    columns = {}
+    for index, name in enumerate(_unique([str(name) for name in frame.columns])):
+        series, field = frame.iloc[:, index], record.names.get(name)
+        if field is None or series.dtype == object or record.model.fields[field].parses:
+            values = series.tolist()
+            if field is not None and record.fields[field].nullable:
+                values = [None if na else v for v, na in zip(values, series.isna(), strict=True)]
+            columns[name] = values
+        else:
+            column = record.conform_field(field, _from_pandas(record, name, series), Origin.ROWS)
+            columns[name] = record.fields[field].decode(column)
+    return [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
+
+
+def _unique(names: list[str]) -> list[str]:
+    for name in names:
+        if names.count(name) > 1:
+            raise Misfit("one column of this name", "several", path=f".{name}")
+    return names
+
+
 def _table(record: Record, rows: Any) -> pa.RecordBatch | pa.Table:
     """The rows in columns that have names of their own."""
-    pandas = sys.modules.get("pandas")
-    is_frame = pandas is not None and isinstance(rows, pandas.DataFrame)
+    is_frame = _is_frame(rows)
     if not is_frame and not isinstance(rows, pa.RecordBatch | pa.Table):
         if not hasattr(rows, "__arrow_c_stream__"):
             raise Misfit.of("an Arrow table, a data frame or a list of objects", rows)
         rows = pa.table(rows)
-    names = [str(name) for name in rows.columns] if is_frame else rows.schema.names
-    for name in names:
-        if names.count(name) > 1:
-            raise Misfit("one column of this name", "several", path=f".{name}")
+    names = _unique([str(name) for name in rows.columns] if is_frame else rows.schema.names)
     if is_frame:
         series = [rows.iloc[:, i] for i in range(len(names))]
         arrays = [_from_pandas(record, n, s) for n, s in zip(names, series, strict=True)]
@@ -110,9 +150,9 @@ def _table(record: Record, rows: Any) -> pa.RecordBatch | pa.Table:
 
 
 def _from_pandas(record: Record, name: str, series: Any) -> pa.Array:
-    kind = record.fields.get(name)
-    if kind is None:
+    if name not in record.names:
         return pa.nulls(len(series))  # refused for its name, whatever it holds
+    kind = record.fields[record.names[name]]
     if series.dtype == object or series.empty:  # an empty one may have any dtype
         return _from_objects_column(kind, name, series)
     try:

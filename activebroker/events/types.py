@@ -1,8 +1,7 @@
-"""Event types: a name, a schema and a parent; a dataclass on one side, Arrow on the other."""
+"""Event types: a name, a schema and a parent; a class on one side, Arrow on the other."""
 
 from __future__ import annotations
 
-import dataclasses
 import hashlib
 import sys
 from collections.abc import Mapping
@@ -15,13 +14,17 @@ import pyarrow as pa
 from activebroker.core.errors import EventRefused, EventTypeError
 from activebroker.events.columns.annotations import record_of
 from activebroker.events.columns.checking import Layout
+from activebroker.events.columns.containers import FixedTuple, OptionalKey
 from activebroker.events.columns.json_text import Json, JsonObjects
-from activebroker.events.columns.kinds import Misfit, Origin
+from activebroker.events.columns.kinds import Kind, Misfit, Origin
+from activebroker.events.columns.libraries import model_of
+from activebroker.events.columns.models import DataclassModel
 from activebroker.events.columns.nested import ListOf, Maybe, Struct
 from activebroker.events.columns.records import Record
 from activebroker.events.columns.scalars import Int
 from activebroker.events.columns.sizes import row_width
 from activebroker.events.columns.untyped import Untyped
+from activebroker.events.columns.values import OneOf
 
 SEQ = pa.field("$seq", pa.int64(), nullable=False)
 TIME = pa.field("$time", pa.int64(), nullable=False)
@@ -43,8 +46,9 @@ class Codec(Protocol):
 
 
 class EventType:
-    """What the events of a channel are. Get it with `EventType.of(dataclass)`; see also `ANY`
-    and `JSON`, which are `untyped`: their contents have no declared fields.
+    """What the events of a channel are. Get it with `EventType.of(cls)`; see also `ANY`
+    and `JSON`, which are `untyped`: their contents have no declared fields. With `is_dict`, the
+    contents are plain dicts: those of `JSON`, or of a TypedDict.
 
     `schema` holds the content's columns, `batch_schema` those and the header's before them; as a
     `layout`, it reads batches from bytes. Two
@@ -68,6 +72,7 @@ class EventType:
         "fits",
         "fixed_width",
         "generic",
+        "is_dict",
         "layout",
         "listed",
         "lists",
@@ -92,6 +97,7 @@ class EventType:
         self.codec = codec
         self.fits = codec.fits
         self.untyped = not isinstance(codec, Record)
+        self.is_dict = codec.model.is_dict if isinstance(codec, Record) else cls is Json
         self.schema: pa.Schema = codec.schema
         self.field_names: list[str] = self.schema.names  # Arrow makes them anew each time
         self.batch_schema: pa.Schema = pa.schema([SEQ, TIME, *codec.schema])
@@ -113,7 +119,7 @@ class EventType:
 
     @classmethod
     def of(cls, dataclass: type) -> EventType:
-        """Return the event type of a dataclass; the same one each time, as long as it is in use.
+        """Return the event type of a class; the same one each time, as long as it is in use.
 
         Raises `EventTypeError` naming class, field, annotation and what is supported.
         """
@@ -139,7 +145,7 @@ class EventType:
         if getattr(sys.modules.get(cls.__module__), cls.__name__, None) is cls:
             return self  # as nearly always: it is asked for each batch
         now = _named_as(cls)
-        if now is cls or not (isinstance(now, type) and dataclasses.is_dataclass(now)):
+        if now is cls or model_of(now) is None:
             return self
         try:
             found = EventType.of(now)
@@ -193,7 +199,7 @@ class EventType:
 
     def _subtype(self, cls: type) -> EventType | None:
         """The event type of the class, if its instances may be published as this type."""
-        if self.untyped or cls is self.cls or not dataclasses.is_dataclass(cls):
+        if self.untyped or self.is_dict or cls is self.cls or cls is dict or not model_of(cls):
             return None
         try:
             concrete = EventType.of(cls)
@@ -205,7 +211,7 @@ class EventType:
 
     def concrete(self, content: Any) -> EventType:
         """The event type of a content that `check` returned: this one, or a subtype's."""
-        if content.__class__ is self.cls or self.untyped:
+        if content.__class__ is self.cls or self.untyped or self.is_dict:
             return self
         return EventType.of(content.__class__)
 
@@ -241,26 +247,34 @@ def typed(
     generic: bool = False,
     defaults: Mapping[str, pa.Array] | None = None,
 ) -> EventType:
-    """Make the event type of a dataclass, with the parent given; `defaults` are its own, unless
+    """Make the event type of a class, with the parent given; `defaults` are its own, unless
     others are given.
 
-    Raises `EventTypeError` if the dataclass changes the type of a field that it inherits: a
+    Raises `EventTypeError` if the class changes the type of a field that it inherits: a
     predicate on the parent must hold for the subtype too.
     """
     record = record_of(cls)
     kept = parent.codec.fields if parent and isinstance(parent.codec, Record) else {}
     for name, inherited in kept.items():
         own = record.fields[name]
-        if own.classes != inherited.classes or own.signature not in (
-            inherited.signature,
-            inherited.signature.removesuffix(" | None"),
-        ):
+        if not _narrows(own, inherited):
             raise EventTypeError(
                 f"{cls.__qualname__}.{name}: a subtype must keep its parent's fields; "
                 f"{parent.name if parent else ''} has {inherited.signature}, not {own.signature}"
                 + (" (of another class)" if own.signature == inherited.signature else "")
             )
     return EventType(cls.__name__, cls, record, parent, generic, defaults)
+
+
+def _narrows(own: Kind, inherited: Kind) -> bool:
+    """Whether a subtype may have this kind for a field of its parent."""
+    if isinstance(inherited, Maybe):
+        return _narrows(own.item if isinstance(own, Maybe) else own, inherited.item)
+    if isinstance(own, OneOf) and own.arrow == inherited.arrow and not inherited.metadata:
+        return True
+    if isinstance(own, OneOf) and isinstance(inherited, OneOf):
+        return own.cls is inherited.cls and own.values <= inherited.values
+    return own.classes == inherited.classes and own.signature == inherited.signature
 
 
 def remember(type: EventType) -> EventType:
@@ -277,20 +291,31 @@ def _named_as(cls: type) -> Any:
 
 
 def _defaults_of(record: Record) -> dict[str, pa.Array]:
-    """Of a dataclass, and of those inside it."""
-    found = dict(record.defaults)
-    for name, kind in record.fields.items():
-        while isinstance(kind, Maybe | ListOf):
-            kind = kind.item
-        if isinstance(kind, Struct):
-            found |= {f"{name}.{path}": each for path, each in _defaults_of(kind.record).items()}
+    """Of a class, and of those inside it."""
+    return record.defaults | _defaults_within(record.fields)
+
+
+def _defaults_within(kinds: Mapping[str, Kind]) -> dict[str, pa.Array]:
+    found = {}
+    for name, kind in kinds.items():
+        while isinstance(kind, Maybe | ListOf | OptionalKey):
+            kind = kind.stored if isinstance(kind, OptionalKey) else kind.item
+        inner = _defaults_within(kind.items) if isinstance(kind, FixedTuple) else {}
+        inner = _defaults_of(kind.record) if isinstance(kind, Struct) else inner
+        found |= {f"{name}.{path}": each for path, each in inner.items()}
     return found
 
 
 def _parent_of(cls: type) -> EventType | None:
     for base in cls.__mro__[1:]:
-        if dataclasses.is_dataclass(base) and dataclasses.fields(base):
-            return EventType.of(base)
+        if (model := model_of(base)) is None or base.__module__ == "pydantic.main":
+            continue
+        try:
+            if model.fields:
+                return EventType.of(base)
+        except EventTypeError:
+            if isinstance(model, DataclassModel):
+                raise  # of another class, it may be a generic base whose fields have no types yet
     return None
 
 

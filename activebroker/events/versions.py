@@ -1,7 +1,7 @@
 """Versions of an event type: in what they may differ, and the events of one as those of another.
 
 Versions may differ, at any depth, in fields that have a default, in whether a field may be None,
-in `int` against `float`, and in further members of an enum. A field is known by its *path*, as
+in `int` against `float`, and in further members of an enum or values of a Literal. A field is known by its *path*, as
 `legs.price`; the items of a list have the path of the list.
 """
 
@@ -17,15 +17,14 @@ import pyarrow.compute as pc
 
 from activebroker.core.errors import EventRefused
 from activebroker.events.batch import Batch, Unreadable
-from activebroker.events.columns.generic import annotation_name, members_of
+from activebroker.events.columns.generic import annotation_name, kind_of, literals_of, members_of
 from activebroker.events.columns.kinds import sketch
 from activebroker.events.types import EventType
 
 RULE = (
-    "Versions of a class may differ in fields that have a default, in further members of an enum, "
-    "in X and X | None, and in int and float"
+    "Versions of a class may differ in fields that have a default, in further members of an enum "
+    "or a Literal, in X and X | None, and in int and float"
 )
-_NUMBERS = {pa.int64(), pa.float64()}
 Fields: TypeAlias = pa.Schema | pa.StructType
 Misfits = dict[int, tuple[str, object, pa.Field]]  # by row: a path, its value, the reader's field
 
@@ -46,13 +45,13 @@ def conflicts(
             continue
         whole = field, theirs.field(field.name)
         one, other = _items(*whole)
-        if pa.types.is_struct(one.type) and _same_class(one, other):
+        if pa.types.is_struct(one.type) and _same_class(one, other) and _has_paths(one, other):
             yield from conflicts(one.type, other.type, our_defaults, their_defaults, f"{path}.")
         elif (members := members_of(one)) is not None and _same_class(one, other):
             added, lacking = _only(members, members_of(other)), _only(members_of(other), members)
             if added and lacking:
                 yield path, f"has {path!r} with the members {added} in place of {lacking}"
-        elif not (_alike(one, other) or {one.type, other.type} == _NUMBERS):
+        elif not (_alike(one, other) or _widens(one, other) or _widens(other, one)):
             yield path, "has {!r} as {}, not {}".format(path, *map(annotation_name, whole))
     for name in theirs.names:
         if name not in ours.names and (path := under + name) not in their_defaults:
@@ -156,6 +155,10 @@ def _column(
     if (members := members_of(want)) is not None:
         note(~_flags(pc.is_in(array, pa.array(members, pa.string()))))
         return array
+    if have.type == want.type:
+        if (values := literals_of(want)) is not None:
+            note(~_flags(pc.is_in(array, pa.array(values, want.type))))
+        return array
     numbers = array.to_numpy()
     floats = numbers.astype(np.float64)
     within = (floats >= -(2.0**63)) & (floats < 2.0**63)  # and no NaN
@@ -173,12 +176,29 @@ def _holds(wide: pa.Field, narrow: pa.Field, values_only: bool) -> bool:
         return holds_all(wide.type, narrow.type, values_only)
     if (members := members_of(narrow)) is not None:
         return not _only(members, members_of(wide))
-    return bool(wide.type in (narrow.type, pa.float64()))
+    return _alike(wide, narrow) or _widens(wide, narrow)
+
+
+def _widens(wide: pa.Field, narrow: pa.Field) -> bool:
+    """Whether a field of single values has room for more than another: a float for an int, or more
+    than the values of a `Literal`."""
+    ours, theirs = literals_of(wide), literals_of(narrow)
+    if _marks(wide) != _marks(narrow) or kind_of(wide):
+        return False
+    if theirs is None:
+        return ours is None and (wide.type, narrow.type) == (pa.float64(), pa.int64())
+    return wide.type == narrow.type and (ours is None or set(theirs) <= set(ours))
+
+
+def _has_paths(one: pa.Field, other: pa.Field) -> bool:
+    """Whether two structs are compared field by field: not unions, nor tuples of two lengths."""
+    kind = kind_of(one)
+    return kind != "union" and (kind != "fixed" or one.type.names == other.type.names)
 
 
 def _items(one: pa.Field, other: pa.Field) -> tuple[pa.Field, pa.Field]:
-    """Two fields, or their items as long as both are lists."""
-    while pa.types.is_list(one.type) and pa.types.is_list(other.type):
+    """Two fields, or their items as long as both are lists, or both sets, and so on."""
+    while pa.types.is_list(one.type) and _same_class(one, other):
         one, other = one.type.value_field, other.type.value_field
     return one, other
 
@@ -189,9 +209,13 @@ def _alike(one: pa.Field, other: pa.Field) -> bool:
 
 
 def _same_class(one: pa.Field, other: pa.Field) -> bool:
-    ours, theirs = one.metadata or {}, other.metadata or {}
-    keys = b"activebroker.kind", b"activebroker.name"
-    return one.type.id == other.type.id and all(ours.get(key) == theirs.get(key) for key in keys)
+    return bool(one.type.id == other.type.id and _marks(one) == _marks(other))
+
+
+def _marks(field: pa.Field) -> dict[bytes, bytes]:
+    """The metadata that versions have in common."""
+    listing = b"activebroker.members", b"activebroker.literal"
+    return {key: value for key, value in (field.metadata or {}).items() if key not in listing}
 
 
 def _only(members: list[str] | None, others: list[str] | None) -> str:

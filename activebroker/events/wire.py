@@ -12,7 +12,7 @@ import pyarrow as pa
 from activebroker.core.errors import EventTypeError, ProtocolError
 from activebroker.events.batch import Batch, Unreadable
 from activebroker.events.columns.checking import Layout
-from activebroker.events.columns.generic import make_class
+from activebroker.events.columns.generic import has_items, make_class, make_typed_dict
 from activebroker.events.small_batch import SmallBatch, dump_lists, load_lists
 from activebroker.events.types import ANY, JSON, EventType, remember, typed
 from activebroker.events.versions import as_version, conflicts, only_adds_or_drops
@@ -89,6 +89,8 @@ def differences(one: TypeDescription, other: TypeDescription) -> str:
     Raises `ProtocolError` as `resolve` does.
     """
     ours, theirs = schema_of(one), schema_of(other)
+    if has_items(ours) != has_items(theirs):
+        return "is a TypedDict" if has_items(ours) else "is no TypedDict"
     try:
         found = conflicts(ours, theirs, one.defaulted, other.defaulted)
         return "; ".join(text for _, text in found)
@@ -195,7 +197,10 @@ class TypeRegistry:
             parent = self.resolve(description.parent) if description.parent else None
             schema = pa.ipc.read_schema(pa.py_buffer(description.schema))
             base = parent.cls if parent and _begins_with(schema, parent.schema) else None
-            cls = make_class(description.name, list(schema), base)
+            if has_items(schema):
+                cls = make_typed_dict(description.name, list(schema))
+            else:
+                cls = make_class(description.name, list(schema), base)
             defaults = {
                 name: _default(_field(schema, name), message)
                 for name, message in description.defaults

@@ -7,15 +7,16 @@ which its own code refers.
 
 from __future__ import annotations
 
-import dataclasses
 import sys
 from collections.abc import Collection, Iterable
 
 from activebroker.core.errors import EventTypeError, InvalidFilter
 from activebroker.events import EventType
+from activebroker.events.columns.libraries import model_of
 from activebroker.filters.shipping import classes_in
 
 _FIXED = frozenset(("activebroker", "cloudpickle", "builtins"))  # nobody defines their classes anew
+_BASES = ("pydantic.", "msgspec")  # modules whose classes are the bases of event types
 
 
 def meant(name: str, classes: Collection[type], input_type: EventType) -> EventType:
@@ -81,11 +82,11 @@ def classes_of(code: object, module: str) -> dict[type, None]:
 def _event_types(classes: Iterable[type]) -> list[EventType]:
     types: list[EventType] = []
     for each in classes:
-        if dataclasses.is_dataclass(each):
+        if model_of(each) is not None and not each.__module__.startswith(_BASES):
             try:
                 types.append(EventType.of(each))
             except EventTypeError:
-                continue  # a dataclass of the filter's own
+                continue  # a class of the filter's own
     return types
 
 

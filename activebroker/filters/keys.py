@@ -17,7 +17,9 @@ from activebroker.core.errors import (
     UnknownField,
     suggestion,
 )
-from activebroker.events import JSON, Event, EventType
+from activebroker.events import Event, EventType
+from activebroker.events.columns.containers import OptionalKey
+from activebroker.events.columns.generic import annotation_name, kind_of
 from activebroker.events.columns.kinds import Kind
 from activebroker.events.columns.records import Record
 from activebroker.filters.declarations import intercepts, parameters
@@ -103,6 +105,7 @@ class Keys:
         kind = known[name] if known and name else None
         # Whether nothing can go wrong with them; or only a missing value, a NaN.
         self._sure = bool(self._kinds) and (not self._timed or name is None or kind is not None)
+        self._sure &= not any(isinstance(each, OptionalKey) for each in (*self._kinds, kind))
         self._zoned = kind is not None and getattr(kind.arrow, "tz", None) not in (None, "UTC")
         self._gaps = kind is not None and (kind.nullable or _is_float(kind))
 
@@ -236,7 +239,8 @@ def check_keyed(cls: type[FIFOFilter], type: EventType) -> None:
                 + suggestion(field, type.schema.names)
             )
     for field in fields:
-        if pa.types.is_nested(type.schema.field(field).type):
+        column = type.schema.field(field)
+        if pa.types.is_nested(column.type) or kind_of(column) == "json":
             raise _unfit(name, "key", field, type, "let a method key make one of it")
     if cls.time is not None:
         arrow = type.schema.field(cls.time).type
@@ -270,14 +274,17 @@ def _check_number(cls: type[KeyedFilter], what: str, value: Any, least: int | No
 
 
 def _unfit(name: str, what: str, field: str, type: EventType, hint: str) -> ActiveBrokerError:
-    found = type.schema.field(field).type
+    column = type.schema.field(field)
+    found = (
+        annotation_name(column) if kind_of(column) not in ("", "struct", "array") else column.type
+    )
     return InvalidFilter(f"{name}.{what}: the field {field!r} is of type {found}: {hint}.")
 
 
 def _getter(key: str | Sequence[str], type: EventType) -> Callable[[Event], Any]:
     names = (key,) if isinstance(key, str) else tuple(key)
     get: Callable[[Event], Any] = attrgetter(*(f"content.{name}" for name in names))
-    if type is JSON:
+    if type.is_dict:
         items = itemgetter(*names)
         get = lambda event: items(event.content)  # noqa: E731
     if isinstance(key, str) or len(names) > 1:

@@ -122,7 +122,7 @@ class Payload:
         Raises EventRefused unless all are `held`."""
         batch = self.types.conform(batch, self.input)
         known = self.types.get(batch.type.fingerprint)
-        if known is None and not issubclass(batch.type.cls, self.input.cls):
+        if known is None and self.input.cls not in batch.type.cls.__mro__:
             known = self.types.resolve(describe(batch.type))
         if self.live:
             known = (known or batch.type).latest()
@@ -360,6 +360,8 @@ def _reads(extraction: Extraction, input_type: EventType) -> tuple[str, ...] | N
     names = () if input_type.untyped else input_type.schema.names
     # What it reads and is no field is a method, or a property, which may read any.
     if not extraction.as_it_is or reads is None or not reads <= set(names):
+        return None
+    if input_type.is_dict and not input_type.untyped:  # a stand-in has attributes, not items
         return None
     return tuple(name for name in names if name in reads)
 

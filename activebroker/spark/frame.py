@@ -16,7 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from activebroker.core.errors import EventRefused, EventTypeError, suggestion
-from activebroker.events import EventType, from_table, type_of
+from activebroker.events import EventType, Origin, from_table, type_of
 from activebroker.events.columns.records import Record
 from activebroker.spark.columns import arrow_of, readable
 from predicate_extract.algebra.schema import family, is_plain_column
@@ -83,7 +83,7 @@ class Frame:
                     + suggestion(name, self.schema.names)
                 )
         columns = pa.schema([self.schema.field(name) for name in type_.schema.names])
-        from_table(type_, columns.empty_table(), "DataFrame", "", 0, 0)
+        from_table(type_, columns.empty_table(), "DataFrame", "", 0, 0, Origin.PYTHON)
         return type_
 
     def meant(self, type: EventType) -> pa.Schema:

@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from activebroker.core.errors import PayloadRefused
-from activebroker.events import Batch, from_table
+from activebroker.events import Batch, Origin, from_table
 from activebroker.events.columns.records import Record
 from activebroker.filters import (
     Envelope,
@@ -171,7 +171,9 @@ class _Streams(Streams):
         self._seq += rows.num_rows
         newest = self._times(rows.column(NEWEST).take(pa.array(good))) if self._kind else None
         done = 0
-        for batch in from_table(self._type, content, "DataFrame", supplier or "", 0, time_ns()):
+        for batch in from_table(
+            self._type, content, "DataFrame", supplier or "", 0, time_ns(), Origin.PYTHON
+        ):
             stop = done + batch.num_rows
             arrays = [pa.array(seqs[good[done:stop]]), *batch.columns.columns[1:]]
             columns = pa.RecordBatch.from_arrays(arrays, schema=batch.type.batch_schema)
@@ -211,7 +213,7 @@ class _Streams(Streams):
         assert self._kind is not None
         there = column.is_valid().to_numpy(zero_copy_only=False)
         found: list[Any] = [None] * len(column)
-        values = self._kind.decode(self._kind.conform(column.drop_null()))
+        values = self._kind.decode(self._kind.conform(column.drop_null(), Origin.PYTHON))
         for row, time in zip(np.flatnonzero(there).tolist(), values, strict=True):
             found[row] = in_utc(time)
         return found

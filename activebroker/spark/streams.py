@@ -22,6 +22,8 @@ from activebroker.core.errors import (
     shortened,
 )
 from activebroker.events import EventType, from_table
+from activebroker.events.columns.kinds import Origin
+from activebroker.events.columns.models import DataclassModel
 from activebroker.events.columns.records import Record
 from activebroker.filters import Envelope, Failure, FilterRunner, Payload, RunResult, unpack
 from activebroker.spark.columns import reshape
@@ -124,7 +126,9 @@ class Streams:
     def run(self, rows: pa.RecordBatch) -> RunResult:
         """Run the filter over the next rows."""
         first, self._seq = self._seq, self._seq + rows.num_rows
-        batches = from_table(self._type, rows, "DataFrame", self._supplier, first, time.time_ns())
+        batches = from_table(
+            self._type, rows, "DataFrame", self._supplier, first, time.time_ns(), Origin.PYTHON
+        )
         return self._told(self._runner.run(batches))
 
     def kept(self, rows: pa.RecordBatch) -> npt.NDArray[np.int64]:
@@ -210,9 +214,11 @@ def alone(error: ActiveBrokerError) -> ActiveBrokerError:
 def _view(type: EventType, names: tuple[str, ...]) -> EventType:
     """The event type with some of its fields only."""
     assert isinstance(type.codec, Record)
+    if type.is_dict:  # a filter gets all its keys
+        return type
     fields = {name: type.codec.fields[name] for name in names}
     cls = make_dataclass(type.cls.__name__, list(names), slots=True)
-    return EventType(type.name, cls, Record(cls, fields))
+    return EventType(type.name, cls, Record(DataclassModel(cls), fields))
 
 
 def runs(suppliers: pa.Array) -> Iterator[tuple[str | None, int, int]]:

@@ -12,7 +12,7 @@ from typing import Any
 import pyarrow as pa
 
 from activebroker.core.errors import ActiveBrokerError
-from activebroker.events import EventType, from_table
+from activebroker.events import EventType, Origin, from_table
 from activebroker.filters import Envelope, Failure, FilterRunner, RunResult, unpack
 from activebroker.spark.frame import Path, literal, quoted
 from activebroker.spark.streams import KEY
@@ -52,7 +52,7 @@ class Words:
         rows = [{each.name: _drawn(each, pool, random) for each in drawn} for _ in range(_ROWS)]
         try:
             table = pa.Table.from_pylist(rows, schema)
-            batches = from_table(type, table, "DataFrame", "", 0, 0)
+            batches = from_table(type, table, "DataFrame", "", 0, 0, Origin.PYTHON)
             payload = unpack(envelope, KEY)
             runner = _Runner(
                 payload,

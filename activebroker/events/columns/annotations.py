@@ -1,4 +1,4 @@
-"""From a dataclass and its annotations to a record of kinds."""
+"""From a class and its annotations to a record of kinds."""
 
 from __future__ import annotations
 
@@ -7,30 +7,44 @@ import math
 import types
 import typing
 import zoneinfo
-from collections.abc import Callable
-from datetime import date, datetime
+from collections.abc import Callable, Iterator
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from enum import Enum, Flag
-from typing import Annotated, Any, get_args, get_origin
+from enum import Enum, EnumType, Flag
+from functools import partial
+from ipaddress import IPv4Address, IPv6Address
+from typing import Annotated, Any, Literal, get_args, get_origin
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 
-from activebroker.core.annotated import own_annotations
 from activebroker.core.errors import EventTypeError
 from activebroker.events.columns import scalars
+from activebroker.events.columns.containers import (
+    COLLECTIONS,
+    Collection,
+    DictOf,
+    FixedTuple,
+    OptionalKey,
+)
 from activebroker.events.columns.json_text import Json, JsonValue
-from activebroker.events.columns.kinds import Kind, shown
+from activebroker.events.columns.kinds import Kind, Misfit, shown
+from activebroker.events.columns.libraries import model_of
+from activebroker.events.columns.models import DataclassModel, Model
 from activebroker.events.columns.nested import ArrayOf, ListOf, Maybe, Struct
 from activebroker.events.columns.records import Record
+from activebroker.events.columns.values import SPELLED, Duration, Either, OneOf, Spelled, TimeOfDay
 
 MOST_LEVELS = 63  # of lists and dataclasses in a field: Arrow writes no more
 
 SUPPORTED = (
-    "int, float, bool, str, bytes, datetime, Annotated[datetime, Zone('UTC')], date, Decimal, "
-    "Annotated[Decimal, Precision(p, s)], an Enum, a dataclass, list[X], X | None, "
-    "Annotated[np.ndarray, Shape(n)]"
+    "int, float, bool, str, bytes, datetime, Annotated[datetime, Zone('UTC')], date, time, "
+    "timedelta, Decimal, Annotated[Decimal, Precision(p, s)], UUID, IPv4Address, IPv6Address, an "
+    "Enum, Literal, a union of these, X | None, a class with fields, list[X], tuple[X, ...], "
+    "tuple[X, Y], set[X], frozenset[X], dict[K, V], Json, Annotated[np.ndarray, Shape(n)]"
 )
+_UNIONS = (typing.Union, types.UnionType, Literal)
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -94,77 +108,102 @@ _PLAIN: dict[object, Callable[[], Kind]] = {
     str: scalars.Str,
     bytes: scalars.Bytes,
     date: scalars.Date,
-    Json: lambda: Maybe(JsonValue()),
+    time: TimeOfDay,
+    timedelta: Duration,
+    **{cls: partial(Spelled, name) for name, cls in SPELLED.items()},
+    **dict.fromkeys((Json, Any), lambda: Maybe(JsonValue())),
 }
+# The classes that a union may have, in the order in which they are asked to convert a value.
+_SCALARS = (
+    *(int, bool, float, Decimal, date, datetime, time, timedelta),
+    *(*SPELLED.values(), Enum, str, bytes),
+)
+# What pydantic's own annotations give, by their names.
+_OF_PYDANTIC: dict[str, Any] = {
+    "AwareDatetime": Annotated[datetime, Zone("UTC")],
+    **dict.fromkeys(("NaiveDatetime", "PastDatetime", "FutureDatetime"), datetime),
+    **dict.fromkeys(("PastDate", "FutureDate"), date),
+    "EmailStr": str,
+    "IPvAnyAddress": IPv4Address | IPv6Address,
+    "JsonValue": Json,
+}
+_Within = tuple[Model, ...]
 
 
 class _Unsupported(Exception):
     """Why an annotation cannot be a field's; becomes an `EventTypeError` that names the field."""
 
 
-def record_of(cls: type, within: tuple[type, ...] = ()) -> Record:
-    """Return the record of a dataclass. `within` are the dataclasses that are being read already.
+def record_of(cls: type, within: _Within = ()) -> Record:
+    """Return the record of a class. `within` are the classes that are being read already.
 
     Raises `EventTypeError` naming class, field, annotation and what is supported.
     """
-    if not isinstance(cls, type) or not dataclasses.is_dataclass(cls):
+    if (model := model_of(cls)) is None:
         given = cls.__qualname__ if isinstance(cls, type) else shown(cls)
         raise EventTypeError(
-            f"{given} is not a dataclass. Declare the fields of an event in a class with "
-            "@dataclass, or give their pyarrow.Schema, or `object` for any picklable content, such "
-            "as a dict"
+            f"{given} is not a dataclass, pydantic model, msgspec Struct, attrs class, NamedTuple "
+            "or TypedDict. Declare the fields of an event in such a class, or give their "
+            "pyarrow.Schema; or `activebroker.Json` for dicts, or `object` for any picklable content"
         )
-    hints = _hints(cls)
+    if not isinstance(model, DataclassModel) and not cls.__name__.isidentifier():
+        raise EventTypeError(
+            f"{cls.__name__} needs a name of its own: declare a subclass, as in "
+            f"`class Mine({cls.__name__}): ...`."
+        )
+    hints = model.hints()
     fields: dict[str, Kind] = {}
-    for field in dataclasses.fields(cls):
-        try:
-            fields[field.name] = _kind_of(hints[field.name], (*within, cls))
-            if _levels(fields[field.name].arrow) > MOST_LEVELS:
-                raise EventTypeError(
-                    f"{cls.__qualname__}.{field.name} has more than {MOST_LEVELS} levels of lists "
-                    "and dataclasses: flatten it, or use a channel of `object`."
-                )
-        except _Unsupported as reason:
+    for name, field in model.fields.items():
+        where = f"{cls.__qualname__}.{name}"
+        if name not in hints:
+            raise EventTypeError(f"{where} has no annotation: give it one. Supported: {SUPPORTED}.")
+        if "." in name or name.startswith("$") or not scalars.encodable(name):
             raise EventTypeError(
-                f"{cls.__qualname__}.{field.name}: the annotation {_spell(hints[field.name])} is "
-                f"not supported{reason}. Supported: {SUPPORTED}."
+                f"{where}: a key has no dot and no leading $; use activebroker.Json."
+            )
+        try:
+            kind = _kind_of(hints[name], (*within, model))
+        except (_Unsupported, RecursionError) as reason:
+            why = ": it contains itself" if isinstance(reason, RecursionError) else reason
+            raise EventTypeError(
+                f"{where}: the annotation {_spell(hints[name])} is not supported{why}. "
+                f"Supported: {SUPPORTED}."
             ) from None
-    return Record(cls, fields)
+        fields[name] = OptionalKey(kind) if model.is_dict and not field.required else kind
+        if _levels(fields[name].arrow) > MOST_LEVELS:
+            raise EventTypeError(
+                f"{where} has more than {MOST_LEVELS} levels of lists and dataclasses: flatten it, "
+                "or use a channel of `object`."
+            )
+    return Record(model, fields)
 
 
 def _levels(arrow: pa.DataType) -> int:
     return max((1 + _levels(arrow.field(i).type) for i in range(arrow.num_fields)), default=0)
 
 
-def _hints(cls: type) -> dict[str, Any]:
-    try:
-        hints = typing.get_type_hints(cls, include_extras=True)
-    except (NameError, TypeError, AttributeError, SyntaxError) as error:
-        raise EventTypeError(
-            f"{cls.__qualname__}: its annotations cannot be evaluated ({error}). Names in them "
-            "must be importable at run time and defined at module level."
-        ) from error
-    # Evaluated for good: a class that is shipped by value leaves its module's names behind.
-    for base in cls.__mro__:
-        own = own_annotations(base)
-        if texts := {name: hints[name] for name in own if isinstance(own[name], str)}:
-            base.__annotations__.update(texts)
-    for name, hint in hints.items():
-        if isinstance(hint, dataclasses.InitVar):
-            raise EventTypeError(
-                f"{cls.__qualname__}.{name}: an event is built from its fields alone, so it "
-                "cannot have an InitVar; make it a field"
-            )
-    return hints
-
-
-def _kind_of(annotation: Any, within: tuple[type, ...], marks: tuple[_Mark, ...] = ()) -> Kind:
-    origin = get_origin(annotation)
-    if origin is Annotated:
+def _resolved(annotation: Any, marks: tuple[_Mark, ...]) -> tuple[Any, tuple[_Mark, ...]]:
+    """What an annotation stands for, without `Annotated`, `NewType` and aliases; and its marks."""
+    if get_origin(annotation) is Annotated:
         base, *extra = get_args(annotation)
-        return _kind_of(base, within, (*marks, *(m for m in extra if isinstance(m, _Mark))))
-    if origin in (typing.Union, types.UnionType):
-        return _optional(get_args(annotation), within, marks)
+        aware = [Zone("UTC") for m in extra if isinstance(m, msgspec.Meta) and m.tz]
+        return _resolved(base, (*aware, *marks, *(m for m in extra if isinstance(m, _Mark))))
+    name = getattr(annotation, "__name__", "")
+    if str(getattr(annotation, "__module__", "")).startswith("pydantic.") and name in _OF_PYDANTIC:
+        inner, own = _resolved(_OF_PYDANTIC[name], ())
+        return inner, (*own, *marks)
+    if isinstance(annotation, typing.NewType):
+        return _resolved(annotation.__supertype__, marks)
+    if type(annotation).__name__ == "TypeAliasType":
+        return _resolved(annotation.__value__, marks)
+    return annotation, marks
+
+
+def _kind_of(annotation: Any, within: _Within, marks: tuple[_Mark, ...] = ()) -> Kind:
+    annotation, marks = _resolved(annotation, marks)
+    origin, args = get_origin(annotation), get_args(annotation)
+    if origin in _UNIONS or _stores_values(annotation, within):
+        return _union(annotation, within, marks)
     base = origin or annotation
     allowed = _MARKED.get(base)
     for mark in marks:
@@ -172,19 +211,80 @@ def _kind_of(annotation: Any, within: tuple[type, ...], marks: tuple[_Mark, ...]
             raise _Unsupported(f": {mark!r} does not apply to it")
     if allowed is not None:
         return _marked(base, marks[-1] if marks else None)
-    if base is list and get_args(annotation):
-        return ListOf(_kind_of(get_args(annotation)[0], within))
+    if base in (list, dict, *COLLECTIONS.values()):
+        return _container(base, args, within)
     if origin is None and isinstance(base, type):
         return _named(base, within)
     raise _Unsupported("")
 
 
-def _optional(args: tuple[Any, ...], within: tuple[type, ...], marks: tuple[_Mark, ...]) -> Kind:
-    rest = [arg for arg in args if arg is not types.NoneType]
-    if len(rest) != 1:
-        raise _Unsupported(": a union may only be X | None")
-    kind = _kind_of(rest[0], within, marks)
-    return kind if isinstance(kind, Maybe) else Maybe(kind)
+def _container(cls: type, args: tuple[Any, ...], within: _Within) -> Kind:
+    if not args or (cls is dict and len(args) != 2):
+        example = {dict: "str, Json", tuple: "int, ..."}.get(cls, "int")
+        raise _Unsupported(f": say what it holds, as in {cls.__name__}[{example}]")
+    if cls is tuple and args[-1] is not ...:
+        return FixedTuple({str(i): _kind_of(arg, within) for i, arg in enumerate(args)})
+    item = _kind_of(args[0], within)
+    if cls is list:
+        return ListOf(item)
+    if cls is not tuple and not item.hashable:
+        raise _Unsupported(f": a value of {item.expected} has no hash")
+    return DictOf(item, _kind_of(args[1], within)) if cls is dict else Collection(cls, item)
+
+
+def _stores_values(annotation: Any, within: _Within) -> bool:
+    return isinstance(annotation, EnumType) and within[-1].stores_enum_values
+
+
+def _alternatives(
+    annotation: Any, within: _Within, marks: tuple[_Mark, ...]
+) -> Iterator[tuple[Any, tuple[_Mark, ...] | None]]:
+    """The parts of a union with their marks; the values of a `Literal` have None for these."""
+    annotation, marks = _resolved(annotation, marks)
+    if _stores_values(annotation, within):
+        yield from ((member.value, None) for member in annotation)
+    elif annotation is types.NoneType:
+        yield None, None
+    elif get_origin(annotation) is Literal:
+        yield from ((value, None) for value in get_args(annotation))
+    elif get_origin(annotation) in _UNIONS:
+        for arg in get_args(annotation):
+            yield from _alternatives(arg, within, marks)
+    else:
+        yield annotation, marks
+
+
+def _union(annotation: Any, within: _Within, marks: tuple[_Mark, ...]) -> Kind:
+    kinds: dict[Any, Kind] = {}
+    literals: dict[type, list[Any]] = {}
+    for part, its in _alternatives(annotation, within, marks):
+        if its is None:
+            literals.setdefault(type(part), []).append(part)
+        else:
+            kind = _kind_of(part, within, its)
+            if kinds.setdefault(part, kind).signature != kind.signature:
+                raise _Unsupported(f": it has {_spell(part)} twice")
+    optional = literals.pop(types.NoneType, None) is not None
+    for cls, values in literals.items():
+        try:
+            kinds.setdefault(cls, OneOf(values))
+        except (KeyError, Misfit):
+            raise _Unsupported(
+                ": a Literal has strings, ints of 64 bits, booleans or None"
+            ) from None
+    kind = next(iter(kinds.values())) if len(kinds) == 1 else _either(kinds)
+    return Maybe(kind) if optional and not kind.nullable else kind
+
+
+def _either(kinds: dict[Any, Kind]) -> Kind:
+    ranks = {cls: Enum if isinstance(cls, EnumType) else cls for cls in kinds}
+    if not kinds or not set(ranks.values()) <= set(_SCALARS):
+        raise _Unsupported(": a union is X | None, or of single values")
+    if len({cls.__name__ for cls in kinds}) < len(kinds):
+        raise _Unsupported(": two of its classes have the same name")
+    # In one order, since `typing` may give an equal union in place of the one that was written.
+    ordered = sorted(kinds, key=lambda cls: (_SCALARS.index(ranks[cls]), cls.__name__))
+    return Either({cls: kinds[cls] for cls in ordered})
 
 
 def _marked(base: object, mark: _Mark | None) -> Kind:
@@ -199,14 +299,14 @@ def _marked(base: object, mark: _Mark | None) -> Kind:
     return scalars.Decimals(38, 18) if base is Decimal else scalars.Timestamp()
 
 
-def _named(cls: type, within: tuple[type, ...]) -> Kind:
+def _named(cls: type, within: _Within) -> Kind:
     if cls in _PLAIN:
         return _PLAIN[cls]()
     if issubclass(cls, Enum) and not issubclass(cls, Flag):
         return scalars.Member(cls)
-    if dataclasses.is_dataclass(cls):
-        if cls in within:
-            raise _Unsupported(": a dataclass cannot contain itself")
+    if model_of(cls) is not None:
+        if any(each.cls is cls for each in within):
+            raise _Unsupported(": a class cannot contain itself")
         return Struct(record_of(cls, within))
     raise _Unsupported("")
 

@@ -7,18 +7,22 @@ import json
 import keyword
 import unicodedata
 from collections.abc import Sequence
-from datetime import date, datetime
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from typing import Annotated, Any, Optional
+from types import GenericAlias
+from typing import Annotated, Any, Literal, NotRequired, Optional, TypedDict, Union
 from weakref import WeakValueDictionary
 
 import numpy as np
 import pyarrow as pa
 
 from activebroker.core.errors import ProtocolError
-from activebroker.events.columns.annotations import Precision, Shape, Zone
+from activebroker.events.columns.annotations import Precision, Shape, Zone, record_of
+from activebroker.events.columns.containers import COLLECTIONS, OPTIONAL_KEY
 from activebroker.events.columns.json_text import Json
+from activebroker.events.columns.kinds import ITEMS
+from activebroker.events.columns.values import LITERAL, SPELLED
 
 _SIMPLE: dict[pa.DataType, Any] = {
     pa.int64(): int,
@@ -27,6 +31,8 @@ _SIMPLE: dict[pa.DataType, Any] = {
     pa.string(): str,
     pa.binary(): bytes,
     pa.date32(): date,
+    pa.time64("us"): time,
+    pa.duration("us"): timedelta,
 }
 _FLOATS = {"halffloat": "float16", "float": "float32", "double": "float64"}  # as numpy names them
 
@@ -42,8 +48,14 @@ def make_class(name: str, fields: Sequence[pa.Field], base: type | None = None) 
     unless its base is not, and its own fields are keyword-only. Raises `ProtocolError` for a
     schema that no event type has.
     """
-    inherited = {field.name for field in dataclasses.fields(base)} if base else frozenset()
-    own = [(_checked(f.name), annotation_of(f)) for f in fields if f.name not in inherited]
+    inherited = {field.name: field for field in record_of(base).schema} if base else {}
+    own = [
+        (_checked(each.name), annotation_of(each))
+        for each in fields
+        if each.name not in inherited or not each.equals(inherited[each.name], check_metadata=True)
+    ]
+    if base and not dataclasses.is_dataclass(base):  # its library may not allow such a subclass
+        return make_class(name, fields)
     frozen = base is None or bool(getattr(base, "__dataclass_params__").frozen)  # noqa: B009
     made = dataclasses.make_dataclass(
         _checked(name), own, bases=(base,) if base else (), frozen=frozen, kw_only=True
@@ -51,11 +63,23 @@ def make_class(name: str, fields: Sequence[pa.Field], base: type | None = None) 
     return _noted(made, (name, _serialized(fields), base))
 
 
+def make_typed_dict(name: str, fields: Sequence[pa.Field]) -> type:
+    """As `make_class`, for contents that are dicts."""
+    keys = {each.name: annotation_of(each) for each in fields}
+    made = TypedDict(_checked(name), keys)  # type: ignore[misc, operator]
+    return _noted(made, (name, _serialized(fields, items=True), None))
+
+
+def has_items(described: pa.Schema | pa.Field) -> bool:
+    """Whether the fields of a schema, or of a struct, are the keys of a dict."""
+    return ITEMS.encode() in (described.metadata or {})
+
+
 def description_of(cls: type) -> Description | None:
     """What `described_class` makes this class of, if it is made here. Unlike its pickle, that has
     no bytecode."""
     own = vars(cls).get("__described__")
-    base = None if issubclass(cls, Enum) or cls.__base__ is object else cls.__base__
+    base = None if issubclass(cls, Enum | dict) or cls.__base__ is object else cls.__base__
     return None if own is None else (cls.__name__, own, base)
 
 
@@ -65,7 +89,10 @@ def described_class(name: str, own: bytes | tuple[str, ...], base: type | None =
     if (known := _made.get((name, own, base))) is not None:
         return known
     if isinstance(own, bytes):
-        return make_class(name, list(pa.ipc.read_schema(pa.py_buffer(own))), base)
+        schema = pa.ipc.read_schema(pa.py_buffer(own))
+        if has_items(schema):
+            return make_typed_dict(name, list(schema))
+        return make_class(name, list(schema), base)
     members = {member: member for member in own}
     return _noted(Enum(_checked(name), members), (name, own, base))
 
@@ -76,8 +103,8 @@ def _noted(made: Any, description: Description) -> type:
     return made  # type: ignore[no-any-return]
 
 
-def _serialized(fields: Sequence[pa.Field]) -> bytes:
-    return bytes(pa.schema(fields).serialize().to_pybytes())
+def _serialized(fields: Sequence[pa.Field], items: bool = False) -> bytes:
+    return bytes(pa.schema(fields, {ITEMS: ""} if items else None).serialize().to_pybytes())
 
 
 def annotation_of(field: pa.Field) -> Any:
@@ -96,10 +123,44 @@ def annotation_of(field: pa.Field) -> Any:
         annotation = Annotated[np.ndarray, Shape(*dims, dtype=dtype)]
     elif kind == "struct":
         name, fields = metadata[b"activebroker.name"].decode(), list(field.type)
-        annotation = _made.get((name, _serialized(fields), None)) or make_class(name, fields)
+        make = make_typed_dict if (items := has_items(field)) else make_class
+        annotation = _made.get((name, _serialized(fields, items), None)) or make(name, fields)
+    elif (values := literals_of(field)) is not None:
+        annotation = Literal[tuple(values)]
     else:
-        annotation = _of_type(field.type)
+        annotation = _of_kind(kind, field.type) if kind else _of_type(field.type)
+    if (absent := metadata.get(OPTIONAL_KEY.encode())) is not None:
+        return NotRequired[annotation_of(field.type.field(0)) if absent else annotation]
     return Optional[annotation] if field.nullable else annotation  # noqa: UP045
+
+
+def _of_kind(kind: str, arrow: pa.DataType) -> Any:
+    if kind in SPELLED:
+        return SPELLED[kind]
+    if kind == "dict":
+        return GenericAlias(dict, tuple(map(annotation_of, arrow.value_type)))
+    if kind in COLLECTIONS:
+        more = (...,) if kind == "tuple" else ()
+        return GenericAlias(COLLECTIONS[kind], (annotation_of(arrow.value_field), *more))
+    if kind == "fixed":
+        return GenericAlias(tuple, tuple(map(annotation_of, arrow)))
+    if kind == "union":
+        return Union[tuple(annotation_of(each.with_nullable(False)) for each in arrow)]  # noqa: UP007
+    raise ProtocolError(
+        f"a described event type has a field of the kind {kind!r}, which this release does not "
+        "know: upgrade activebroker here"
+    )
+
+
+def kind_of(field: pa.Field) -> str:
+    """What a column stands for; empty if it holds the values themselves."""
+    return str((field.metadata or {}).get(b"activebroker.kind", b"").decode())
+
+
+def literals_of(field: pa.Field) -> list[Any] | None:
+    """The values of the `Literal` that a field holds; None if it holds something else."""
+    values = (field.metadata or {}).get(LITERAL.encode())
+    return None if values is None else list(json.loads(values))
 
 
 def members_of(field: pa.Field) -> list[str] | None:
@@ -111,8 +172,19 @@ def members_of(field: pa.Field) -> list[str] | None:
 def annotation_name(field: pa.Field) -> str:
     """A field's type, about as its class spells it."""
     arrow, metadata = field.type, field.metadata or {}
-    if pa.types.is_list(arrow):
-        name = f"list[{annotation_name(arrow.value_field)}]"
+    if (kind := kind_of(field)) in ("dict", "fixed"):
+        parts = map(annotation_name, arrow.value_type if kind == "dict" else arrow)
+        name = f"{'dict' if kind == 'dict' else 'tuple'}[{', '.join(parts)}]"
+    elif kind == "union":
+        name = " | ".join(annotation_name(each.with_nullable(False)) for each in arrow)
+    elif kind in SPELLED or kind == "json":
+        name = SPELLED.get(kind, Json).__name__
+    elif (values := literals_of(field)) is not None:
+        name = f"Literal{values}"
+    elif pa.types.is_list(arrow):
+        name = (
+            f"{kind or 'list'}[{annotation_name(arrow.value_field)}{', ...' * (kind == 'tuple')}]"
+        )
     elif shape := metadata.get(b"activebroker.shape"):
         name = f"ndarray {arrow.value_type}{shape.decode()}"
     elif pa.types.is_timestamp(arrow):
@@ -122,7 +194,9 @@ def annotation_name(field: pa.Field) -> str:
     else:
         simple = _SIMPLE[arrow].__name__ if arrow in _SIMPLE else str(arrow)
         name = metadata.get(b"activebroker.name", b"").decode() or simple
-    return f"{name} | None" if field.nullable else name
+    if (absent := metadata.get(OPTIONAL_KEY.encode())) is not None:
+        return f"NotRequired[{annotation_name(arrow.field(0)) if absent else name}]"
+    return f"{name} | None" if field.nullable and kind != "json" else name
 
 
 def _of_type(arrow: pa.DataType) -> Any:

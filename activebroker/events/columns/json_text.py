@@ -15,7 +15,7 @@ import numpy as np
 import pyarrow as pa
 
 from activebroker.core.errors import EventRefused
-from activebroker.events.columns.kinds import Bind, Kind, Misfit, Origin, sketch
+from activebroker.events.columns.kinds import KIND, Bind, Kind, Misfit, Origin, sketch
 from activebroker.events.columns.scalars import Str, encodable
 
 MOST_DEPTH = 200  # of a value that is published: every reader's stack has room for it
@@ -121,7 +121,9 @@ class JsonValue(Kind):
 
     arrow = pa.string()
     signature = "Json"
-    metadata = {"activebroker.kind": "json"}
+    metadata = {KIND: "json"}
+    hashable = False
+    mutable = True
 
     def test(self, v: str, bind: Bind) -> str:
         return f"{bind(is_json)}({v})"
@@ -135,7 +137,7 @@ class JsonValue(Kind):
     def decode(self, array: pa.Array) -> list[Any]:
         return list(map(loads, super().decode(array)))
 
-    def conform(self, array: pa.Array) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
         """A column of strings holds JSON texts; any other holds the values."""
         is_text = Str().accepts(array.type)
         values = array.to_pylist(maps_as_pydicts="strict")

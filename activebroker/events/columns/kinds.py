@@ -2,7 +2,7 @@
 
 A kind answers for a single annotation. It tells whether a value fits, converts the few that fit
 after an exact conversion, and turns lists of values into Arrow arrays and arrays into lists.
-Containers are in `nested`, whole dataclasses in `records`.
+Containers are in `nested`, whole classes in `records`.
 """
 
 from __future__ import annotations
@@ -22,6 +22,9 @@ _sketch = reprlib.Repr()
 _sketch.maxother = 1000
 _sketch.maxstring = _sketch.maxlong = 200
 _sketch.maxlist = _sketch.maxtuple = _sketch.maxset = _sketch.maxdict = 20
+
+KIND = "activebroker.kind"  # in the metadata of a field whose column stands for other values
+ITEMS = "activebroker.items"  # in that of a schema or a struct whose fields are the keys of a dict
 
 Bind = Callable[[object], str]
 """Makes an object available to generated code and returns the name it has there."""
@@ -120,7 +123,9 @@ class Kind:
     """The type of its values for msgspec, where a value is all that there is to them."""
     metadata: dict[str, str] = {}
     classes: tuple[type, ...] = ()
-    """The enums and dataclasses that its values are of, or hold."""
+    """The enums and the classes with fields that its values are of, or hold."""
+    hashable = True
+    mutable = False
 
     @property
     def expected(self) -> str:
@@ -162,7 +167,7 @@ class Kind:
         values: list[Any] = array.to_numpy(zero_copy_only=False).tolist()
         return values
 
-    def conform(self, array: pa.Array) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
         """Return the array in this kind's Arrow type, cast without loss; raise `Misfit`."""
         if array.type == self.arrow and not array.null_count:
             return array

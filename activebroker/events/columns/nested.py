@@ -1,4 +1,4 @@
-"""The kinds that hold other kinds: optional values, lists, numpy arrays and nested dataclasses."""
+"""The kinds that hold other kinds: optional values, lists, numpy arrays and nested objects."""
 
 from __future__ import annotations
 
@@ -15,20 +15,46 @@ import pyarrow as pa
 
 from activebroker.events.columns.generated import tester
 from activebroker.events.columns.json_text import embedded
-from activebroker.events.columns.kinds import Bind, Kind, Misfit, Origin, cast, plain, unpacked
-from activebroker.events.columns.scalars import Number, Str
+from activebroker.events.columns.kinds import (
+    KIND,
+    Bind,
+    Kind,
+    Misfit,
+    Origin,
+    cast,
+    plain,
+    unpacked,
+)
+from activebroker.events.columns.scalars import Number
 
 if TYPE_CHECKING:
     from activebroker.events.columns.records import Record
 
 
-class Maybe(Kind):
+class Container(Kind):
+    """A kind that leaves its values to other kinds, its `parts`."""
+
+    parts: tuple[Kind, ...]
+    hashable = False
+    mutable = True
+
+    @property
+    def is_raw(self) -> bool:
+        return all(part.is_raw for part in self.parts)
+
+    def fit(self, value: Any) -> Any:
+        return self.convert(value, Origin.PYTHON)
+
+
+class Maybe(Container):
     """`X | None`: the only kind whose arrays hold nulls. Its item handles the rest densely."""
 
     nullable = True
 
     def __init__(self, item: Kind) -> None:
         self.item = item
+        self.parts = (item,)
+        self.hashable, self.mutable = item.hashable, item.mutable
         self.arrow = item.arrow
         self.metadata = item.metadata
         self.classes = item.classes
@@ -46,15 +72,8 @@ class Maybe(Kind):
     def test(self, v: str, bind: Bind) -> str:
         return f"({v} is None or {self.item.test(v, bind)})"
 
-    def fit(self, value: Any) -> Any:
-        return self.convert(value, Origin.PYTHON)
-
-    @property
-    def is_raw(self) -> bool:
-        return self.item.is_raw
-
     def convert(self, value: Any, origin: Origin) -> Any:
-        if origin is Origin.TEXT and value == "" and not isinstance(self.item, Str):
+        if origin is Origin.TEXT and value == "" and self.item.native is not str:
             return None
         try:
             return None if value is None else self.item.convert(value, origin)
@@ -82,7 +101,7 @@ class Maybe(Kind):
             values[row] = value
         return values
 
-    def conform(self, array: pa.Array) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
         if self.is_arrow_type and array.type == self.arrow:
             return array
         array = unpacked(array)
@@ -90,7 +109,7 @@ class Maybe(Kind):
         if len(array) and not present.any():  # its type is a guess of whoever read the file
             return _expand(self.item.encode([]), present)
         try:
-            return _expand(self.item.conform(array.drop_null()), present)
+            return _expand(self.item.conform(array.drop_null(), origin), present)
         except Misfit as misfit:
             if misfit.row is not None:
                 misfit.row = int(np.flatnonzero(present)[misfit.row])
@@ -109,11 +128,12 @@ def _expand(dense: pa.Array, present: npt.NDArray[np.bool_]) -> pa.Array:
     return dense.take(pa.array(np.cumsum(present) - 1, mask=~present))
 
 
-class ListOf(Kind):
+class ListOf(Container):
     """`list[X]`; a tuple or a numpy array of one dimension is converted."""
 
     def __init__(self, item: Kind) -> None:
         self.item = item
+        self.parts = (item,)
         self.arrow = pa.list_(item.field("item"))
         self.classes = item.classes
         self.signature = f"list[{item.signature}]"
@@ -124,13 +144,6 @@ class ListOf(Kind):
 
     def test(self, v: str, bind: Bind) -> str:
         return f"{v}.__class__ is list and all(map({bind(tester(self.item))}, {v}))"
-
-    def fit(self, value: Any) -> Any:
-        return self.convert(value, Origin.PYTHON)
-
-    @property
-    def is_raw(self) -> bool:
-        return self.item.is_raw
 
     def convert(self, value: Any, origin: Origin) -> Any:
         value, origin = embedded(value, origin)
@@ -159,16 +172,16 @@ class ListOf(Kind):
         offsets = array.offsets.to_numpy()
         return [items[a:b] for a, b in pairwise((offsets - offsets[0]).tolist())]
 
-    def conform(self, array: pa.Array) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
         array = plain(array, self)
-        if not _is_list(array.type):
+        if not is_list(array.type):
             raise Misfit.column(self, array)
         if pa.types.is_fixed_size_list(array.type):
             array = array.cast(pa.list_(array.type.value_field))
         offsets = array.offsets.to_numpy()
         offsets = offsets - offsets[0]
         try:
-            items = self.item.conform(array.flatten())
+            items = self.item.conform(array.flatten(), origin)
         except Misfit as misfit:
             if misfit.row is not None:
                 row = int(np.searchsorted(offsets, misfit.row, "right")) - 1
@@ -177,7 +190,7 @@ class ListOf(Kind):
         return pa.ListArray.from_arrays(pa.array(offsets, pa.int32()), items, type=self.arrow)
 
 
-def _is_list(arrow: pa.DataType) -> bool:
+def is_list(arrow: pa.DataType) -> bool:
     return bool(
         pa.types.is_list(arrow)
         or pa.types.is_large_list(arrow)
@@ -188,13 +201,15 @@ def _is_list(arrow: pa.DataType) -> bool:
 class ArrayOf(Kind):
     """A numpy array of fixed shape and dtype. Read back, it is a read-only view of the batch."""
 
+    hashable = False
+
     def __init__(self, shape: tuple[int, ...], dtype: np.dtype[Any]) -> None:
         self.shape, self.dtype = shape, dtype
         item = pa.field("item", pa.from_numpy_dtype(dtype), nullable=False)
         self.arrow = pa.list_(item, math.prod(shape))
         self.signature = f"ndarray {dtype}{list(shape)}"
         self.metadata = {
-            "activebroker.kind": "array",
+            KIND: "array",
             "activebroker.shape": json.dumps(shape),
         }
 
@@ -238,10 +253,10 @@ class ArrayOf(Kind):
         flat.flags.writeable = False
         return list(flat.reshape(len(array), *self.shape))
 
-    def conform(self, array: pa.Array) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
         array = plain(array, self)
         refused = Misfit.column(self, array)
-        if not _is_list(array.type):
+        if not is_list(array.type):
             raise refused
         size = self.arrow.list_size
         if pa.types.is_fixed_size_list(array.type):
@@ -274,18 +289,21 @@ class _Item(Kind):
         self.signature = str(array.dtype)
 
 
-class Struct(Kind):
-    """A dataclass inside an event: the class itself, since a column has no room for subclasses."""
+class Struct(Container):
+    """An object inside an event: the class itself, since a column has no room for subclasses."""
 
     def __init__(self, record: Record) -> None:
         self.record = record
+        self.parts = tuple(record.fields.values())
+        self.hashable = record.cls.__hash__ is not None and all(k.hashable for k in self.parts)
         self.arrow = pa.struct(list(record.schema))
         self.signature = record.signature
         inside = (cls for kind in record.fields.values() for cls in kind.classes)
         self.classes = (record.cls, *inside)
         self.metadata = {
-            "activebroker.kind": "struct",
+            KIND: "struct",
             "activebroker.name": record.cls.__name__,
+            **record.metadata,
         }
 
     @property
@@ -294,9 +312,6 @@ class Struct(Kind):
 
     def test(self, v: str, bind: Bind) -> str:
         return f"{bind(self.record.fits)}({v})"
-
-    def fit(self, value: Any) -> Any:
-        return self.record.fit(value)
 
     @property
     def is_raw(self) -> bool:
@@ -315,13 +330,13 @@ class Struct(Kind):
         columns = [array.field(i) for i in range(array.type.num_fields)]
         return self.record.decode(columns, len(array))
 
-    def conform(self, array: pa.Array) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
         array = plain(array, self)
         if not pa.types.is_struct(array.type):
             raise Misfit.column(self, array)
         names = [field.name for field in array.type]
         columns = {name: array.field(i) for i, name in enumerate(names)}
-        conformed = self.record.conform(columns, len(array))
+        conformed = self.record.conform(columns, len(array), origin)
         if not conformed:
             return array
         return pa.StructArray.from_arrays(conformed, fields=list(self.arrow))

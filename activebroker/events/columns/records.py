@@ -1,9 +1,8 @@
-"""A dataclass as a list of named kinds: the codec of typed events and of nested dataclasses."""
+"""A class as a list of named kinds: the codec of typed events, and of the objects in them."""
 
 from __future__ import annotations
 
-import dataclasses
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cached_property
 from itertools import compress
@@ -13,30 +12,35 @@ from typing import Any
 import pyarrow as pa
 
 from activebroker.core.errors import error_line, shortened, suggestion
-from activebroker.events.columns.generated import builder, getter, only_stores, record_tester
-from activebroker.events.columns.kinds import Kind, Misfit, Origin, shown, sketch
+from activebroker.events.columns.generated import ABSENT, getter, record_tester
+from activebroker.events.columns.kinds import ITEMS, Kind, Misfit, Origin, shown, sketch
+from activebroker.events.columns.libraries import PydanticModel, model_of
+from activebroker.events.columns.models import DataclassModel, Key, Model
 
-_MISSING = object()
 _NULLS = attrgetter("null_count")
 
 
 class Record:
-    """How the objects of one dataclass are checked, stored in columns and built again."""
+    """How the objects of one class are checked, stored in columns and built again."""
 
-    def __init__(self, cls: type, fields: dict[str, Kind]) -> None:
-        self.cls = cls
+    def __init__(self, model: Model, fields: dict[str, Kind]) -> None:
+        self.model = model
+        self.cls: type = model.cls
         self.fields = fields
-        self.schema = pa.schema([kind.field(name) for name, kind in fields.items()])
+        self.metadata = {ITEMS: ""} if model.is_dict else {}
+        columns = [kind.field(name) for name, kind in fields.items()]
+        self.schema = pa.schema(columns, self.metadata or None)
         # Tables of these schemas need no look at their values. Most say of no column "not null".
         lenient = pa.schema([(name, kind.arrow) for name, kind in fields.items()])
         are_arrow_types = all(kind.is_arrow_type for kind in fields.values())
-        self._schemas = (lenient, self.schema) if are_arrow_types else ()
+        self._schemas = (lenient, self.schema) if are_arrow_types and not model.validates else ()
         self._required = [not kind.nullable for kind in fields.values()]
-        described = ", ".join(f"{name}: {kind.signature}" for name, kind in fields.items())
-        self.signature = f"{cls.__name__}{{{described}}}"
-        self.fits = record_tester(cls, fields)
-        self.columns = getter(list(fields))
-        self.build = builder(cls, list(fields))
+        spell = ascii if model.is_dict else str
+        described = ", ".join(f"{spell(name)}: {kind.signature}" for name, kind in fields.items())
+        self.signature = f"{self.cls.__name__}{'=' * model.is_dict}{{{described}}}"
+        self.fits = record_tester(model.guard, model.read, fields)
+        self.columns = getter(model.read, fields)
+        self.build = model.builder({name for name, kind in fields.items() if kind.mutable})
         natives = [kind.native for kind in fields.values()]
         self.natives = None if None in natives else natives
 
@@ -45,39 +49,46 @@ class Record:
 
         A mapping is taken as the constructor's arguments. Raises `Misfit`.
         """
-        if isinstance(value, Mapping) and not isinstance(value, self.cls):
-            return self._from_mapping(value, Origin.PYTHON)
-        if value.__class__ is not self.cls and not self._is_copy(value.__class__):
-            raise Misfit.of(self.cls.__name__, value, self._other(value.__class__))
-        changed = value.__class__ is not self.cls
-        values = []
-        for name in self.fields:
-            given = getattr(value, name, _MISSING)
-            values.append(self.convert_field(name, given))
-            changed = changed or values[-1] is not given
-        return self.build(1, *([v] for v in values))[0] if changed else value
+        return self.convert(value, Origin.PYTHON)
 
     def convert(self, value: Any, origin: Origin) -> Any:
         """As `fit`, with the conversions for values of this origin."""
+        if self.model.is_dict:
+            if not isinstance(value, Mapping):
+                raise Misfit.of(f"a dict, as {self.cls.__name__} declares it", value)
+            return value if self.fits(value) else self._from_mapping(value, origin)
         if isinstance(value, Mapping) and not isinstance(value, self.cls):
             return self._from_mapping(value, origin)
-        return self.fit(value)
+        if origin.is_outside and issubclass(self.cls, tuple) and isinstance(value, list):
+            if len(value) <= len(self.fields):  # as JSON has a named tuple
+                return self._from_mapping(dict(zip(self.fields, value, strict=False)), origin)
+        return self._from_object(value)
+
+    def convert_field(self, name: str, value: Any, origin: Origin = Origin.PYTHON) -> Any:
+        """`Kind.convert`, with the field in the path of a `Misfit`."""
+        kind = self.fields[name]
+        try:
+            return kind.convert(value, origin)
+        except Misfit as misfit:
+            if value is ABSENT:
+                raise Misfit(kind.expected, "nothing", path=f".{name}") from None
+            raise misfit.under(f".{name}") from None
 
     @cached_property
     def raw_fields(self) -> dict[str, str]:
         """See `EventType.raw_fields`."""
-        if not only_stores(self.cls):
-            return {}
-        return {name: name for name in self._parameters if self.fields[name].is_raw}
+        return {
+            name: str(each.keys[0][0])
+            for name, each in self.model.fields.items()
+            if each.raw and self.fields[name].is_raw and list(map(len, each.keys)) == [1]
+        }
 
     @cached_property
-    def _parameters(self) -> dict[str, bool]:
-        """The fields that the constructor takes, each with whether it is required."""
-        return {
-            field.name: field.default is field.default_factory is dataclasses.MISSING
-            for field in dataclasses.fields(self.cls)
-            if field.init
-        }
+    def names(self) -> dict[str, str]:
+        """The field for each name that a column may have: its own, or an alias."""
+        fields = self.model.fields
+        aliases = {k[0]: name for name, each in fields.items() for k in each.keys if len(k) == 1}
+        return {str(key): name for key, name in aliases.items()} | {name: name for name in fields}
 
     def encode(self, objects: list[Any]) -> list[pa.Array]:
         """One array a field, from objects that fit."""
@@ -94,13 +105,10 @@ class Record:
         """By field that has one, its default, as a column of one row. What a factory makes is made
         once."""
         found = {}
-        for field in dataclasses.fields(self.cls):
-            factory, kind = field.default_factory, self.fields[field.name]
-            if factory is dataclasses.MISSING and field.default is dataclasses.MISSING:
-                continue
-            with suppress(Exception):  # of a factory; and a default may not fit, such as None
-                value = field.default if factory is dataclasses.MISSING else factory()
-                found[field.name] = kind.encode([kind.fit(value)])
+        for name, kind in self.fields.items():
+            if (default := self.model.fields[name].default) is not None:
+                with suppress(Exception):  # of a factory; and a default may not fit, such as None
+                    found[name] = kind.encode([kind.fit(default())])
         return found
 
     def sketch(self, columns: list[pa.Array]) -> str:
@@ -117,61 +125,120 @@ class Record:
         columns: list[pa.Array] = table.columns
         return None if any(map(_NULLS, compress(columns, self._required))) else columns
 
-    def conform(self, columns: Mapping[str, pa.Array], rows: int) -> list[pa.Array]:
+    def conform(self, columns: Mapping[str, pa.Array], rows: int, origin: Origin) -> list[pa.Array]:
         """Bring columns from elsewhere into this record's order and types; raise `Misfit`. A
         field without a column has its default."""
-        for name in columns:
-            if name not in self.fields:
-                raise self._unexpected(name, f"a column of {columns[name].type}")
-        arrays = []
-        for name, kind in self.fields.items():
-            if name not in columns:
-                arrays.append(self._default_column(name, rows))
-                continue
+        columns = self._by_field(columns, lambda column: f"a column of {column.type}")
+        if self.model.validates and origin is not Origin.PYTHON:
+            return self._validated(columns, rows, origin)
+        return [
+            self.conform_field(name, columns[name], origin)
+            if name in columns
+            else self._default_column(name, rows)
+            for name in self.fields
+        ]
+
+    def conform_field(self, name: str, column: pa.Array, origin: Origin) -> pa.Array:
+        """`Kind.conform`, with the field in the path of a `Misfit`."""
+        kind = self.fields[name]
+        try:
+            return kind.conform(column, origin)
+        except Misfit as misfit:
+            raise misfit.under(f".{name}") from None
+        except pa.ArrowException as error:  # it cannot convert everything into everything
+            raise Misfit.column(kind, column, shortened(str(error), 400)).under(
+                f".{name}"
+            ) from error
+
+    def _validated(self, columns: dict[str, pa.Array], rows: int, origin: Origin) -> list[pa.Array]:
+        """`conform`, with each row through the constructor."""
+        values = {}
+        for name, each in self.model.fields.items():
+            if name not in columns and each.required and each.keys:
+                raise Misfit(f"a column of {self.fields[name].expected}", "none", path=f".{name}")
+            if name in columns and each.parses:
+                values[name] = columns[name].to_pylist()
+            elif name in columns and each.keys:
+                values[name] = self.fields[name].decode(
+                    self.conform_field(name, columns[name], origin)
+                )
+        objects = []
+        for row in range(rows):
             try:
-                arrays.append(kind.conform(columns[name]))
+                given = {name: column[row] for name, column in values.items()}
+                objects.append(self._made(self.model.make, given, origin))
             except Misfit as misfit:
-                raise misfit.under(f".{name}") from None
-            except pa.ArrowException as error:  # it cannot convert everything into everything
-                why = shortened(str(error), 400)
-                raise Misfit.column(kind, columns[name], why).under(f".{name}") from error
-        return arrays
+                misfit.row = row
+                raise
+        return self.encode(objects)
 
     def _default_column(self, name: str, rows: int) -> pa.Array:
         """What the constructor would give so many objects: a factory is called for each."""
-        kind, field = self.fields[name], self.cls.__dataclass_fields__[name]  # type: ignore[attr-defined]
-        if not field.init or name not in self.defaults:
+        kind, field = self.fields[name], self.model.fields[name]
+        if not field.keys or field.default is None or name not in self.defaults:
             raise Misfit(f"a column of {kind.expected}", "none", path=f".{name}")
-        if (factory := field.default_factory) is dataclasses.MISSING:
+        if field.constant:
             return self.defaults[name].take(pa.repeat(0, rows))
-        return kind.encode([self.convert_field(name, factory()) for _ in range(rows)])
+        return kind.encode([self.convert_field(name, field.default()) for _ in range(rows)])
 
-    def convert_field(self, name: str, value: Any, origin: Origin = Origin.PYTHON) -> Any:
-        kind = self.fields[name]
-        if value is _MISSING:
-            raise Misfit(kind.expected, "nothing", path=f".{name}")
-        try:
-            return kind.convert(value, origin)
-        except Misfit as misfit:
-            raise misfit.under(f".{name}") from None
+    def _from_object(self, value: Any) -> Any:
+        if value.__class__ is not self.cls and not self._is_copy(value.__class__):
+            raise Misfit.of(self.cls.__name__, value, self._other(value.__class__))
+        for name, extra in self.model.extras(value).items():
+            raise self._unexpected(name, shown(extra))
+        changed = value.__class__ is not self.cls
+        values = []
+        for name in self.fields:
+            given = getattr(value, name, ABSENT)
+            values.append(self.convert_field(name, given))
+            changed = changed or values[-1] is not given
+        return self.build(1, *([v] for v in values))[0] if changed else value
 
     def _from_mapping(self, mapping: Mapping[str, Any], origin: Origin) -> Any:
-        for name in () if origin.is_outside else mapping:
-            if name not in self._parameters:
-                raise self._unexpected(str(name), shown(mapping[name]))
-        arguments = {
-            name: self.convert_field(name, mapping.get(name, _MISSING), origin)
-            for name, required in self._parameters.items()
-            if required or name in mapping
-        }
+        model = self.model
+        if isinstance(model, PydanticModel) and model.reads_record:
+            return self._made(model.make_of, dict(mapping), origin, origin.is_outside)
+        if not origin.is_outside:
+            mapping = self._by_field(mapping, shown)
+        values = {}
+        for name, field in model.fields.items():
+            if origin.is_outside:
+                value = _found(mapping, field.keys)
+            elif (value := mapping.get(name, ABSENT)) is not ABSENT and not field.keys:
+                raise self._unexpected(name, shown(value))
+            if value is not ABSENT and field.parses:
+                values[name] = value
+            elif value is not ABSENT or (field.required and field.keys):
+                values[name] = self.convert_field(name, value, origin)
+        return self._made(model.make, values, origin)
+
+    def _made(
+        self, make: Callable[[Any], Any], values: Any, origin: Origin, lenient: bool = False
+    ) -> Any:
+        """Construct an object. With `lenient`, what it keeps besides its fields is dropped."""
         try:
-            made = self.cls(**arguments)
+            made = make(values)
+        except Misfit:
+            raise
         except Exception as error:
-            if not origin.is_outside:
-                raise
+            if isinstance(self.model, DataclassModel) and not origin.is_outside:
+                raise  # as if the publisher had called the class
             why = shortened(error_line(error), 400)
-            raise Misfit(f"a valid {self.cls.__name__}", "a record that it refuses", why) from error
-        return made if self.fits(made) else self.fit(made)
+            raise Misfit(f"a valid {self.cls.__name__}", "values that it refuses", why) from error
+        if lenient and (extras := self.model.extras(made)):
+            extras.clear()  # type: ignore[attr-defined]
+        return made if self.model.is_dict or self.fits(made) else self._from_object(made)
+
+    def _by_field(self, given: Mapping[str, Any], show: Callable[[Any], str]) -> dict[str, Any]:
+        """Raises `Misfit` for a name that is no field's."""
+        found = {}
+        for key, value in given.items():
+            if (name := self.names.get(key)) is None:
+                raise self._unexpected(str(key), show(value))
+            if name in found:
+                raise Misfit("one value", "one by its name and one by an alias", path=f".{name}")
+            found[name] = value
+        return found
 
     def _unexpected(self, name: str, got: str) -> Misfit:
         expected = f"a field of {self.cls.__name__}"
@@ -186,11 +253,22 @@ class Record:
 
     def _is_copy(self, cls: type) -> bool:
         """Whether it is this class as another process has it; the values are checked anyway."""
-        return (
-            dataclasses.is_dataclass(cls)
-            and cls.__name__ == self.cls.__name__
-            and [field.name for field in dataclasses.fields(cls)] == list(self.fields)
-        )
+        model = model_of(cls) if cls.__name__ == self.cls.__name__ else None
+        return model is not None and list(model.fields) == list(self.fields)
+
+
+def _found(record: Mapping[str, Any], keys: tuple[Key, ...]) -> Any:
+    """The value at the first of these places that a record has."""
+    for first, *steps in keys:
+        value = record.get(first, ABSENT)  # type: ignore[arg-type]
+        for step in steps:
+            try:
+                value = ABSENT if isinstance(value, str) else value[step]
+            except (LookupError, TypeError):
+                value = ABSENT
+        if value is not ABSENT:
+            return value
+    return ABSENT
 
 
 def _stored(column: pa.Array) -> str:

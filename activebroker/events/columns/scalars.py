@@ -20,7 +20,16 @@ import pyarrow as pa
 
 from activebroker.core.errors import EventRefused, shortened, suggestion
 from activebroker.events.columns import temporal
-from activebroker.events.columns.kinds import Bind, Kind, Misfit, Origin, converted, plain
+from activebroker.events.columns.kinds import (
+    KIND,
+    Bind,
+    Kind,
+    Misfit,
+    Origin,
+    converted,
+    plain,
+    shown,
+)
 
 _INT64_MIN, _INT64_MAX = -(2**63), 2**63 - 1
 AWARE = "it has a time zone: annotate the field with one, Annotated[datetime, Zone('UTC')]"
@@ -248,11 +257,11 @@ class Dated(Kind):
         except Misfit as misfit:
             raise EventRefused(misfit.text) from None
 
-    def conform(self, array: pa.Array) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
         array = plain(array, self)
-        if has_strings_or_numbers(array.type):
+        if origin is not Origin.PYTHON and has_strings_or_numbers(array.type):
             return converted(array, self)
-        return self._within(super().conform(array), self.margin)
+        return self._within(super().conform(array, origin), self.margin)
 
     def convert(self, value: Any, origin: Origin) -> Any:
         if origin is not Origin.PYTHON and (isinstance(value, str) or is_number(value)):
@@ -411,11 +420,11 @@ class Decimals(Kind):
         values: list[Any] = array.to_pylist()
         return values
 
-    def conform(self, array: pa.Array) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
         array = plain(array, self)
         if pa.types.is_integer(array.type):  # Arrow would want room for digits that are not there
             array = array.cast(pa.decimal128(20, 0))
-        return super().conform(array)
+        return super().conform(array, origin)
 
     def accepts(self, arrow: pa.DataType) -> bool:
         return bool(pa.types.is_decimal(arrow))
@@ -438,7 +447,7 @@ class Member(Kind):
         names = ",".join(self.members)
         self.signature = f"{cls.__name__}<{names}>"
         self.metadata = {
-            "activebroker.kind": "enum",
+            KIND: "enum",
             "activebroker.name": cls.__name__,
             "activebroker.members": json.dumps(list(self.members)),
         }
@@ -481,15 +490,21 @@ class Member(Kind):
     def decode(self, array: pa.Array) -> list[Any]:
         return list(map(self.members.__getitem__, super().decode(array)))
 
-    def conform(self, array: pa.Array) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
         """A column of names, as it is stored; or else of values."""
         array = plain(array, self)
         if self.accepts(array.type):
-            array = super().conform(array)
+            array = super().conform(array, origin)
             if self.members.keys() >= set(array.unique().to_pylist()):
                 return array
-        elif not has_strings_or_numbers(array.type):
+        elif origin is Origin.PYTHON or not has_strings_or_numbers(array.type):
             raise Misfit.column(self, array)
-        return converted(array, self)
+        if origin is not Origin.PYTHON:
+            return converted(array, self)
+        row, name = next(
+            each for each in enumerate(array.to_pylist()) if each[1] not in self.members
+        )
+        why = f"no such member.{suggestion(name, self.members)}"
+        raise Misfit(self.expected, shown(name), why, row=row)
 
     accepts = Str.accepts

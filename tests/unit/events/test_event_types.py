@@ -9,7 +9,7 @@ from dataclasses import InitVar, dataclass, field, make_dataclass
 from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum, Flag
-from typing import Annotated, Any, ClassVar, Optional
+from typing import Annotated, ClassVar, Literal, Optional
 
 import numpy as np
 import pyarrow as pa
@@ -158,17 +158,18 @@ class Colours(Flag):
 
 
 UNSUPPORTED = [
-    (dict[str, int], "dict[str, int]"),
+    (dict, "as in dict[str, Json]"),
     (list, "list"),
-    (tuple[int, int], "tuple[int, int]"),
-    (int | str, "int | str"),
-    (int | str | None, "int | str | None"),
-    (Any, "Any"),
+    (set[list[int]], "list[int] has no hash"),
+    (int | list[int], "int | list[int]"),
+    (int | list[int] | None, "int | list[int] | None"),
+    (Literal[b"a"], "a Literal has strings"),
+    (object, "object"),
     (np.ndarray, "needs its shape"),
     (complex, "complex"),
     (Colours, "Colours"),
     (Annotated[int, Zone("UTC")], "Zone(name='UTC') does not apply"),
-    (list[dict[str, int]], "list[dict[str, int]]"),
+    (list[dict[str, complex]], "list[dict[str, complex]]"),
 ]
 
 

@@ -1,0 +1,265 @@
+"""The classes that can be event types, behind one interface: those of the standard library.
+
+A model lists the fields of a class, and makes its objects in two ways: from outside values, with
+the class's validators; and from stored values, which no validator may change again.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import typing
+from collections.abc import Callable, Collection, Mapping
+from functools import cached_property, partial
+from types import MemberDescriptorType
+from typing import Annotated, Any, get_args, get_origin
+
+from activebroker.core.annotated import own_annotations
+from activebroker.core.errors import EventTypeError
+from activebroker.events.columns.generated import ABSENT, Build, Namespace, copy_of, looped
+
+Key = tuple[str | int, ...]  # leads from a record to a value
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Declared:
+    """A field as its class declares it."""
+
+    keys: tuple[Key, ...]  # where a record has its value; none if the constructor does not take it
+    required: bool = True
+    default: Callable[[], Any] | None = None  # makes it, unless it depends on other fields
+    constant: bool = True  # each object gets the same default
+    raw: bool = True  # no code of the class may change its value
+    parses: bool = False  # such code takes the value as the record has it
+
+    @classmethod
+    def of(cls, key: str | None, default: Any, factory: Any = None, **more: bool) -> Declared:
+        """With a `default`, a `factory`, or neither: `ABSENT` and None."""
+        keys = () if key is None else ((key,),)
+        if factory is None and default is ABSENT:
+            return cls(keys, **more)  # type: ignore[arg-type]
+        return cls(keys, False, factory or (lambda: default), factory is None, **more)
+
+
+class Model:
+    """What a class says about its objects."""
+
+    is_dict = False  # its objects are plain dicts
+    validates = False  # rows of a table have to pass its constructor, too
+    reads_record = False  # a validator takes the whole record, as it came
+    stores_enum_values = False  # in place of the members
+
+    def __init__(self, cls: Any) -> None:
+        self.cls = cls
+
+    @cached_property
+    def fields(self) -> dict[str, Declared]:
+        raise NotImplementedError
+
+    def hints(self) -> dict[str, Any]:
+        """The annotations of its fields, at least. Raises `EventTypeError`."""
+        return evaluated(self.cls)
+
+    def make(self, values: dict[str, Any]) -> Any:
+        """Construct an object, from values by field."""
+        return self.cls(**values)
+
+    def builder(self, mutable: Collection[str]) -> Build:
+        """A function `build(n, *columns)` that makes n objects with exactly these values, of which
+        those of the `mutable` fields can be changed in place."""
+        return looped(list(self.fields), partial(self._body, mutable=mutable))
+
+    def _body(
+        self, values: dict[str, str], names: Namespace, mutable: Collection[str]
+    ) -> list[str]:
+        """Lines that make `o` of the variables, which are given by field."""
+        raise NotImplementedError
+
+    def read(self, name: str, names: Namespace) -> str:
+        """An expression for a field of the object `o`."""
+        return f"o.{name}"
+
+    def guard(self, names: Namespace) -> str:
+        """An expression that is true if `o` is of exactly this class, with nothing but fields."""
+        return f"o.__class__ is {names.bind(self.cls)}"
+
+    def extras(self, value: Any) -> Mapping[str, Any]:
+        """What an object holds besides its fields, and would lose."""
+        return {}
+
+
+class DataclassModel(Model):
+    @cached_property
+    def fields(self) -> dict[str, Declared]:
+        cls, missing = self.cls, dataclasses.MISSING
+        fields = dataclasses.fields(cls)
+        setters = [base.__setattr__ for base in cls.__mro__[:-1] if "__setattr__" in vars(base)]
+        raw = (
+            all(map(_is_generated, [cls.__init__, *setters]))
+            and not hasattr(cls, "__post_init__")
+            and has_plain_attributes(cls, [each.name for each in fields])
+        )
+        return {
+            each.name: Declared.of(
+                each.name if each.init else None,
+                ABSENT if each.default is missing else each.default,
+                None if each.default_factory is missing else each.default_factory,
+                raw=raw,
+            )
+            for each in fields
+        }
+
+    def builder(self, mutable: Collection[str]) -> Build:
+        cls, fields = self.cls, dataclasses.fields(self.cls)
+        owner = next(base for base in cls.__mro__ if "__init__" in vars(base))
+        by_position = (
+            fields
+            and all(each.init and not each.kw_only for each in fields)
+            and all(each.raw for each in self.fields.values())
+            and vars(owner).get("__dataclass_params__") is cls.__dataclass_params__
+            and not cls.__dataclass_params__.frozen
+        )
+        # The constructor does nothing but set the fields then, and nothing is faster.
+        return (lambda n, *c: list(map(cls, *c))) if by_position else super().builder(mutable)
+
+    def _body(
+        self, values: dict[str, str], names: Namespace, mutable: Collection[str]
+    ) -> list[str]:
+        if not hasattr(self.cls, "__post_init__"):
+            return unconstructed(self.cls, values, names)
+        # It may set more than the fields. What it does to these is undone.
+        given = {k: v for k, v in copies(values, names, mutable).items() if self.fields[k].keys}
+        arguments = ", ".join(f"{name}={value}" for name, value in given.items())
+        return [f"o = {names.bind(self.cls)}({arguments})", *assigned(values, names)]
+
+
+class NamedTupleModel(Model):
+    @cached_property
+    def fields(self) -> dict[str, Declared]:
+        cls = self.cls
+        # Only a subclass of the class that `NamedTuple` has made can construct in its own way.
+        below = cls.__mro__[: [("_fields" in vars(base)) for base in cls.__mro__].index(True)]
+        own = {name for base in below for name in vars(base)}
+        raw = own.isdisjoint({"__new__", "__init__", "__getattribute__", *cls._fields})
+        defaults = cls._field_defaults
+        return {
+            name: Declared.of(name, defaults.get(name, ABSENT), raw=raw) for name in cls._fields
+        }
+
+    def builder(self, mutable: Collection[str]) -> Build:
+        make = partial(tuple.__new__, self.cls)
+        return lambda n, *columns: list(
+            map(make, zip(*columns, strict=True) if columns else [()] * n)
+        )
+
+
+class TypedDictModel(Model):
+    is_dict = True
+
+    @cached_property
+    def fields(self) -> dict[str, Declared]:
+        fields = {}
+        for name, hint in evaluated(self.cls).items():
+            # The class itself does not see these in annotations that are strings.
+            said = _qualified(hint)[1] & {"Required", "NotRequired"}
+            required = "Required" in said if said else name in self.cls.__required_keys__
+            fields[name] = Declared(((name,),), required, None if required else lambda: ABSENT)
+        return fields
+
+    def hints(self) -> dict[str, Any]:
+        return {name: _qualified(hint)[0] for name, hint in evaluated(self.cls).items()}
+
+    def make(self, values: dict[str, Any]) -> Any:
+        return {name: value for name, value in values.items() if value is not ABSENT}
+
+    def _body(
+        self, values: dict[str, str], names: Namespace, mutable: Collection[str]
+    ) -> list[str]:
+        lines = [f"o = {{{', '.join(f'{names.bind(k)}: {v}' for k, v in values.items())}}}"]
+        for name, value in values.items():
+            if not self.fields[name].required:
+                lines.append(f"if {value} is {names.bind(ABSENT)}: del o[{names.bind(name)}]")
+        return lines
+
+    def read(self, name: str, names: Namespace) -> str:
+        return f"o.get({names.bind(name)}, {names.bind(ABSENT)})"
+
+    def guard(self, names: Namespace) -> str:
+        return f"o.__class__ is dict and o.keys() <= {names.bind(frozenset(self.fields))}"
+
+
+def _qualified(hint: Any) -> tuple[Any, set[str]]:
+    """An annotation without `Required`, `NotRequired` and `ReadOnly`; and which it had."""
+    origin, args = get_origin(hint), get_args(hint)
+    if origin is Annotated:
+        inner, said = _qualified(args[0])
+        return (Annotated[(inner, *args[1:])] if said else hint), said
+    if (name := getattr(origin, "_name", "")) in ("Required", "NotRequired", "ReadOnly"):
+        inner, said = _qualified(args[0])
+        return inner, said | {name}
+    return hint, set()
+
+
+def evaluated(cls: type) -> dict[str, Any]:
+    """The annotations of a class and its bases. Raises `EventTypeError`."""
+    try:
+        hints = typing.get_type_hints(cls, include_extras=True)
+    except (NameError, TypeError, AttributeError, SyntaxError) as error:
+        raise EventTypeError(
+            f"{cls.__qualname__}: its annotations cannot be evaluated ({error}). Names in them "
+            "must be importable at run time and defined at module level."
+        ) from error
+    # Evaluated for good: a class that is shipped by value leaves its module's names behind.
+    for base in cls.__mro__:
+        own = own_annotations(base)
+        if texts := [name for name in own if isinstance(own[name], str | typing.ForwardRef)]:
+            base.__annotations__.update({name: hints[name] for name in texts})
+    for name, hint in hints.items():
+        if isinstance(hint, dataclasses.InitVar):
+            raise EventTypeError(
+                f"{cls.__qualname__}.{name}: an event is built from its fields alone, so it "
+                "cannot have an InitVar; make it a field"
+            )
+    return hints
+
+
+def has_plain_attributes(cls: Any, fields: Collection[str]) -> bool:
+    """Whether no code of a class takes part in creating an object, or in reading these fields."""
+    attributes = (inspect.getattr_static(cls, name, None) for name in fields)
+    return (
+        not inspect.isfunction(type(cls).__call__)
+        and cls.__new__ is object.__new__
+        and cls.__getattribute__ is object.__getattribute__
+        and all(type(a) is MemberDescriptorType or not hasattr(a, "__get__") for a in attributes)
+    )
+
+
+def unconstructed(cls: type, values: dict[str, str], names: Namespace) -> list[str]:
+    """Lines that make `o` without its constructor."""
+    create = f"o = {names.bind(object.__new__)}({names.bind(cls)})"
+    if any(hasattr(type(inspect.getattr_static(cls, name, None)), "__set__") for name in values):
+        return [create, *assigned(values, names)]  # slots
+    # Filling the dictionary is what a frozen class's constructor does, at half the cost.
+    return [
+        create,
+        *(["d = o.__dict__"] * bool(values)),
+        *(f"d[{k!r}] = {v}" for k, v in values.items()),
+    ]
+
+
+def assigned(
+    values: dict[str, str], names: Namespace, setter: Any = object.__setattr__
+) -> list[str]:
+    """Lines that set the fields of `o`."""
+    return [f"{names.bind(setter)}(o, {name!r}, {value})" for name, value in values.items()]
+
+
+def copies(values: dict[str, str], names: Namespace, mutable: Collection[str]) -> dict[str, str]:
+    """Expressions for values that a class's own code may change without harm."""
+    return {k: f"{names.bind(copy_of)}({v})" if k in mutable else v for k, v in values.items()}
+
+
+def _is_generated(function: Any) -> bool:
+    """Whether `dataclasses` has written a method."""
+    code = getattr(function, "__code__", None)
+    return code is not None and code.co_qualname.startswith("__create_fn__.")
