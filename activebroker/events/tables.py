@@ -34,8 +34,8 @@ def from_table(
     objects or mappings. Columns may come in any order and are cast where no value changes; a
     field with a default needs none. It is one batch,
     unless the rows are too large for that. Raises `EventRefused` naming channel, row,
-    field, what was expected and what was given. With the `origin` PYTHON, columns hold the values of the
-    fields themselves: no date is parsed, and no validator runs.
+    field, what was expected and what was given. With the `origin` PYTHON, columns hold the values
+    of the fields themselves: no date is parsed, and no validator runs.
     """
     try:
         if isinstance(rows, (list, tuple)):

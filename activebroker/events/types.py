@@ -308,7 +308,7 @@ def _defaults_within(kinds: Mapping[str, Kind]) -> dict[str, pa.Array]:
 
 def _parent_of(cls: type) -> EventType | None:
     for base in cls.__mro__[1:]:
-        if (model := model_of(base)) is None or base.__module__ == "pydantic.main":
+        if (model := model_of(base)) is None:
             continue
         try:
             if model.fields:

@@ -1,8 +1,8 @@
 """Versions of an event type: in what they may differ, and the events of one as those of another.
 
 Versions may differ, at any depth, in fields that have a default, in whether a field may be None,
-in `int` against `float`, and in further members of an enum or values of a Literal. A field is known by its *path*, as
-`legs.price`; the items of a list have the path of the list.
+in `int` against `float`, and in further members of an enum or values of a Literal. A field is
+known by its *path*, as `legs.price`; the items of a list have the path of the list.
 """
 
 from __future__ import annotations

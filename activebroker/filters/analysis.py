@@ -16,6 +16,7 @@ from activebroker.events import EventType, type_of
 from activebroker.filters.definitions import subtypes
 from activebroker.filters.filter import FunctionFilter
 from activebroker.filters.payload import FilterSpec
+from activebroker.filters.where import Where
 from predicate_extract import Extraction, Predicate
 from predicate_extract.shapes import is_closed, shape_of
 
@@ -39,6 +40,8 @@ def extraction_of(
     spec: FilterSpec, input_type: EventType, header: bool = True, channel: str | None = None
 ) -> Extraction:
     """The same without the check; with a `channel`, for the events of this one of its parents."""
+    if spec.cls is Where and spec.instance is None:
+        return Where.extraction(*spec.args)
     schema, content = _known(input_type)
     target: object = spec.cls if spec.instance is None else spec.instance
     args = spec.args if spec.instance is None else ()

@@ -10,13 +10,14 @@ from __future__ import annotations
 import sys
 from collections.abc import Collection, Iterable
 
+import msgspec
+
 from activebroker.core.errors import EventTypeError, InvalidFilter
 from activebroker.events import EventType
 from activebroker.events.columns.libraries import model_of
 from activebroker.filters.shipping import classes_in
 
 _FIXED = frozenset(("activebroker", "cloudpickle", "builtins"))  # nobody defines their classes anew
-_BASES = ("pydantic.", "msgspec")  # modules whose classes are the bases of event types
 
 
 def meant(name: str, classes: Collection[type], input_type: EventType) -> EventType:
@@ -82,7 +83,7 @@ def classes_of(code: object, module: str) -> dict[type, None]:
 def _event_types(classes: Iterable[type]) -> list[EventType]:
     types: list[EventType] = []
     for each in classes:
-        if model_of(each) is not None and not each.__module__.startswith(_BASES):
+        if model_of(each) is not None and each is not msgspec.Struct:
             try:
                 types.append(EventType.of(each))
             except EventTypeError:

@@ -14,6 +14,7 @@ from typing import Any
 
 from cloudpickle import cloudpickle as internals
 
+from activebroker.filters.event_classes import drop_addresses
 from activebroker.filters.shipping import Pickler, pickled_by
 
 _BEHAVIOUR = (
@@ -94,6 +95,7 @@ class _Canonical(Pickler):
         if isinstance(value, type) and rest and isinstance(rest[0], tuple):
             for name in ("__firstlineno__", "__static_attributes__"):  # the compiler's notes
                 rest[0][0].pop(name, None)
+            drop_addresses(rest[0][0])
         return reduced
 
 

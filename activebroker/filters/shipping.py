@@ -35,6 +35,7 @@ import cloudpickle
 from cloudpickle import cloudpickle as internals
 
 from activebroker.core import annotated
+from activebroker.filters.event_classes import mended
 from activebroker.filters.origins import is_users_own
 from activebroker.filters.stable_names import by_former_path, is_ours, resolve, stable_name
 from activebroker.filters.wrapped import REDUCERS, Cached, reduce_function
@@ -167,6 +168,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             # For code with `ab` and `self.events`, cloudpickle would import `activebroker.events`.
             modules = reduced[2][1]["_cloudpickle_submodules"]
             modules[:] = [m for m in modules if not is_ours(m.__name__) or stable_name(m.__name__)]
+        if isinstance(value, type) and isinstance(reduced, tuple):
+            return mended(value, reduced)
         return reduced
 
     def _ours(self, module: str, qualname: str = "") -> Any:

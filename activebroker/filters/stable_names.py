@@ -39,6 +39,10 @@ INTERNAL = {
     "#members": "activebroker.filters.each:Members",
     "#named": "activebroker.filters.namespace:named",
     "#replica": "activebroker.filters.shared:_replica",
+    "#struct": "activebroker.filters.event_classes:struct",
+    "#struct_object": "activebroker.filters.event_classes:struct_object",
+    "#typeddict": "activebroker.filters.event_classes:typed_dict",
+    "#where": "activebroker.filters.where:Where",
 }
 # The paths in the oldest checkpoints of Spark queries, below our package. These never follow.
 _FORMER = {

@@ -22,9 +22,12 @@ from functools import cached_property
 from types import FunctionType
 from typing import Any
 
+import msgspec
+
 from activebroker.core.errors import PayloadRefused, error_line
 from activebroker.events.columns.generic import described_class, description_of
 from activebroker.filters import reshaping, shipping
+from activebroker.filters.event_classes import reduce_object
 from activebroker.filters.namespace import Namespace, Reshaped, current, named
 
 FORMAT = 1
@@ -138,6 +141,8 @@ class _Pickler(shipping.Pickler):
     def reducer_override(self, value: Any) -> Any:
         if not isinstance(value, _LOOKED_AT):
             return NotImplemented
+        if isinstance(value, msgspec.Struct):
+            return reduce_object(value)
         if isinstance(value, type | FunctionType):
             if (reference := self._namespace.reference(value)) is not None:
                 return named, tuple(reference)
@@ -149,7 +154,7 @@ class _Pickler(shipping.Pickler):
         return super().reducer_override(value)
 
 
-_LOOKED_AT = (*shipping.LOOKED_AT, Enum)
+_LOOKED_AT = (*shipping.LOOKED_AT, Enum, msgspec.Struct)
 
 
 class _FunctionPickler(_Pickler):

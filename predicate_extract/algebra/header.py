@@ -21,6 +21,6 @@ def reader(event: Any) -> Read:
 
     def read(field: Field) -> object:
         name = _ATTRIBUTES.get(field)
-        return field.read(event.content) if name is None else getattr(event, name)
+        return field.read_row(event.content) if name is None else getattr(event, name)
 
     return read

@@ -14,6 +14,7 @@ import pyarrow as pa
 
 from predicate_extract.algebra.constants import Member, Plain
 from predicate_extract.algebra.functions import FUNCTIONS, MATCHING, compiles
+from predicate_extract.algebra.kinds import is_wrapped, kind_of
 from predicate_extract.algebra.predicate import Always, Compare, In, Predicate, Truthy
 from predicate_extract.algebra.terms import Call, Const, Field, Key, Term
 
@@ -46,6 +47,7 @@ class Slot:
     reachable: bool
     member_of: str | None = None
     plain: bool = True
+    column: pa.Field | None = None
 
     @property
     def family(self) -> str | None:
@@ -61,13 +63,19 @@ def find(schema: pa.Schema, field: Field) -> Slot | None:
     first, *deeper = field.path
     column, reachable = child(schema, first), True
     for name in deeper:
-        if column is None or not pa.types.is_struct(column.type):
+        if column is None or not has_fields(column):
             return None
         reachable = reachable and not column.nullable
         column = child(column.type, name)
-    if column is None:
+    if column is None or is_wrapped(column):
         return None
-    return Slot(column.type, column.nullable, reachable, enum_of(column), is_plain_column(column))
+    plain = is_plain_column(column)
+    return Slot(column.type, column.nullable, reachable, enum_of(column), plain, column)
+
+
+def has_fields(column: pa.Field) -> bool:
+    """Whether a column is a struct of an object's fields, and not of a tuple or a union."""
+    return pa.types.is_struct(column.type) and kind_of(column) in (b"", b"plain", b"struct")
 
 
 COLUMN_BITS = 64  # of a column's integers, and of what counts or hashes

@@ -204,6 +204,12 @@ class Calls(BuiltinCalls):
                 return self._pure(of, name, args, node, frame, state)
             case Forward() if not keywords:
                 return self.forward(args, state)
+            case Method(Field() as of, "get") if self.content.is_dict(of) and not keywords:
+                match args:
+                    case (Const(str() as key),) | (Const(str() as key), Const()):
+                        value = self.content.item(of, key, (*args, Const(None))[1])
+                        return Leaf(Got(value, state))
+                raise Weaken("unsupported", "get is analysed with constant arguments only")
             case Method(of, name):
                 return self._by_value(
                     (of, *args),

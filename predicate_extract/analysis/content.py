@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import typing
+from collections import namedtuple
 from enum import Enum
 from types import FunctionType, MemberDescriptorType
 from typing import TYPE_CHECKING, Any
@@ -26,6 +27,9 @@ if TYPE_CHECKING:
 
     from predicate_extract.algebra.schema import Slot
 
+_STORED = (MemberDescriptorType, type(vars(namedtuple("Pair", "a"))["a"]))
+_PLAIN_READERS = [vars(each).get("__getattribute__") for each in (object, tuple, dict)]
+_LIBRARIES = ("pydantic.", "msgspec")
 _MOMENT_PARTS = frozenset(
     ("year", "month", "day", "hour", "minute", "second", "microsecond", "days", "seconds")
 )
@@ -88,19 +92,56 @@ class Content:
             return False
         return issubclass(cls, self.cls) and all(len(each.__bases__) == 1 for each in _family(cls))
 
-    def check_item(self, owner: Field) -> None:
-        """Refuse to read an item of what is an object.
+    def is_dict(self, owner: Field) -> bool:
+        """Whether the values of a field are dicts whose keys are fields, as of a TypedDict."""
+        if self.schema is None:
+            return False
+        from predicate_extract.algebra.kinds import has_items
+        from predicate_extract.algebra.schema import find
+
+        slot = find(self.schema, owner)
+        return has_items(slot.column) if slot else not owner.path and has_items(self.schema)
+
+    def item(self, owner: Field, key: str | int, default: Value | None = None) -> Value:
+        """What `owner[key]` is; with a `default`, what `get` of a dict with fields returns.
 
         Raises: Weaken.
         """
+        if self.schema is not None and self.is_dict(owner):
+            from predicate_extract.algebra.kinds import may_be_absent
+            from predicate_extract.algebra.schema import find
+
+            field = owner.step(key)
+            if str(key).startswith("$") or (slot := find(self.schema, field)) is None:
+                raise Weaken("not-a-field", f"{field} is not a plain field of the schema")
+            if may_be_absent(slot.column) and default != Const(None):
+                raise Weaken("unsupported", f"the key {key!r} may be absent", "read it with get")
+            return self._read(field, slot)
         if self.schema is not None and not owner.path:
             raise Weaken("not-a-field", "the content is an object, and has attributes, not items")
+        if self.schema is not None and not owner.keyed:
+            return (
+                Call("item", (owner, Const(key)))
+                if self._is_decoded(owner)
+                else owner.step(key, True)
+            )
+        return owner.step(key, keyed=True)
+
+    def _is_decoded(self, field: Field) -> bool:
+        """Whether a field's values are made of what its column holds, as those of a dict are."""
+        from predicate_extract.algebra.kinds import decoder
+        from predicate_extract.algebra.schema import find
+
+        slot = find(self.schema, field)
+        return slot is not None and not slot.plain and decoder(slot.column) is not None
 
     def member(self, owner: Field, name: str) -> Value | Code:
         """What `owner.name` is: a field, a constant of the class, or code to run.
 
         Raises: Weaken.
         """
+        if self.is_dict(owner):
+            raise Weaken("not-a-field", f"{owner} is a dict, and has items, not attributes")
         cls = self.class_of(owner)
         if cls is not None and name not in _field_names(cls):
             found = _class_member(cls, name)
@@ -126,7 +167,9 @@ class Content:
             raise Weaken("call", f"reading {field} runs code of {owner.__name__}")
         if slot.member_of is not None and cls is not None and issubclass(cls, Enum):
             return choice_of(field, cls, slot.nullable)
-        return field if slot.plain else Opaque(field, "what its column holds in another form")
+        if slot.plain or self._is_decoded(field):
+            return field
+        return Opaque(field, "what its column holds in another form")
 
     def method(self, owner: Field, name: str) -> Function | None:
         """The method that `owner.name()` calls, if the class is known and has one."""
@@ -147,7 +190,7 @@ class Content:
     def surely_is(self, field: Field, cls: object) -> bool:
         """Whether a field's values that are not None surely are instances of a class."""
         own = self.class_of(field)
-        ours = own is not None and dataclasses.is_dataclass(own)
+        ours = own is not None and _has_fields(own)
         return self.typed and ours and isinstance(cls, type) and issubclass(own, cls)  # type: ignore
 
     def class_of(self, field: Field) -> type | None:
@@ -165,7 +208,7 @@ def _with_header(schema: pa.Schema) -> pa.Schema:
 
     types = {SEQ: pa.int64(), TIME: pa.int64(), SUPPLIER: pa.string(), TYPE: pa.string()}
     header = (pa.field(field.path[0], type, nullable=False) for field, type in types.items())
-    return pa.schema([*schema, *header])
+    return pa.schema([*schema, *header], schema.metadata)
 
 
 def _family(cls: type) -> list[type]:
@@ -194,8 +237,8 @@ def is_frozen(cls: type | None) -> bool:
 def _is_computed(cls: type, name: str) -> bool:
     """Whether reading an attribute runs code of the class, though it is a field."""
     kind = type(_in_class(cls, name))
-    computed = hasattr(kind, "__set__") and kind is not MemberDescriptorType
-    return computed or _in_class(cls, "__getattribute__") is not object.__getattribute__
+    computed = hasattr(kind, "__set__") and kind not in _STORED
+    return computed or _in_class(cls, "__getattribute__") not in _PLAIN_READERS
 
 
 def _in_class(cls: type, name: str) -> object:
@@ -219,7 +262,17 @@ def of_choice(choice: Choice, name: str) -> Value:
 
 
 def _field_names(cls: type) -> tuple[str, ...]:
-    return tuple(f.name for f in dataclasses.fields(cls)) if dataclasses.is_dataclass(cls) else ()
+    """Of a dataclass, a NamedTuple, or a class of attrs, msgspec or pydantic."""
+    if dataclasses.is_dataclass(cls):
+        return tuple(each.name for each in dataclasses.fields(cls))
+    if hasattr(cls, "__attrs_attrs__"):
+        return tuple(each.name for each in cls.__attrs_attrs__)
+    listings = ("__struct_fields__", "__pydantic_fields__", *["_fields"] * issubclass(cls, tuple))
+    return next((tuple(getattr(cls, name)) for name in listings if hasattr(cls, name)), ())
+
+
+def _has_fields(cls: type) -> bool:
+    return dataclasses.is_dataclass(cls) or bool(_field_names(cls))
 
 
 _HINTS: WeakKeyDictionary[type, dict[str, Any]] = WeakKeyDictionary()  # classes come and go
@@ -233,7 +286,8 @@ def _hints(cls: type) -> dict[str, Any]:
 
 def _read_hints(cls: type) -> dict[str, Any]:
     try:
-        hints = typing.get_type_hints(cls)
+        infos = {} if dataclasses.is_dataclass(cls) else getattr(cls, "__pydantic_fields__", {})
+        hints = {k: info.annotation for k, info in infos.items()} or typing.get_type_hints(cls)
     except (NameError, TypeError, AttributeError, SyntaxError):
         return {}
     return {name: _without_none(hint) for name, hint in hints.items()}
@@ -246,9 +300,16 @@ def _without_none(hint: Any) -> Any:
 
 def _static(cls: type, name: str) -> object | None:
     """The member of a user's class, looked up without running anything; None if overridden."""
-    if not dataclasses.is_dataclass(cls) or _overridden(cls, name):
+    if not _has_fields(cls) or _overridden(cls, name):
         return None
+    # What a library gives to its classes is not analysed; pydantic's hook is for what is not there.
     *parents, _ = cls.__mro__
+    theirs = [each for each in parents if each.__module__.startswith(_LIBRARIES) or each is tuple]
+    if name.startswith("_") and not dataclasses.is_dataclass(cls):
+        return None
+    if any(name in vars(each) for each in theirs):
+        return None
+    parents = [each for each in parents if each not in theirs]
     hooks = ("__getattr__", "__getattribute__")
     if any(hook in vars(parent) for parent in parents for hook in hooks):
         return None

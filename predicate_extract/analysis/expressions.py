@@ -347,8 +347,7 @@ class Expressions(Closures):
     def _item(self, owner: Value, key: Value) -> Value:
         match owner, key:
             case Field(), Const(str() | int() as constant) if not isinstance(constant, bool):
-                self.content.check_item(owner)
-                return owner.step(constant, keyed=True)
+                return self.content.item(owner, constant)
             case Display("dict"), _ if owner.settled and key_of(key) is not None:
                 for known, value in zip(owner.keys, owner.items[1::2], strict=True):
                     if key_of(known) == key_of(key):

@@ -24,6 +24,7 @@ import pyarrow.compute as pc
 
 from predicate_extract.algebra.constants import Member, Plain
 from predicate_extract.algebra.functions import MATCHING
+from predicate_extract.algebra.kinds import kind_of
 from predicate_extract.algebra.predicate import (
     COMPARISONS,
     MIRRORED,
@@ -34,7 +35,7 @@ from predicate_extract.algebra.predicate import (
     Predicate,
     Truthy,
 )
-from predicate_extract.algebra.schema import family_of
+from predicate_extract.algebra.schema import child, family_of
 from predicate_extract.algebra.terms import Call, Const, Field, Term
 from predicate_extract.backends.bounds import for_floats, for_integers
 from predicate_extract.backends.objects import (
@@ -130,7 +131,30 @@ class _Columns(Backend[Bools]):
         try:
             return self._native(condition)
         except Unfaithful:
-            return self._by_value(condition)
+            return self._by_class(condition) or self._by_value(condition)
+
+    def _by_class(self, condition: Predicate) -> Outcome[Bools] | None:
+        """A condition on a union alone, such as `int | float`: on the column of each class."""
+        match condition.fields():
+            case (Field((str() as name,), ()),):
+                union = child(self.schema, name)
+            case _:
+                return None
+        if union is None or kind_of(union) != b"union":
+            return None
+        columns = self._batch.column(name).flatten()
+        there = [_restrict(self.constant(True), valid_rows(each)) for each in columns]
+        there[0] = ~np.logical_or.reduce(there[1:])  # None is in each column, and counts once
+        true, raised = self.constant(False), self.constant(False)
+        for field, column, rows in zip(union.type, columns, there, strict=True):
+            if rows.any():
+                alone = pa.record_batch([column], pa.schema([field.with_name(name)]))
+                outcome = _Columns(alone).condition(condition)
+                if outcome.maybe is not None:
+                    return None
+                true |= outcome.true & rows
+                raised |= rows & (False if outcome.raised is None else outcome.raised)
+        return Outcome(true, raised if raised.any() else None)
 
     def _native(self, condition: Predicate) -> Outcome[Bools]:
         match condition:

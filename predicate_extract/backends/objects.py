@@ -12,7 +12,8 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from predicate_extract.algebra.constants import Member
-from predicate_extract.algebra.schema import child, enum_of, family, is_plain_column
+from predicate_extract.algebra.kinds import Decode, decoder, is_wrapped
+from predicate_extract.algebra.schema import child, enum_of, family, has_fields, is_plain_column
 from predicate_extract.algebra.terms import Field
 from predicate_extract.backends.truth import Unfaithful
 
@@ -26,12 +27,13 @@ UNREACHABLE = object()
 class Column:
     """The column of a field. `reached`: the rows where the objects on the way to it are there
     (None: all); `member_of`: the enum whose members its names stand for; `plain`: its values are
-    what the field holds."""
+    what the field holds; else its `description` may tell what they stand for."""
 
     array: Any
     reached: Bools | None
     member_of: str | None
     plain: bool
+    description: pa.Field
 
     @property
     def family(self) -> str | None:
@@ -56,15 +58,17 @@ def column_of(batch: pa.RecordBatch, field: Field) -> Column:
         if description is None:
             raise Unfaithful
         array = level.column(name) if depth == 0 else level.field(name)
+        if is_wrapped(description):  # a key that is absent counts as None
+            description, array = description.type.field(0), array.flatten()[0]
         if depth + 1 < len(field.path):
-            if not pa.types.is_struct(array.type):
+            if not has_fields(description):
                 raise Unfaithful
             reached = meet(reached, valid_rows(array))
             level = array
     if pa.types.is_dictionary(array.type):
         array = array.dictionary_decode()
     assert description is not None, "the path is not empty"
-    return Column(array, reached, enum_of(description), is_plain_column(description))
+    return Column(array, reached, enum_of(description), is_plain_column(description), description)
 
 
 def meet(one: Bools | None, two: Bools | None) -> Bools | None:
@@ -107,15 +111,29 @@ def objects(column: Column) -> list[object]:
 
     Raises: Unfaithful.
     """
-    if not column.plain and column.member_of is None:
+    if column.family is None and (decode := decoder(column.description)) is not None:
+        values = _decoded(column, decode)
+    elif column.plain or column.member_of is not None:
+        values = _objects(column.array, column.member_of)
+    else:
         raise Unfaithful
-    values = _objects(column.array, column.member_of)
     if column.reached is None:
         return values
     return [
         value if reached else UNREACHABLE
         for value, reached in zip(values, column.reached, strict=True)
     ]
+
+
+def _decoded(column: Column, decode: Decode) -> list[Any]:
+    try:
+        stored = column.array.to_pylist()
+        if column.reached is None:
+            return list(map(decode, stored))
+        rows = zip(stored, column.reached, strict=True)
+        return [decode(value) if reached else None for value, reached in rows]
+    except (OverflowError, ValueError, TypeError, RecursionError) as error:
+        raise Unfaithful from error
 
 
 def _objects(array: Any, member_of: str | None) -> list[Any]:

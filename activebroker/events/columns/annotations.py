@@ -144,7 +144,8 @@ def record_of(cls: type, within: _Within = ()) -> Record:
         raise EventTypeError(
             f"{given} is not a dataclass, pydantic model, msgspec Struct, attrs class, NamedTuple "
             "or TypedDict. Declare the fields of an event in such a class, or give their "
-            "pyarrow.Schema; or `activebroker.Json` for dicts, or `object` for any picklable content"
+            "pyarrow.Schema; or `activebroker.Json` for dicts, or `object` for any picklable "
+            "content"
         )
     if not isinstance(model, DataclassModel) and not cls.__name__.isidentifier():
         raise EventTypeError(

@@ -22,6 +22,7 @@ from activebroker.events.columns.annotations import Precision, Shape, Zone, reco
 from activebroker.events.columns.containers import COLLECTIONS, OPTIONAL_KEY
 from activebroker.events.columns.json_text import Json
 from activebroker.events.columns.kinds import ITEMS
+from activebroker.events.columns.libraries import model_of
 from activebroker.events.columns.values import LITERAL, SPELLED
 
 _SIMPLE: dict[pa.DataType, Any] = {
@@ -44,9 +45,9 @@ _made: WeakValueDictionary[Description, type] = WeakValueDictionary()
 def make_class(name: str, fields: Sequence[pa.Field], base: type | None = None) -> type:
     """Make a dataclass with these fields, whose event type has the same schema again.
 
-    With a `base`, whose fields must come first among `fields`, it is a subclass. It is frozen
-    unless its base is not, and its own fields are keyword-only. Raises `ProtocolError` for a
-    schema that no event type has.
+    With a `base`, whose fields must come first among `fields`, it is a subclass. It is of its
+    base's library, frozen unless its base is not, and its own fields are keyword-only. Raises
+    `ProtocolError` for a schema that no event type has.
     """
     inherited = {field.name: field for field in record_of(base).schema} if base else {}
     own = [
@@ -54,8 +55,8 @@ def make_class(name: str, fields: Sequence[pa.Field], base: type | None = None) 
         for each in fields
         if each.name not in inherited or not each.equals(inherited[each.name], check_metadata=True)
     ]
-    if base and not dataclasses.is_dataclass(base):  # its library may not allow such a subclass
-        return make_class(name, fields)
+    if (model := model_of(base)) is not None and not dataclasses.is_dataclass(base):
+        return _noted(model.subclass(_checked(name), dict(own)), (name, _serialized(fields), base))
     frozen = base is None or bool(getattr(base, "__dataclass_params__").frozen)  # noqa: B009
     made = dataclasses.make_dataclass(
         _checked(name), own, bases=(base,) if base else (), frozen=frozen, kw_only=True

@@ -9,6 +9,7 @@ import dataclasses
 import inspect
 from collections.abc import Collection, Iterator, Mapping
 from functools import cached_property, partial
+from types import BuiltinFunctionType, WrapperDescriptorType
 from typing import Annotated, Any, get_args
 
 import msgspec
@@ -29,6 +30,8 @@ from activebroker.events.columns.models import (
     unconstructed,
 )
 
+_NO_CODE = (type, BuiltinFunctionType, WrapperDescriptorType)
+
 
 def model_of(cls: Any) -> Model | None:
     """None for what is not a class with declared fields."""
@@ -40,7 +43,7 @@ def model_of(cls: Any) -> Model | None:
         return StructModel(cls)
     if hasattr(cls, "__attrs_attrs__"):
         return AttrsModel(cls)
-    if hasattr(cls, "__pydantic_decorators__"):
+    if hasattr(cls, "__pydantic_custom_init__"):  # which BaseModel itself lacks
         return PydanticModel(cls)
     if issubclass(cls, tuple) and hasattr(cls, "_field_defaults"):
         return NamedTupleModel(cls)
@@ -88,6 +91,16 @@ class AttrsModel(Model):
     def hints(self) -> dict[str, Any]:
         return {k: a.type for k, a in self._attributes.items() if a.type} | super().hints()
 
+    def subclass(self, name: str, fields: dict[str, Any]) -> type:
+        import attr
+
+        own = {key: attr.ib(type=hint, kw_only=True) for key, hint in fields.items()}
+        made = attr.make_class(
+            name, own, bases=(self.cls,), unsafe_hash=self.cls.__hash__ is not None
+        )
+        made.__annotations__ = fields
+        return made
+
     def make(self, values: dict[str, Any]) -> Any:
         return self.cls(**{self._attributes[name].alias: value for name, value in values.items()})
 
@@ -105,23 +118,14 @@ class AttrsModel(Model):
 
 
 def _is_users(code: Any) -> bool:
-    """Whether a method or a validator is, or holds, something that attrs has not written."""
-    if code is None or code is object.__setattr__:
-        return False
-    if not str(getattr(code, "__module__", "")).startswith("attr."):
-        return not inspect.ismethoddescriptor(code)
-    inner = [getattr(code, each.name) for each in getattr(code, "__attrs_attrs__", ())]
-    flat = [one for each in inner for one in (each if isinstance(each, tuple | list) else [each])]
-    return any(inspect.isfunction(each) or _holds_users(each) for each in flat)
-
-
-def _holds_users(value: Any) -> bool:
-    return (
-        callable(value)
-        and not isinstance(value, type)
-        and not inspect.isbuiltin(value)
-        and _is_users(value)
-    )
+    """Whether a method or a validator is, or holds, code that attrs has not written."""
+    if inspect.isfunction(code):
+        return not str(code.__globals__.get("__name__")).startswith("attr.")
+    if isinstance(code, tuple | list):
+        return any(map(_is_users, code))
+    if type(code).__module__.startswith("attr.") and hasattr(code, "__attrs_attrs__"):
+        return any(_is_users(getattr(code, each.name)) for each in code.__attrs_attrs__)
+    return callable(code) and not isinstance(code, _NO_CODE)
 
 
 class StructModel(Model):
@@ -141,17 +145,14 @@ class StructModel(Model):
 
     @cached_property
     def fields(self) -> dict[str, Declared]:
-        self.hints()  # which has the better error
         raw = not self._finishes and has_plain_attributes(self.cls, self.cls.__struct_fields__)
-        return {
-            each.name: Declared.of(
-                each.encode_name,
-                ABSENT if each.default is msgspec.NODEFAULT else each.default,
-                None if each.default_factory is msgspec.NODEFAULT else each.default_factory,
-                raw=raw,
-            )
-            for each in msgspec.structs.fields(self.cls)
-        }
+        return {name: Declared.of(*each, raw=raw) for name, each in struct_fields(self.cls).items()}
+
+    def subclass(self, name: str, fields: dict[str, Any]) -> type:
+        if fields.keys() & set(self.cls.__struct_fields__):  # keyword-only fields move to the end
+            hints = self.hints()
+            fields = {key: hints[key] for key in self.cls.__struct_fields__} | fields
+        return msgspec.defstruct(name, list(fields.items()), bases=(self.cls,), kw_only=True)
 
     def make(self, values: dict[str, Any]) -> Any:
         for name in self._constrained.keys() & values.keys():
@@ -182,6 +183,20 @@ class StructModel(Model):
         twin = type(cls)(cls.__name__, (cls,), {"__post_init__": lambda self: None})
         made = f"o = {names.bind(twin)}({_keywords(values)})"
         return [made, *assigned({"__class__": names.bind(cls)}, names, force)]
+
+
+def struct_fields(cls: Any) -> dict[str, tuple[str, Any, Any]]:
+    """By field: its key, its default or `ABSENT`, and its factory or None. msgspec's own function
+    for this evaluates the annotations, which may fail."""
+    names = cls.__struct_fields__
+    defaults = dict(zip(names[::-1], cls.__struct_defaults__[::-1], strict=False))
+    fields = {}
+    for name, key in zip(names, cls.__struct_encode_fields__, strict=True):
+        default = defaults.get(name, msgspec.NODEFAULT)
+        is_theirs = type(default).__module__.startswith("msgspec")
+        factory = getattr(default, "factory", None) if is_theirs else None
+        fields[name] = key, ABSENT if factory or default is msgspec.NODEFAULT else default, factory
+    return fields
 
 
 def _keywords(values: dict[str, str]) -> str:
@@ -298,6 +313,12 @@ class PydanticModel(Model):
             name: Annotated[(info.annotation, *info.metadata)] if info.metadata else info.annotation
             for name, info in self._infos.items()
         }
+
+    def subclass(self, name: str, fields: dict[str, Any]) -> type:
+        config = {"arbitrary_types_allowed": True, "protected_namespaces": ()}
+        namespace = {"__annotations__": fields, "__module__": "types", "model_config": config}
+        made: type = type(self.cls)(name, (self.cls,), namespace)
+        return made
 
     def make(self, values: dict[str, Any]) -> Any:
         record: dict[Any, Any] = {}

@@ -75,6 +75,12 @@ class Model:
         """Lines that make `o` of the variables, which are given by field."""
         raise NotImplementedError
 
+    def subclass(self, name: str, fields: dict[str, Any]) -> type:
+        """A subclass with these further fields, which are keyword-only."""
+        namespace = {"__annotations__": fields, "__module__": "types"}
+        made: type = type(self.cls)(name, (self.cls,), namespace)
+        return made
+
     def read(self, name: str, names: Namespace) -> str:
         """An expression for a field of the object `o`."""
         return f"o.{name}"

@@ -59,9 +59,9 @@ class Record:
             return value if self.fits(value) else self._from_mapping(value, origin)
         if isinstance(value, Mapping) and not isinstance(value, self.cls):
             return self._from_mapping(value, origin)
-        if origin.is_outside and issubclass(self.cls, tuple) and isinstance(value, list):
-            if len(value) <= len(self.fields):  # as JSON has a named tuple
-                return self._from_mapping(dict(zip(self.fields, value, strict=False)), origin)
+        is_array = isinstance(value, list) and len(value) <= len(self.fields)
+        if is_array and origin.is_outside and issubclass(self.cls, tuple):  # as JSON has these
+            return self._from_mapping(dict(zip(self.fields, value, strict=False)), origin)
         return self._from_object(value)
 
     def convert_field(self, name: str, value: Any, origin: Origin = Origin.PYTHON) -> Any:
@@ -82,6 +82,12 @@ class Record:
             for name, each in self.model.fields.items()
             if each.raw and self.fields[name].is_raw and list(map(len, each.keys)) == [1]
         }
+
+    @cached_property
+    def keys(self) -> dict[str, str]:
+        """The key of each field in a record from outside: its first alias, or else its name."""
+        fields = self.model.fields.items()
+        return {n: next((str(k[0]) for k in f.keys if len(k) == 1), n) for n, f in fields}
 
     @cached_property
     def names(self) -> dict[str, str]:

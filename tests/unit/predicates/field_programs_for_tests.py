@@ -229,6 +229,8 @@ NAMED = {Color.RED: 1, Level.MID: 2, 'a': 1, Mood.B: 2}
 class FieldWriter(Writer):
     """Writes the parts of filters: methods that get the event."""
 
+    kinds = KINDS
+
     def __init__(self, random: Random) -> None:
         super().__init__(random)
         self._effects = ["pass"]
@@ -242,7 +244,7 @@ class FieldWriter(Writer):
         return ["s = event.content", "v = flag = w = other = None", *self._block(depth)]
 
     def _field(self) -> tuple[str, tuple[str, ...]]:
-        names, constants = self._random.choice(tuple(KINDS.items()))
+        names, constants = self._random.choice(tuple(self.kinds.items()))
         return f"s.{self._random.choice(names)}", constants
 
     def _constant(self, alike: tuple[str, ...]) -> str:
@@ -254,7 +256,7 @@ class FieldWriter(Writer):
             return super()._atom()
         field, alike = self._field()
         template = pick.choice(COMMON if pick.random() < 0.6 else RARE)
-        second = f"s.{pick.choice(next(n for n, k in KINDS.items() if k is alike))}"
+        second = f"s.{pick.choice(next(n for n, k in self.kinds.items() if k is alike))}"
         other = second if pick.random() < 0.6 else self._field()[0]
         return template.format(
             p=field,
@@ -279,7 +281,7 @@ class FieldWriter(Writer):
         return [f"match {subject}:", *cases]
 
 
-def module(parts: dict[int, list[str]]) -> str:
+def module(parts: dict[int, list[str]], header: str = WIDER) -> str:
     """A module with the class `Filter`, which has these parts, and with each alone as `Only7`."""
     lines = [
         "class Filter(FIFOFilter):",
@@ -306,4 +308,4 @@ def module(parts: dict[int, list[str]]) -> str:
     for number in parts:
         lines += [f"class Only{number}(Filter):", "    def enqueue(self, event):"]
         lines += [f"        self.part_{number}(event)"]
-    return "\n".join((WIDER, *lines, ""))
+    return "\n".join((header, *lines, ""))

@@ -9,7 +9,6 @@ wide.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import replace
 from itertools import count
 from random import Random
 from typing import Any
@@ -17,15 +16,17 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 import pytest
-from field_programs_for_tests import FieldWriter, module
-from fields_for_tests import Thing, thing
 from sizes_for_tests import guarding, share
+from subjects_for_tests import OTHERS, THINGS, Subject
 from test_filter_fuzz import load
 
 import activebroker as ab
 from activebroker.events import Batch, EventType
 from activebroker.events.building import encode
 from activebroker.fabric.hosting import serve
+from activebroker.log.pruning import may_match
+from activebroker.log.statistics import statistics_of
+from activebroker.matching.index import Index, Selected
 from predicate_extract import Predicate, extract
 from predicate_extract.backends.columns import mask
 from predicate_extract.backends.sql import to_sql
@@ -35,7 +36,6 @@ ROWS = 24
 PROGRAMS = 50  # a block
 TOGETHER = 10  # programs in one filter
 PLACES = ("supplier", "consumer", "atlanta")
-TYPE = EventType.of(Thing)
 
 
 @pytest.fixture(scope="module")
@@ -52,7 +52,7 @@ def nodes() -> Iterator[tuple[ab.Fabric, ab.Fabric]]:
         broker.stop()
 
 
-def forwarded(cls: Any, contents: Sequence[Thing]) -> list[int]:
+def forwarded(cls: Any, contents: Sequence[Any]) -> list[int]:
     """The rows that a filter forwards, in plain Python; one on which it raises is lost whole."""
     instance = cls(1)
     instance._forwarded = sent = []
@@ -62,31 +62,38 @@ def forwarded(cls: Any, contents: Sequence[Thing]) -> list[int]:
             instance.enqueue(ab.Event(content, "Thing", "far", row, 0))
         except Exception:  # noqa: BLE001 - whatever the filter raises
             del sent[kept:]
-    return [event.content.row for event in sent]
+    return [row_of(event.content) for event in sent]
 
 
-def batch_of(random: Random, parts: int) -> Batch:
+def row_of(content: Any) -> int:
+    return content["row"] if isinstance(content, dict) else content.row
+
+
+def batch_of(subject: Subject, random: Random, parts: int) -> Batch:
     """The same events for each part."""
-    things = [thing(random, row) for row in range(ROWS)]
-    contents = [replace(each, part=part) for part in range(parts) for each in things]
-    numbered = [replace(each, row=row) for row, each in enumerate(contents)]
-    return encode(TYPE, [TYPE.check(each, "test") for each in numbered], "far", 0, 0)
+    things = [subject.values(random) for _ in range(ROWS)]
+    rows = [each | {"part": part} for part in range(parts) for each in things]
+    contents = [subject.make(**each | {"row": row}) for row, each in enumerate(rows)]
+    type = EventType.of(subject.cls)
+    return encode(type, [type.check(each, "test") for each in contents], "far", 0, 0)
 
 
-def judged(cls: Any, contents: Sequence[Thing], backends: Backends) -> tuple[bool, str]:
+def judged(cls: Any, batch: Batch, backends: Backends) -> tuple[bool, str]:
     """Whether the analysis is exact for a filter, and what is wrong with its predicate here."""
-    found = extract(cls, 1, schema=TYPE.schema, content=Thing)
+    type, contents = batch.type, batch.contents()
+    known = {} if type.untyped else {"schema": type.schema, "content": type.cls}
+    found = extract(cls, 1, **known)
     predicate = found.predicate
     faults = [reason.message for reason in found.reasons if reason.kind == FAULT]
     for back in (Predicate.from_json(predicate.to_json()), Predicate.parse(str(predicate))):
         if back != predicate:
             faults.append(f"not the same again: {predicate} and {back}")
-    sent = set(forwarded(cls, contents))
+    sent = set(forwarded(cls, batch.contents()))  # its own: it may change them
     for where, kept, sure in backends(predicate):
         for row, content in enumerate(contents):
-            if content.row in sent and row not in kept:
+            if row in sent and row not in kept:
                 faults.append(f"{predicate} loses {where}: {content}")
-            if found.exact and row in sure and content.row not in sent:
+            if found.exact and row in sure and row not in sent:
                 faults.append(f"{predicate} is called exact, and lets pass {where}: {content}")
     return found.exact, "\n".join(faults)
 
@@ -97,10 +104,11 @@ Kept = tuple[str, set[int], set[int]]
 Backends = Callable[[Predicate], Iterator[Kept]]
 
 
-def backends_of(batch: Batch, contents: Sequence[Thing], database: Any) -> Backends:
+def backends_of(batch: Batch, database: Any) -> Backends:
     """Evaluations of a predicate on some events; those in SQL take longest, and are a few."""
     database.register("events", pa.table(batch.columns).drop(["$seq", "$time"]))
-    asked = count()
+    asked, contents = count(), batch.contents()
+    statistics = [statistics_of([batch.slice(row, 3)]) for row in range(0, ROWS, 3)]
 
     def evaluated(predicate: Predicate) -> Iterator[Kept]:
         found = mask(predicate, batch.columns)
@@ -109,8 +117,14 @@ def backends_of(batch: Batch, contents: Sequence[Thing], database: Any) -> Backe
         answers = [predicate.evaluate(content) for content in contents]
         true = {row for row, answer in enumerate(answers) if answer is True}
         yield "as objects", true | {row for row, each in enumerate(answers) if each is None}, true
-        if next(asked) % 10 == 0:
-            clause, exact = to_sql(predicate, TYPE.schema)
+        index = Index()
+        index.add("only", predicate)
+        chosen = index.select(batch).get("only", Selected((), False))
+        yield "in the index", set(chosen.rows), set(chosen.rows) if chosen.certain else set()
+        read = [may_match(predicate, batch.type, ["far"], each) for each in statistics]
+        yield "by statistics", {row for row in range(ROWS) if read[row // 3]}, set()
+        if next(asked) % 10 == 0 and not batch.type.untyped:
+            clause, exact = to_sql(predicate, batch.type.schema)
             rows = database.execute(f"SELECT row FROM events WHERE {clause or 'TRUE'}").fetchall()
             kept = {row for (row,) in rows}
             yield f"in SQL ({clause})", kept, kept if exact else set()
@@ -118,32 +132,34 @@ def backends_of(batch: Batch, contents: Sequence[Thing], database: Any) -> Backe
     return evaluated
 
 
-def check(nodes: tuple[ab.Fabric, ab.Fabric], block: int, database: Any) -> tuple[int, list[str]]:
+def check(
+    nodes: tuple[ab.Fabric, ab.Fabric], subject: Subject, block: int, database: Any
+) -> tuple[int, list[str]]:
     """How many of a block's programs are exact, and what is wrong with them."""
     far, near = nodes
     random = Random(f"fields {block}")
-    bodies = [FieldWriter(Random(f"fields {block} {n}")).part() for n in range(PROGRAMS)]
+    bodies = [subject.writer(Random(f"fields {block} {n}")).part() for n in range(PROGRAMS)]
     wrong: list[str] = []
     sorted_out: dict[bool, list[int]] = {True: [], False: []}
-    sample = batch_of(random, 1)
-    contents = sample.contents()
-    backends = backends_of(sample, contents, database)
+    sample = batch_of(subject, random, 1)
+    backends = backends_of(sample, database)
     for together in batched(range(PROGRAMS)):
-        written = load(module({n: bodies[n] for n in together}), ab.FIFOFilter)
+        written = load(subject.module({n: bodies[n] for n in together}), ab.FIFOFilter)
         for number in together:
-            is_exact, fault = judged(written[f"Only{number}"], contents, backends)
+            is_exact, fault = judged(written[f"Only{number}"], sample, backends)
             sorted_out[is_exact].append(number)
             if fault:
                 wrong.append(
                     "\n".join((f"block {block}, program {number}", *bodies[number], fault))
                 )
-    channel = near.channel(f"block {block}", Thing)
-    supplier = far.channel(f"block {block}").supplier("far")
-    contents = batch_of(random, TOGETHER).contents()
+    channel = near.channel(f"{subject.cls.__name__} {block}", subject.cls)
+    supplier = far.channel(channel.name).supplier("far")
+    batch = batch_of(subject, random, TOGETHER)
+    contents = batch.contents()
     running = []
     for group in (*batched(sorted_out[True]), *batched(sorted_out[False])):
         parts = {part: bodies[number] for part, number in enumerate(group)}
-        filter = load(module(parts), ab.FIFOFilter)["Filter"]
+        filter = load(subject.module(parts), ab.FIFOFilter)["Filter"]
         derived = channel.derive((filter, 1), at=PLACES[(block + len(running)) % len(PLACES)])
         running.append((parts, filter, derived.subscribe(timeout=90)))
     with supplier:
@@ -151,8 +167,8 @@ def check(nodes: tuple[ab.Fabric, ab.Fabric], block: int, database: Any) -> tupl
     channel.close()
     for parts, filter, subscription in running:
         with subscription as events:
-            came = [event.content.row for event in events]
-        expected = forwarded(filter, contents)
+            came = [row_of(event.content) for event in events]
+        expected = forwarded(filter, batch.contents())
         for row in sorted(set(came) ^ set(expected)):
             what = "lost" if row in expected else "too many"
             body = parts.get(row // ROWS, ["no part"])
@@ -173,12 +189,22 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "block" in metafunc.fixturenames:
         blocks = min(guarding(40), share(40))
         metafunc.parametrize("block", range(metafunc.config.getoption("rounds") or blocks))
+    if "turn" in metafunc.fixturenames:
+        turns = metafunc.config.getoption("rounds") or min(guarding(18), share(30))
+        metafunc.parametrize("turn", range(turns))
 
 
 @pytest.mark.filterwarnings(
     "ignore::activebroker.core.errors.FilterWarning"
 )  # some forward nothing
 def test_filters_on_fields_of_every_kind(nodes, block, database):
-    exact, wrong = check(nodes, block, database)
+    exact, wrong = check(nodes, THINGS, block, database)
     assert not wrong, "\n\n".join(wrong[:3])
     assert exact >= PROGRAMS // 5, "too few are exact to show anything"
+
+
+@pytest.mark.filterwarnings("ignore::activebroker.core.errors.FilterWarning")
+def test_filters_on_the_classes_of_every_library(nodes, turn, database):
+    exact, wrong = check(nodes, OTHERS[turn % len(OTHERS)], turn, database)
+    assert not wrong, "\n\n".join(wrong[:3])
+    assert exact >= PROGRAMS // 10, "too few are exact to show anything"

@@ -1,0 +1,133 @@
+"""Pickling by value the classes of events whose metaclass does what cloudpickle cannot repeat.
+
+cloudpickle makes an empty class and then sets its attributes. A msgspec Struct needs its fields
+when it is made, and a TypedDict refuses the base that it has. A pydantic model holds the local
+variables of the function that defined it, which have no business elsewhere.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache, partial
+from operator import methodcaller
+from types import MemberDescriptorType
+from typing import Any, TypedDict
+
+import msgspec
+
+from activebroker.core.annotated import own_annotations
+from activebroker.events.columns.generated import ABSENT, Build
+from activebroker.events.columns.libraries import (
+    PydanticModel,
+    StructModel,
+    model_of,
+    struct_fields,
+)
+from activebroker.events.columns.models import TypedDictModel
+
+Reduced = tuple[Any, ...]
+
+_OPTIONS = (
+    *("frozen", "eq", "order", "array_like", "gc", "repr_omit_defaults", "omit_defaults"),
+    *("forbid_unknown_fields", "weakref", "dict", "cache_hash", "tag", "tag_field"),
+)
+_MADE_WITH_IT = ("__slots__", "__match_args__", "__dict__", "__struct_", "__msgspec_")
+# What pydantic compiles from the rest of a class. It has the addresses of objects in it.
+_COMPILED = (
+    *("__pydantic_core_schema__", "__pydantic_validator__", "__pydantic_serializer__"),
+    *("__pydantic_setattr_handlers__", "__signature__"),
+)
+
+
+def mended(cls: type, reduced: Reduced) -> Reduced:
+    """What cloudpickle has reduced a class to, in a form that can be loaded."""
+    model = model_of(cls)
+    if model is None or len(reduced) != 6 or len(reduced[1]) != 6:
+        return reduced
+    make, (meta, name, bases, *others), (state, slots), *rest = reduced
+    if isinstance(model, PydanticModel):
+        state["__pydantic_parent_namespace__"] = None
+        if "__pydantic_setattr_handlers__" in state:  # a cache
+            state["__pydantic_setattr_handlers__"] = {}
+    elif isinstance(model, TypedDictModel):
+        meta, bases = typed_dict, ()
+        state = {key: value for key, value in state.items() if not key.startswith("__orig_")}
+        state = {key: value for key, value in state.items() if "__annotat" not in key}
+        state["__annotations__"] = dict(own_annotations(cls))
+        state.pop("__dict__", None)
+    elif issubclass(cls, msgspec.Struct):
+        meta = partial(struct, *_declaration(cls))
+        state = {
+            key: value
+            for key, value in state.items()
+            if not key.startswith(_MADE_WITH_IT) and not isinstance(value, MemberDescriptorType)
+        }
+    return make, (meta, name, bases, *others), (state, slots), *rest
+
+
+def drop_addresses(state: dict[str, Any]) -> None:
+    """Remove from the attributes of a class what differs from one run of a program to the next."""
+    if (decorators := state.get("__pydantic_decorators__")) is not None:
+        for name in _COMPILED:
+            state.pop(name, None)
+        kinds = (decorators.field_validators, decorators.model_validators)
+        state["__pydantic_decorators__"] = [[(k, v.info) for k, v in d.items()] for d in kinds]
+
+
+def _declaration(cls: Any) -> tuple[dict[str, Any], dict[str, dict[str, Any]], bool]:
+    """The options of a Struct, its own fields, and whether it has a `__post_init__` of its own."""
+    options = {name: getattr(cls.__struct_config__, name) for name in _OPTIONS}
+    own = own_annotations(cls)
+    fields: dict[str, dict[str, Any]] = {}
+    for name, (key, default, factory) in struct_fields(cls).items():
+        if name in own:
+            fields[name] = {"name": key}
+            fields[name] |= {"default_factory": factory} if factory else {}
+            fields[name] |= {} if default is ABSENT else {"default": default}
+    options["kw_only"] = any(name not in cls.__match_args__ for name in fields)
+    return options, fields, "__post_init__" in vars(cls)
+
+
+def struct(
+    options: dict[str, Any],
+    fields: dict[str, dict[str, Any]],
+    finishes: bool,
+    name: str,
+    bases: tuple[type, ...],
+    namespace: dict[str, Any],
+) -> type:
+    """In place of the metaclass: a Struct with these fields. Annotations and methods follow."""
+    if finishes:  # msgspec looks it up now, once
+        namespace = namespace | {"__post_init__": methodcaller("__post_init__")}
+    declared = [(key, Any, msgspec.field(**each)) for key, each in fields.items()]
+    module = namespace.get("__module__")
+    return msgspec.defstruct(
+        name, declared, bases=bases, module=module, namespace=namespace, **options
+    )
+
+
+def reduce_object(value: Any) -> Any:
+    """How a state holds a Struct: msgspec's own way would run `__post_init__` on it again."""
+    cls = type(value)
+    if not hasattr(cls, "__post_init__") or cls.__reduce__ is not msgspec.Struct.__reduce__:
+        return NotImplemented
+    return struct_object, (cls, msgspec.structs.asdict(value))
+
+
+def struct_object(cls: type, values: dict[str, Any]) -> Any:
+    """The Struct with these values. A field that the class has gained since has its default."""
+    model, build = _builder(cls)
+    defaults = {k: f.default() for k, f in model.fields.items() if k not in values and f.default}
+    return build(1, *([(values | defaults)[name]] for name in model.fields))[0]
+
+
+@lru_cache(maxsize=64)
+def _builder(cls: type) -> tuple[StructModel, Build]:
+    model = StructModel(cls)
+    return model, model.builder(model.fields)
+
+
+def typed_dict(name: str, bases: tuple[type, ...], namespace: dict[str, Any]) -> type:
+    """In place of the metaclass: a TypedDict whose keys follow."""
+    made: type = TypedDict(name, {})  # type: ignore[misc, assignment]
+    made.__module__ = namespace.get("__module__", made.__module__)
+    return made
