@@ -296,7 +296,7 @@ def _defaults_of(record: Record) -> dict[str, pa.Array]:
 
 
 def _defaults_within(kinds: Mapping[str, Kind]) -> dict[str, pa.Array]:
-    found = {}
+    found: dict[str, pa.Array] = {}
     for name, kind in kinds.items():
         while isinstance(kind, Maybe | ListOf | OptionalKey):
             kind = kind.stored if isinstance(kind, OptionalKey) else kind.item

@@ -66,6 +66,8 @@ def mended(cls: type, reduced: Reduced) -> Reduced:
 
 def drop_addresses(state: dict[str, Any]) -> None:
     """Remove from the attributes of a class what differs from one run of a program to the next."""
+    if "__attrs_attrs__" in state and hasattr(state.get("__hash__"), "__code__"):
+        state["__hash__"] = True  # attrs writes a random number into it
     if (decorators := state.get("__pydantic_decorators__")) is not None:
         for name in _COMPILED:
             state.pop(name, None)
@@ -107,7 +109,7 @@ def struct(
 
 def reduce_object(value: Any) -> Any:
     """How a state holds a Struct: msgspec's own way would run `__post_init__` on it again."""
-    cls = type(value)
+    cls: Any = type(value)
     if not hasattr(cls, "__post_init__") or cls.__reduce__ is not msgspec.Struct.__reduce__:
         return NotImplemented
     return struct_object, (cls, msgspec.structs.asdict(value))
@@ -128,6 +130,6 @@ def _builder(cls: type) -> tuple[StructModel, Build]:
 
 def typed_dict(name: str, bases: tuple[type, ...], namespace: dict[str, Any]) -> type:
     """In place of the metaclass: a TypedDict whose keys follow."""
-    made: type = TypedDict(name, {})  # type: ignore[misc, assignment]
+    made: type = TypedDict(name, {})  # type: ignore[misc]
     made.__module__ = namespace.get("__module__", made.__module__)
     return made

@@ -221,7 +221,7 @@ def _kind_of(annotation: Any, within: _Within, marks: tuple[_Mark, ...] = ()) ->
 
 def _container(cls: type, args: tuple[Any, ...], within: _Within) -> Kind:
     if not args or (cls is dict and len(args) != 2):
-        example = {dict: "str, Json", tuple: "int, ..."}.get(cls, "int")
+        example = {"dict": "str, Json", "tuple": "int, ..."}.get(cls.__name__, "int")
         raise _Unsupported(f": say what it holds, as in {cls.__name__}[{example}]")
     if cls is tuple and args[-1] is not ...:
         return FixedTuple({str(i): _kind_of(arg, within) for i, arg in enumerate(args)})

@@ -47,8 +47,9 @@ class Collection(ListOf):
         is_set = self.cls is not tuple and isinstance(value, set | frozenset)
         if self.cls is not tuple and not is_set and origin is Origin.PYTHON:
             raise Misfit.of(self.expected, value)
-        items = super().convert(list(value) if is_set else value, origin)
-        unchanged = value.__class__ is self.cls and all(map(operator.is_, items, value))
+        given = list(value) if is_set else value
+        items = super().convert(given, origin)
+        unchanged = value.__class__ is self.cls and all(map(operator.is_, items, given))
         return value if unchanged else self.cls(items)
 
     def encode(self, values: list[Any]) -> pa.Array:
@@ -95,7 +96,7 @@ class FixedTuple(Container):
         columns = (kind.decode(array.field(i)) for i, kind in enumerate(self.parts))
         return list(zip(*columns, strict=True))
 
-    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin = Origin.ROWS) -> pa.Array:
         """From a struct with these names, or from lists of the right length."""
         array = plain(array, self)
         if pa.types.is_struct(array.type) and array.type.names == self.arrow.names:
@@ -156,7 +157,7 @@ class DictOf(ListOf):
     def decode(self, array: pa.Array) -> list[Any]:
         return list(map(dict, super().decode(array)))
 
-    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin = Origin.ROWS) -> pa.Array:
         """From a map, or a list of structs with `key` and `value`."""
         if pa.types.is_map(arrow := array.type):
             entry = [arrow.key_field.with_name("key"), arrow.item_field.with_name("value")]
@@ -205,7 +206,7 @@ class OptionalKey(Container):
             return [ABSENT if value is None else value[0] for value in values]
         return [ABSENT if value is None else value for value in values]
 
-    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin = Origin.ROWS) -> pa.Array:
         if self.item.nullable and array.type != self.arrow:
             column = self.item.conform(array, origin)
             return pa.StructArray.from_arrays([column], fields=list(self.arrow))

@@ -59,7 +59,9 @@ def record_tester(guard: Callable[[Namespace], str], read: Read, fields: dict[st
     return test
 
 
-def getter(read: Read, fields: Iterable[str]) -> Callable[[list[Any]], list[list[Any]]]:
+def getter(
+    fields: Iterable[str], read: Read = lambda name, _: f"o.{name}"
+) -> Callable[[list[Any]], list[list[Any]]]:
     """A function that turns objects into one list of values a field."""
     names = Namespace()
     values = [read(name, names) for name in fields]

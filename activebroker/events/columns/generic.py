@@ -67,7 +67,7 @@ def make_class(name: str, fields: Sequence[pa.Field], base: type | None = None) 
 def make_typed_dict(name: str, fields: Sequence[pa.Field]) -> type:
     """As `make_class`, for contents that are dicts."""
     keys = {each.name: annotation_of(each) for each in fields}
-    made = TypedDict(_checked(name), keys)  # type: ignore[misc, operator]
+    made = TypedDict(_checked(name), keys)  # type: ignore[misc]
     return _noted(made, (name, _serialized(fields, items=True), None))
 
 

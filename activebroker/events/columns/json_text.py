@@ -137,7 +137,7 @@ class JsonValue(Kind):
     def decode(self, array: pa.Array) -> list[Any]:
         return list(map(loads, super().decode(array)))
 
-    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin = Origin.ROWS) -> pa.Array:
         """A column of strings holds JSON texts; any other holds the values."""
         is_text = Str().accepts(array.type)
         values = array.to_pylist(maps_as_pydicts="strict")

@@ -167,7 +167,7 @@ class Kind:
         values: list[Any] = array.to_numpy(zero_copy_only=False).tolist()
         return values
 
-    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin = Origin.ROWS) -> pa.Array:
         """Return the array in this kind's Arrow type, cast without loss; raise `Misfit`."""
         if array.type == self.arrow and not array.null_count:
             return array

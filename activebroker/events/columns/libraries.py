@@ -95,9 +95,8 @@ class AttrsModel(Model):
         import attr
 
         own = {key: attr.ib(type=hint, kw_only=True) for key, hint in fields.items()}
-        made = attr.make_class(
-            name, own, bases=(self.cls,), unsafe_hash=self.cls.__hash__ is not None
-        )
+        options: dict[str, Any] = {"unsafe_hash": self.cls.__hash__ is not None}
+        made = attr.make_class(name, own, bases=(self.cls,), **options)
         made.__annotations__ = fields
         return made
 

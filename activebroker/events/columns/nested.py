@@ -101,7 +101,7 @@ class Maybe(Container):
             values[row] = value
         return values
 
-    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin = Origin.ROWS) -> pa.Array:
         if self.is_arrow_type and array.type == self.arrow:
             return array
         array = unpacked(array)
@@ -172,7 +172,7 @@ class ListOf(Container):
         offsets = array.offsets.to_numpy()
         return [items[a:b] for a, b in pairwise((offsets - offsets[0]).tolist())]
 
-    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin = Origin.ROWS) -> pa.Array:
         array = plain(array, self)
         if not is_list(array.type):
             raise Misfit.column(self, array)
@@ -253,7 +253,7 @@ class ArrayOf(Kind):
         flat.flags.writeable = False
         return list(flat.reshape(len(array), *self.shape))
 
-    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin = Origin.ROWS) -> pa.Array:
         array = plain(array, self)
         refused = Misfit.column(self, array)
         if not is_list(array.type):
@@ -330,7 +330,7 @@ class Struct(Container):
         columns = [array.field(i) for i in range(array.type.num_fields)]
         return self.record.decode(columns, len(array))
 
-    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin = Origin.ROWS) -> pa.Array:
         array = plain(array, self)
         if not pa.types.is_struct(array.type):
             raise Misfit.column(self, array)

@@ -39,7 +39,7 @@ class Record:
         described = ", ".join(f"{spell(name)}: {kind.signature}" for name, kind in fields.items())
         self.signature = f"{self.cls.__name__}{'=' * model.is_dict}{{{described}}}"
         self.fits = record_tester(model.guard, model.read, fields)
-        self.columns = getter(model.read, fields)
+        self.columns = getter(fields, model.read)
         self.build = model.builder({name for name, kind in fields.items() if kind.mutable})
         natives = [kind.native for kind in fields.values()]
         self.natives = None if None in natives else natives

@@ -257,7 +257,7 @@ class Dated(Kind):
         except Misfit as misfit:
             raise EventRefused(misfit.text) from None
 
-    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin = Origin.ROWS) -> pa.Array:
         array = plain(array, self)
         if origin is not Origin.PYTHON and has_strings_or_numbers(array.type):
             return converted(array, self)
@@ -420,7 +420,7 @@ class Decimals(Kind):
         values: list[Any] = array.to_pylist()
         return values
 
-    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin = Origin.ROWS) -> pa.Array:
         array = plain(array, self)
         if pa.types.is_integer(array.type):  # Arrow would want room for digits that are not there
             array = array.cast(pa.decimal128(20, 0))
@@ -490,10 +490,10 @@ class Member(Kind):
     def decode(self, array: pa.Array) -> list[Any]:
         return list(map(self.members.__getitem__, super().decode(array)))
 
-    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin = Origin.ROWS) -> pa.Array:
         """A column of names, as it is stored; or else of values."""
         array = plain(array, self)
-        if self.accepts(array.type):
+        if Str().accepts(array.type):
             array = super().conform(array, origin)
             if self.members.keys() >= set(array.unique().to_pylist()):
                 return array

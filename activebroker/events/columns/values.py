@@ -64,7 +64,7 @@ class Spelled(Kind):
     def decode(self, array: pa.Array) -> list[Any]:
         return list(map(self.cls, super().decode(array)))
 
-    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin = Origin.ROWS) -> pa.Array:
         array = plain(array, self)
         if self.cls is UUID and array.type == pa.uuid():
             return self.encode(array.to_pylist())
@@ -112,7 +112,7 @@ class Duration(Kind):
     def decode(self, array: pa.Array) -> list[Any]:
         return [timedelta(0, 0, micros) for micros in super().decode(array.view(pa.int64()))]
 
-    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin = Origin.ROWS) -> pa.Array:
         array = plain(array, self)
         if origin is not Origin.PYTHON and has_strings_or_numbers(array.type):
             return converted(array, self)
@@ -145,7 +145,7 @@ class TimeOfDay(Kind):
             return parsed(self, temporal.time_of_text, value)
         return self.fit(value)
 
-    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin = Origin.ROWS) -> pa.Array:
         array = plain(array, self)
         if origin is not Origin.PYTHON and Str().accepts(array.type):
             return converted(array, self)
@@ -191,7 +191,7 @@ class OneOf(Kind):
             raise Misfit.of(self.expected, value)
         return found
 
-    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin = Origin.ROWS) -> pa.Array:
         return converted(self.base.conform(array, origin), self)
 
 
@@ -240,7 +240,7 @@ class Either(Kind):
         rows = zip(*columns, strict=True)
         return [value for row in rows for value in row if value is not None]
 
-    def conform(self, array: pa.Array, origin: Origin) -> pa.Array:
+    def conform(self, array: pa.Array, origin: Origin = Origin.ROWS) -> pa.Array:
         array = plain(array, self)
         if not pa.types.is_nested(array.type):
             return converted(array, self)
