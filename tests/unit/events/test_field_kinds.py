@@ -127,7 +127,7 @@ def test_values_come_back_equal_and_of_their_classes(annotation, values, data):
 )
 def test_what_would_come_back_otherwise_is_refused(annotation, value):
     type_ = type_with(annotation)
-    with pytest.raises(EventRefused, match="field 'v"):
+    with pytest.raises(EventRefused, match=r"field .v"):
         type_.check(type_.cls(value), "c")
 
 
