@@ -112,13 +112,28 @@ def test_the_old_file_is_followed_until_its_writer_turns_to_the_new(tmp_path, lo
     assert logs.news() == [1]
 
 
-def test_a_file_that_is_truncated_is_read_anew(tmp_path, logs, caplog):
+def test_a_file_that_is_truncated_is_read_anew(tmp_path, logs):
     append(path := tmp_path / "app.log", lines(1, 2))
     assert logs.news() == [1, 2]
     path.write_bytes(lines(3))
     assert logs.news() == [3]
     path.write_bytes(lines(4, 5, 6))  # it has grown past the offset before the source looks
     assert logs.news() == [4, 5, 6]
+
+
+@pytest.mark.parametrize("name", ["in.jsonl", "in.jsonl.gz"])
+def test_a_longer_copy_continues_and_one_that_differs_is_new(tmp_path, follow, name):
+    def put(numbers):  # as rsync does
+        (tmp_path / ".new").write_bytes(packed(lines(*numbers), name))
+        (tmp_path / ".new").rename(tmp_path / name)
+
+    files = follow(tmp_path / name)
+    put(range(100))
+    assert files.news() == list(range(100))
+    put(range(102))
+    assert files.news() == [100, 101]
+    put(others := [*range(80), *range(1000, 1100)])
+    assert files.news() == others
 
 
 def test_an_open_file_is_read_to_its_end_though_it_is_deleted(tmp_path):

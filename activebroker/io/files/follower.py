@@ -14,7 +14,7 @@ import time
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import islice
 
 from msgspec.structs import replace
@@ -24,7 +24,16 @@ from activebroker.io.files import positions
 from activebroker.io.files.identity import first_cursor, is_file_of, reader_of
 from activebroker.io.files.listing import Listing, order, shown
 from activebroker.io.files.positions import Cursor, Followed, named, signature, stored
-from activebroker.io.files.reader import CHUNK, NO_RECORDS, Demand, Feed, Options, Reader, Replaced
+from activebroker.io.files.reader import (
+    CHUNK,
+    NO_RECORDS,
+    Demand,
+    Diverged,
+    Feed,
+    Options,
+    Reader,
+    Replaced,
+)
 from activebroker.io.files.rotation import View, age, original
 from activebroker.io.source import Position, Records
 
@@ -47,7 +56,10 @@ class _Track:
     name: str | None = None  # of that file at the last look; None if it was not found
     seen: os.stat_result | None = None  # then; also of an open file that has no name any more
     is_leaving: bool = False  # the file will not grow: an unterminated last line is a record
-    is_drained: bool = False  # and it is read, or lost
+    is_drained: bool = False  # and it is read
+    rejected: set[tuple[int, int, str]] = field(
+        default_factory=set
+    )  # look-alikes
 
     def position(self) -> Position:
         return positions.dump(Followed(self.seq, stored(self.path), self.cursor))
@@ -71,7 +83,8 @@ class Follower(Feed):
         if not (self._due or self._notices) and (began := time.monotonic()) >= self._next_look:
             self._look()
             self._next_look = began + max(POLL, 10 * (time.monotonic() - began))
-        names = [each.partition for each in (*self._notices, *islice(self._due, MOST_OPEN))]
+        names = [each.partition for each in self._notices]
+        names += [each.partition for each in islice(self._due, MOST_OPEN)]
         return list(dict.fromkeys([""] * ("" in self._tracks) + names))
 
     def read(self, demand: Demand, timeout: float) -> Sequence[Records]:
@@ -108,11 +121,9 @@ class Follower(Feed):
             reader = self._reader(track)
             piece = reader.read(demand, final=track.is_leaving)
         except (Replaced, FileNotFoundError) as error:
+            if isinstance(error, Diverged):
+                track.rejected.add(signature(os.fstat(self._readers[track].file.fileno())))
             self._release(self._due.popleft())
-            # A rotated archive that begins like our file, and then differs, would be found again.
-            track.is_drained = isinstance(error, Replaced) and (track.name or "").endswith(
-                (".gz", ".zst")
-            )
             track.cursor = replace(track.cursor, size=-1)
             return 0
         first, track.cursor = track.seq, replace(reader.cursor, name=track.cursor.name)
@@ -164,18 +175,27 @@ class Follower(Feed):
 
     def _locate(self, track: _Track, view: View) -> None:
         """Find a track's file: by its inode, else by its content, which a copy has too."""
-        cursor, reader = track.cursor, self._readers.get(track)
         for name, seen in self._candidates(track, view):
-            if reader is not None:
-                is_it = str(seen.st_ino) == cursor.inode
-            else:
-                is_it = cursor.is_done_with(seen) or is_file_of(self._listing.root / name, cursor)
-            if is_it:
+            if self._is_its(track, name, seen):
+                if str(seen.st_ino) != track.cursor.inode:
+                    self._release(track)
                 if name != track.name:
-                    track.cursor = replace(cursor, name=stored(name))
+                    track.cursor = replace(track.cursor, name=stored(name))
                 track.name, track.seen = name, seen
                 return
-        track.name, track.seen = None, reader and os.fstat(reader.file.fileno())
+        reader = self._readers.get(track)
+        track.name, track.seen = None, os.fstat(reader.file.fileno()) if reader else None
+
+    def _is_its(self, track: _Track, name: str, seen: os.stat_result) -> bool:
+        if (reader := self._readers.get(track)) is not None:
+            if os.path.samestat(own := os.fstat(reader.file.fileno()), seen):
+                return True
+            if name != track.path or own.st_nlink:  # else a longer copy may have its place: rsync
+                return False
+        if track.cursor.is_done_with(seen):
+            return True
+        path = self._listing.root / name
+        return signature(seen) not in track.rejected and is_file_of(path, track.cursor)
 
     def _candidates(self, track: _Track, view: View) -> Iterator[tuple[str, os.stat_result]]:
         name = track.name or named(track.cursor.name)
@@ -196,8 +216,8 @@ class Follower(Feed):
                 self._due.append(track)
         elif track.is_leaving:
             self._leave(track, view, successor)
-        elif track.name == track.path:
-            track.is_drained = False
+        else:
+            track.is_drained = False  # its successor has vanished
 
     def _successor(self, track: _Track, view: View) -> Cursor | None:
         """The next file that has or had the track's name, once something is written to it."""
@@ -238,6 +258,7 @@ class Follower(Feed):
             return
         track.cursor, track.seq, track.name = successor, track.seq + JUMP, None
         track.is_committed = track.is_leaving = track.is_drained = False
+        track.rejected.clear()
         self._announce(track)
 
     def _add_new(self, view: View) -> None:

@@ -10,12 +10,13 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from msgspec.structs import replace
 
+from activebroker.events import EventType
 from activebroker.io.files.compression import Damaged
 from activebroker.io.files.positions import Cursor
 from activebroker.io.files.reader import CHUNK, NO_RECORDS, Demand, Piece, Reader
 from activebroker.io.files.row_groups import RowGroups
 from activebroker.io.files.text_reader import about
-from activebroker.records import Columns
+from activebroker.records import Columns, column_names
 
 FIRST_ROWS, MOST_ROWS = 16, 1 << 16  # of a batch
 _UNREADABLE = pa.ArrowException, OSError, UnicodeDecodeError
@@ -66,7 +67,9 @@ class ParquetReader(Reader):
         if self._batches is None:
             if not self._groups.may_match(self._group, demand):
                 return Piece(NO_RECORDS, 0, False, self._end - offset)
-            self._batches = self._parquet.iter_batches(FIRST_ROWS, [self._group], use_threads=False)
+            self._batches = self._parquet.reader.iter_batches(
+                FIRST_ROWS, [self._group], self._needed(demand.type), use_threads=False
+            )
         if (batch := next(self._batches, None)) is None:
             raise Damaged("a row group has fewer rows than it says")
         # Only a batch tells how large rows are: the file may have one copy of a repeated value.
@@ -79,6 +82,12 @@ class ParquetReader(Reader):
         if self._row <= offset:
             return Piece(NO_RECORDS, size, False)
         return Piece(Columns(batch.slice(offset - first)), size, False)
+
+    def _needed(self, type: EventType) -> list[int] | None:
+        """The leaves of the columns that the type has; None for all."""
+        names = set(column_names(type, self._parquet.schema_arrow.names))
+        paths = enumerate(self._parquet.reader.column_paths)
+        return [index for index, path in paths if path[0] in names] or None
 
 
 def _damage(error: Exception) -> Exception:

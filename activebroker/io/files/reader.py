@@ -16,7 +16,7 @@ from activebroker.io.source import Position, Records
 from activebroker.records import Block, Decoded, ReadOptions
 from predicate_extract import Predicate
 
-CHUNK = 4 << 20  # bytes that are read at a time
+CHUNK = 2 << 20  # bytes that are read at a time; with 4 MiB, page faults cost a fifth of the speed
 
 
 class Options(ReadOptions, frozen=True):
@@ -32,6 +32,10 @@ class Demand(NamedTuple):
 
 class Replaced(Exception):
     """A file no longer has the bytes that were read from it."""
+
+
+class Diverged(Replaced):
+    """An archive begins like the file of a cursor, and then differs."""
 
 
 class _NoRecords(Block):

@@ -27,9 +27,9 @@ class FileSequence(Feed):
     def __init__(self, listing: Listing, options: Options, saved: Mapping[str, Position]) -> None:
         self._listing, self._options = listing, options
         self._files = listing.files()
-        at = positions.load(saved[""], InOrder, shown(listing.path)) if saved else InOrder()
-        if not self._files and not saved and not listing.path.is_dir():
-            raise _missing(listing)
+        at = InOrder()
+        for position in saved.values():
+            at = positions.load(position, InOrder, shown(listing.path))
         self._seq, self._earlier = at.seq, at.earlier
         self._cursors = {named(each.name): each for each in at.cursors}
         names = self._after_earlier(sorted(self._files, key=order))
@@ -38,6 +38,8 @@ class FileSequence(Feed):
             if at.cursors[-1].size < 0 and current not in self._files:
                 raise self._changed(current)
             names.sort(key=lambda name: order(name) < order(current))
+        if not (self._files or listing.path.is_dir() or (listing.is_pattern and saved)):
+            raise _missing(listing)
         self._due = deque(name for name in names if self._has_news(name))
         self._by_name = deque(sorted(self._due, key=order))
         self._total = sum(each.st_size for each in self._files.values())

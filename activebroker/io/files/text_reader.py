@@ -11,7 +11,16 @@ from activebroker.core.errors import ConnectorFailed
 from activebroker.io.files import formats
 from activebroker.io.files.compression import Damaged, Stream, decompressed
 from activebroker.io.files.positions import HEAD, TAIL, Cursor, digest
-from activebroker.io.files.reader import CHUNK, NO_RECORDS, Demand, Options, Piece, Reader, Replaced
+from activebroker.io.files.reader import (
+    CHUNK,
+    NO_RECORDS,
+    Demand,
+    Diverged,
+    Options,
+    Piece,
+    Reader,
+    Replaced,
+)
 from activebroker.records import splitter_for
 
 _LINE = 1 << 14  # bytes in which a line ends, as a rule
@@ -87,7 +96,7 @@ class TextReader(Reader):
         if self._fed < self._start and self._stream.is_cut:
             raise cut_off()
         if self._fed < self._start or digest(self._window) != self.cursor.tail:
-            raise Replaced
+            raise Diverged
         return True
 
     def _keep(self, data: bytes, size: int) -> bytes:
