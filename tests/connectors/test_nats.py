@@ -247,7 +247,7 @@ def test_core_nats_is_at_most_once_and_counts_what_does_not_fit(tmp_path, monkey
         with pytest.raises(ConnectorFailed, match="jetstream=false"), reading(url):
             pass
         with reading(url, jetstream=False) as reader, writing(url, jetstream=False) as sink:
-            assert reader.source.guarantee == sink.guarantee == "at most once"
+            assert (reader.source.guarantee, sink.guarantee) == ("at most once", "best effort")
             assert sink.write(batch([Reading("eu", "rain", n) for n in range(100)])) == []
             inbox = reader.source._subscriptions.inbox
             until(lambda: len(inbox) + inbox._dropped == 100, "all have arrived")

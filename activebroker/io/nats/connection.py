@@ -207,7 +207,7 @@ class Connection:
             kind = ConnectionError if self.client._server_info.get("jetstream") else ConnectorFailed
             raise kind(
                 f"JetStream does not answer at {self.url.host}. Turn it on at the server, or set "
-                "`jetstream=false` for core NATS, which is at most once."
+                "`jetstream=false` for core NATS, which stores nothing."
             ) from None
         answer: dict[str, Any] = json.loads(reply.data)
         if "error" in answer:
@@ -221,7 +221,7 @@ class Connection:
     def no_stream(self, filter: str) -> ConnectorFailed:
         return ConnectorFailed(
             f"No stream at {self.url.host} stores {filter!r}. Create one, or set `jetstream=false` "
-            "for core NATS, which is at most once."
+            "for core NATS, which stores nothing."
         )
 
     def close(self) -> None:

@@ -44,7 +44,7 @@ class NatsSink(Sink):
         super().__init__(url)
         self.options = url.settings(NatsSinkOptions)
         self.template = Template(url.path, NATS, wildcards=False)
-        self.guarantee = "at least once" if self.options.jetstream else "at most once"
+        self.guarantee = "at least once" if self.options.jetstream else "best effort"
         check_url(url, self.options)
         self._connection: Connection | None = None
         self._epoch = ""  # it changes at each commit
