@@ -78,6 +78,12 @@ class MqttSource(Source):
         )
         self._session_lost = bool(self._filters) and not self._connection.resumed
 
+    def partitions(self) -> Sequence[str]:
+        # It is also called while nobody listens, when nothing else would show a lost connection.
+        assert self._connection is not None
+        self._connection.check()
+        return ("",)
+
     def want(self, predicate: Predicate) -> None:
         whole = self.template.whole
         if predicate == FALSE:

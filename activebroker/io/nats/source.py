@@ -78,6 +78,12 @@ class NatsSource(Source):
                 "`on_data_loss=skip`."
             )
 
+    def partitions(self) -> Sequence[str]:
+        # It is also called while nobody listens, when nothing else would show a lost connection.
+        assert self._connection is not None
+        self._connection.check()
+        return ("",)
+
     def want(self, predicate: Predicate) -> None:
         connection = self._connection
         assert connection is not None
