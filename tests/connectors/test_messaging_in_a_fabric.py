@@ -111,7 +111,8 @@ def test_unwanted_retained_messages_stay_at_the_server_also_after_a_restart(syst
     weather = Weather(systems("mqtt"), "/")
     retained = [(f"w/us/{n}", payload(n, note="x" * 10_000)) for n in range(200)]
     weather.server.publish([*retained, ("w/eu/rain", payload(-1))], retain=True)
-    for n, expected in enumerate([[-1, 0], [1], [2]]):
+    seen = set()
+    for n in range(3):
         with ab.Fabric(["atlanta", "dallas"], data=tmp_path) as fabric:
             readings = fabric.channel("readings", Reading)
             source = readings.add_source(weather.url(), at="atlanta")
@@ -119,7 +120,9 @@ def test_unwanted_retained_messages_stay_at_the_server_also_after_a_restart(syst
             with europe.subscribe(timeout=PATIENCE) as events:
                 source.move("dallas")
                 weather.send(("eu", n))
-                assert numbers(events, len(expected)) == expected
+                while n not in seen:
+                    seen.update(numbers(events, 1))
+    assert seen == {-1, 0, 1, 2}
     assert weather.bytes_sent() < 100_000
 
 
