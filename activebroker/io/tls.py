@@ -26,7 +26,7 @@ class TlsOptions(msgspec.Struct, kw_only=True, frozen=True):
     def ssl_context(self) -> ssl.SSLContext:
         """Raises ConnectorFailed."""
         if self.key and not self.cert:
-            raise ConnectorFailed("The option `key` needs the option `cert`.")
+            raise ConnectorFailed("The option `key` needs the option `cert`.", cause="invalid")
         files = f"ca={self.ca}"
         try:
             context = ssl.create_default_context(cafile=self.ca)
@@ -37,7 +37,8 @@ class TlsOptions(msgspec.Struct, kw_only=True, frozen=True):
         except OSError as error:
             raise ConnectorFailed(
                 f"Cannot load {files}: {error}. Expected PEM files where the connector runs, and "
-                "`key_password` for an encrypted key."
+                "`key_password` for an encrypted key.",
+                cause="invalid",
             ) from None
         return context
 
@@ -45,7 +46,8 @@ class TlsOptions(msgspec.Struct, kw_only=True, frozen=True):
 def untrusted(url: Url, error: ssl.SSLCertVerificationError) -> ConnectorFailed:
     return ConnectorFailed(
         f"The certificate of {url.host} is not trusted: {error.verify_message}. Give its authority "
-        "with the option `ca`, and use a host name that it has."
+        "with the option `ca`, and use a host name that it has.",
+        cause="untrusted",
     )
 
 

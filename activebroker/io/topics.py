@@ -154,7 +154,8 @@ class Template:
             if name not in keys:
                 raise ConnectorFailed(
                     f"The {self.syntax.noun} {self.text!r} needs the field {name!r}, which "
-                    f"{type.name} lacks.{suggestion(name, keys)}"
+                    f"{type.name} lacks.{suggestion(name, keys)}",
+                    cause="invalid",
                 )
 
     def topic(self, row: Any) -> str:

@@ -147,6 +147,17 @@ def test_a_stream_may_store_a_part_of_the_template_and_more(server, wanted, expe
 
 
 @pytest.mark.slow
+def test_a_subject_that_a_stream_gets_later_is_read(server):
+    server.create("W", "w.eu.*")
+    with reading(server.url(TEMPLATE), "region IN ('eu', 'us')") as reader:
+        send(server, [0])
+        assert reader.through(0) == [0]
+        server.api("STREAM.UPDATE.W", name="W", subjects=["w.eu.*", "w.us.*"])
+        send(server, [1, 4])
+        assert reader.through(4) == [1, 4]
+
+
+@pytest.mark.slow
 def test_what_is_not_read_stays_at_the_server(server, url):
     send(server, range(300), note="x" * 100_000)
     with reading(url) as reader:
@@ -167,7 +178,7 @@ def test_messages_that_were_deleted_unread_are_reported(server, wanted, reopened
         with reading(url, wanted, reader.positions) as again:
             with pytest.raises(ConnectorFailed, match="from sequence 1 to 8") as raised:
                 (again if reopened else reader).until(len)
-            assert raised.value.details == {"first": 1, "last": 8}
+            assert (raised.value.cause, raised.value.details["last"]) == ("data_loss", 8)
     with reading(url, wanted, reader.positions, on_data_loss="skip") as reader:
         assert reader.through(11) == [8, 9, 10, 11]
         assert ["from sequence 1 to 8" in each.reason for each in reader.bad] == [True]

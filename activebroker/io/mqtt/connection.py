@@ -112,8 +112,12 @@ class Connection:
             if reason.value in TRANSIENT:
                 raise ConnectionError(text)
             if reason.value == _UNSUPPORTED_VERSION:
-                raise ConnectorFailed(f"{text} Set the option `version` to 5 or 3.1.1.")
-            raise ConnectorFailed(f"{text} Check the user, the password and `client_id`.")
+                raise ConnectorFailed(
+                    f"{text} Set the option `version` to 5 or 3.1.1.", cause="unsupported"
+                )
+            raise ConnectorFailed(
+                f"{text} Check the user, the password and `client_id`.", cause="login_refused"
+            )
 
     def subscribe(self, filter: str, *, retained: Literal["always", "if new", "never"]) -> int:
         """Ask for a subscription with QoS 1; `answer` has a list of one reason code."""

@@ -52,9 +52,13 @@ class MqttSink(Sink):
         self._connection.open()
         limits = self._connection.limits
         if getattr(limits, "MaximumQoS", 1) < 1:
-            raise ConnectorFailed(f"{self.url.host} does not take QoS 1. Allow it at the server.")
+            raise ConnectorFailed(
+                f"{self.url.host} does not take QoS 1. Allow it at the server.", cause="unsupported"
+            )
         if self.options.retain and not getattr(limits, "RetainAvailable", True):
-            raise ConnectorFailed(f"{self.url.host} retains nothing. Remove the option `retain`.")
+            raise ConnectorFailed(
+                f"{self.url.host} retains nothing. Remove the option `retain`.", cause="unsupported"
+            )
         self._largest: int = min(
             self.options.max_bytes, getattr(limits, "MaximumPacketSize", LARGEST)
         )

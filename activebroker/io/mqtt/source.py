@@ -116,11 +116,15 @@ class MqttSource(Source):
             (reason,) = connection.answer(identifier)
             text = f"{self.url.host} refuses a subscription to {each!r}"
             if reason.value == 0:
-                raise ConnectorFailed(f"{text} with QoS 1. Allow QoS 1 at the server.")
+                raise ConnectorFailed(
+                    f"{text} with QoS 1. Allow QoS 1 at the server.", cause="unsupported"
+                )
+            if self.options.is_v5 and reason.value in TRANSIENT:
+                raise ConnectionError(f"{text}: {reason}.")
             if reason.is_failure:
-                transient = self.options.is_v5 and reason.value in TRANSIENT
-                raise (ConnectionError if transient else ConnectorFailed)(
-                    f"{text}: {reason}. Check this user's permissions, or set `max_filters` lower."
+                raise ConnectorFailed(
+                    f"{text}: {reason}. Check this user's permissions, or set `max_filters` lower.",
+                    cause="access_denied",
                 )
         if ending is not None:
             connection.answer(ending)

@@ -96,12 +96,15 @@ class Connection:
             if isinstance(error, ssl.SSLCertVerificationError):
                 raise untrusted(self.url, error)
             if isinstance(error, SecureConnWantedError):
-                raise ConnectorFailed(f"{host} offers no TLS. Turn it on at the server.")
+                raise ConnectorFailed(
+                    f"{host} offers no TLS. Turn it on at the server.", cause="unsupported"
+                )
             # The protocol has no codes, but fixed strings.
             if isinstance(error, Error) and AUTHORIZATION_VIOLATION in str(error).lower():
                 raise ConnectorFailed(
                     f"{self.url.host} refuses the connection: not authorized. Check the user and "
-                    "password, `token` or `creds`."
+                    "password, `token` or `creds`.",
+                    cause="login_refused",
                 )
         raise ConnectionError(f"Cannot connect to {self.url.host}: {str(error) or 'no answer'}.")
 
@@ -114,9 +117,13 @@ class Connection:
             try:
                 is_valid = b"BEGIN USER NKEY SEED" in Path(options.creds).read_bytes()
             except OSError as error:
-                raise ConnectorFailed(f"Cannot read the file of `creds`: {error}.") from None
+                raise ConnectorFailed(
+                    f"Cannot read the file of `creds`: {error}.", cause="invalid"
+                ) from None
             if not is_valid:
-                raise ConnectorFailed(f"{options.creds} has no seed. Expected a .creds file.")
+                raise ConnectorFailed(
+                    f"{options.creds} has no seed. Expected a .creds file.", cause="invalid"
+                )
             settings["user_credentials"] = options.creds
         if options.tls or options.has_files:
             settings["tls"] = options.ssl_context()
@@ -160,7 +167,8 @@ class Connection:
     def check(self, *, denials: bool = True) -> None:
         if denials and self.denials:
             raise ConnectorFailed(
-                f"{self.url.host} reports a {self.denials[0]}. Check this user's permissions."
+                f"{self.url.host} reports a {self.denials[0]}. Check this user's permissions.",
+                cause="access_denied",
             )
         if self._client is None or not self._client.is_connected:
             cause = self._client and self._client.last_error
@@ -203,11 +211,13 @@ class Connection:
         try:
             reply = await self.client.request(f"$JS.API.{operation}", body, TIMEOUT)
         except NoRespondersError:
-            # A server that has JetStream may still be starting it.
-            kind = ConnectionError if self.client._server_info.get("jetstream") else ConnectorFailed
-            raise kind(
-                f"JetStream does not answer at {self.url.host}. Turn it on at the server, or set "
-                "`jetstream=false` for core NATS, which stores nothing."
+            text = f"JetStream does not answer at {self.url.host}."
+            if self.client._server_info.get("jetstream"):  # it may still be starting
+                raise ConnectionError(text) from None
+            raise ConnectorFailed(
+                f"{text} Turn it on at the server, or set `jetstream=false` for core NATS, which "
+                "stores nothing.",
+                cause="unsupported",
             ) from None
         answer: dict[str, Any] = json.loads(reply.data)
         if "error" in answer:
@@ -221,7 +231,8 @@ class Connection:
     def no_stream(self, filter: str) -> ConnectorFailed:
         return ConnectorFailed(
             f"No stream at {self.url.host} stores {filter!r}. Create one, or set `jetstream=false` "
-            "for core NATS, which stores nothing."
+            "for core NATS, which stores nothing.",
+            cause="no_stream",
         )
 
     def close(self) -> None:

@@ -21,7 +21,10 @@ _NANOS = 1_000_000_000
 
 
 class Consumer:
-    """All messages of its filters up to `horizon` have been received, or no longer exist."""
+    """All messages of its filters up to `horizon` have been received, or no longer exist.
+
+    One that the server has not created receives nothing, and breaks when it finds a message.
+    """
 
     def __init__(self, connection: Connection, stream: str, filters: Sequence[str], after: int):
         self.connection, self.stream, self.filters = connection, stream, filters
@@ -69,11 +72,11 @@ class Consumer:
     def is_broken(self) -> bool:
         """A delivery is missing, or the server may have deleted the consumer."""
         limit = EXPIRY + TIMEOUT if self._expected else INACTIVE / 2
-        return self._broken or time.monotonic() - self._requested > limit
+        return self._broken or bool(self._name and time.monotonic() - self._requested > limit)
 
     async def pull(self) -> None:
         """Ask for more, unless messages wait here or a request is open."""
-        if self._expected or self.messages:
+        if self._expected or self.messages or not self._name:
             return
         client = self.connection.client
         self._requests += 1
@@ -121,4 +124,5 @@ class Consumer:
                     raise
             else:
                 last = min(last, found["message"]["seq"] - 1)
+                self._broken |= not self._name
         self.horizon = max(self.horizon, last)

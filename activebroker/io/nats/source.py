@@ -75,7 +75,8 @@ class NatsSource(Source):
             raise ConnectorFailed(
                 f"The stream {reader.name} deletes single messages, by a limit for each subject or "
                 "a time to live, which a reader cannot notice. To read what it still has, set "
-                "`on_data_loss=skip`."
+                "`on_data_loss=skip`.",
+                cause="unsupported",
             )
 
     def partitions(self) -> Sequence[str]:
@@ -127,6 +128,7 @@ class NatsSource(Source):
         if self.options.on_data_loss == "fail":
             raise ConnectorFailed(
                 f"{reason} To continue without them, add the source with `on_data_loss=skip`.",
+                cause="data_loss",
                 first=first,
                 last=last,
             )

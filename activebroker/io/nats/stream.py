@@ -54,7 +54,8 @@ class StreamReader:
         if config["retention"] != "limits":
             raise ConnectorFailed(
                 f"The stream {self.name} has the retention policy {config['retention']!r}, so what "
-                "was read cannot be read again after a crash. Use a stream with 'limits'."
+                "was read cannot be read again after a crash. Use a stream with 'limits'.",
+                cause="unsupported",
             )
         return config
 
@@ -65,7 +66,8 @@ class StreamReader:
         if len(names) > 1:
             raise ConnectorFailed(
                 f"The streams {', '.join(names)} all store subjects of {self.whole!r}. Choose one "
-                "with the option `stream`."
+                "with the option `stream`.",
+                cause="invalid",
             )
         return names[0]
 
@@ -85,7 +87,9 @@ class StreamReader:
             if error.code != _NO_STREAM:
                 raise
             host = self.connection.url.host
-            raise ConnectorFailed(f"{host} has no stream {self.name}. Create it. {again}") from None
+            raise ConnectorFailed(
+                f"{host} has no stream {self.name}. Create it. {again}", cause="no_stream"
+            ) from None
         state, known = info["state"], self._known
         self._first, self.last = state["first_seq"], state["last_seq"]
         self._asked = time.monotonic()
@@ -99,7 +103,8 @@ class StreamReader:
             what = "has lost its newest messages" if is_same else "was deleted and created again"
             raise ConnectorFailed(
                 f"The stream {self.name} {what} since it was read up to sequence {self.seq:,}. "
-                + again
+                + again,
+                cause="replaced",
             )
         self._known = {"stream": self.name, "created": info["created"], "time": state["last_ts"]}
         return info
@@ -134,9 +139,10 @@ class StreamReader:
         except ApiError as error:
             if error.code != _NOT_A_SUBSET or len(filters) > 1:
                 raise
-        # Older servers take no filter that lies outside the stream's subjects.
-        self._consumers.pop()
-        if self.name in await self.connection.streams(filters[0]):
+        # Older servers take only a filter that is within one of the stream's subjects, or covers
+        # one. If another filter has a message, all of the stream has to be read.
+        await consumer.look_ahead(self.seq)
+        if consumer.is_broken:
             await self.clear()
             return await self._add([">"])
         return True
@@ -195,7 +201,7 @@ class StreamReader:
         """A sequence that has not come is another subject's, unless the stream now begins later."""
         if len(messages) < horizon - self.seq or self.last < horizon:
             await self._inspect()
-        if not self._consumers:
+        if not self._consumers:  # nothing is wanted
             return range(0)
         start, stop = self.seq + 1, min(self._first, horizon + 1)
         for message in messages:
