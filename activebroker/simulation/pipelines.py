@@ -19,6 +19,9 @@ from activebroker.directory.parts import SUPPLIER
 from activebroker.events import Batch, Event, build_batch, describe
 from activebroker.filters import FIFOFilter, make_runner
 from activebroker.filters.sequencer import pack_sink
+from activebroker.node.dataplane.blocks import SWEEP
+from activebroker.node.dataplane.keeping import AHEAD
+from activebroker.node.departing import AWAITED
 from activebroker.protocol.letters import Page, ReadLetters
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.requests import CloseChannel, Derive, Move, OpenChannel, Subscribe
@@ -293,13 +296,14 @@ def play_pipelines(world: World, scenario: Scenario) -> None:
     faults.heal()
     complete()
     complete(pipelines.finish())
-    world.run_for(1.0)
+    has_blocks = any(host.workers.store.blocks or host.workers.store.ahead for host in world.alive())
+    world.run_for(AHEAD + 2 * SWEEP if has_blocks or world.directory.plane.blocks.here else AWAITED)
     complete()
     for name, store in world.systems.items():
         if isinstance(store, Store) and not store.finished:
             world.violated("unfinished", f"the output of sink {name} is not complete")
     for host in world.alive():
-        world.violations += (e for e in checkers.nothing_left(host) if "blocks" not in e)
+        world.violations += checkers.nothing_left(host)
         if not all(each.is_over for each in host.readers.running.values()):
             world.violated("left", f"a source still runs at {host.name}")
 
