@@ -55,7 +55,7 @@ from activebroker.directory.parts import (
 )
 from activebroker.directory.placing import Placing
 from activebroker.directory.promises import ask_all, notices_for
-from activebroker.directory.redeployment import found_again, name_of_twin, remedy
+from activebroker.directory.redeployment import check_sink, found_again, name_of_twin, remedy
 from activebroker.directory.replays import plan_replays, remind_later, start_replays
 from activebroker.directory.requests import Change, Storing
 from activebroker.directory.routing import Routing
@@ -353,6 +353,7 @@ class Channels:
                     "another name."
                 )
             yield from self._endings.close(known)  # an orphan
+        check_sink(self._graph, parent, body)
         replays = yield from plan_replays(logs, body.since, not body.started)
         child = Derived(
             name,

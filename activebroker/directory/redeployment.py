@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from msgspec import structs
 
+from activebroker.core.errors import NameTaken
 from activebroker.directory.graph import Graph
 from activebroker.directory.parts import CONSUMER, Channel, Derived
 from activebroker.filters.lineage import Version
@@ -90,6 +91,25 @@ def remedy(known: Channel, body: Derive) -> str:
     if known.lease is None:
         return "it is kept. Derive it with keep=True, or choose another name."
     return "choose another name, or open it by its name. Only a kept channel is derived twice."
+
+
+def check_sink(graph: Graph, parent: Channel, body: Derive) -> None:
+    """A sink keeps its filter alive. A program that does not keep that filter gets another one
+    when it runs again, and both would write. Raises NameTaken."""
+    if body.sink is None or not isinstance(parent, Derived) or parent.lease is None:
+        return
+    for each in graph.below(parent.root):
+        old = each.parent
+        if each.closed or each.sink is None or each.sink.url != body.sink.url or old is parent:
+            continue
+        if not isinstance(old, Derived) or old.owned or old.lease is None:
+            continue
+        if old.envelope.name == parent.envelope.name:
+            raise NameTaken(
+                f"Sink {each.name!r} still writes the output of channel {old.name!r}, which an "
+                f"earlier run has derived, to {each.sink.url}. Close that channel; and derive with "
+                "keep=True, so that the next run finds its filter and its sink."
+            )
 
 
 def _same_sink(known: Derived, body: Derive) -> bool:

@@ -135,6 +135,10 @@ class EmbeddedHost:
             raise
         return runtime
 
+    def stop_sources(self) -> None:
+        for broker in self._brokers:
+            broker.stop_sources()
+
     def close(self) -> None:
         for broker in self._brokers:
             broker.stop()
@@ -531,6 +535,7 @@ def leave(runtime: Runtime, patience: float) -> None:
 def step_down(broker: Runtime, patience: float) -> None:
     """Let a broker leave the fabric: its filters go on at others, and so does the directory. Raises
     as `leave` does."""
+    broker.stop_sources()
     leave(broker, patience)
     broker.wait_drained(1.0)
 

@@ -36,7 +36,7 @@ from activebroker.fabric.closing import (
     time_left,
     within,
 )
-from activebroker.fabric.hosting import Host, leave
+from activebroker.fabric.hosting import EmbeddedHost, Host, leave
 from activebroker.fabric.letters import DeadLetters
 from activebroker.fabric.rejoining import Rejoining
 from activebroker.fabric.spark_brokers import SparkPlaces
@@ -399,6 +399,8 @@ class Membership:
             self._rejoining.close(time_left(CLOSING) / 2)
         time_here = time_left(CLOSING)
         try:
+            if isinstance(self._host, EmbeddedHost):
+                self._host.stop_sources()
             # Suppliers come later, when consumers have taken what was published.
             opened = *first, *self._connectors.values(), *self._open.values()
             others = [each for each in opened if not isinstance(each, Publishing | LastClosing)]

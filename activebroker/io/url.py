@@ -18,6 +18,9 @@ FILE = "file"
 HIDDEN = "***"
 _SCHEME = re.compile(r"([A-Za-z][A-Za-z0-9+.-]+)://")
 _SECRET = re.compile(r"pass|secret|token|credential|user\.info|jaas|key\.pem|seed", re.IGNORECASE)
+_HOST = re.compile(r"(\[[^]]*\]|[^:]*)(:\d+)?|\$\{\w+\}")
+_CUT = re.compile(r"@[^&]*/|(^|&)[^=&]*@")
+_INNER = re.compile(r"://[^/@:]*:([^/@]+)@")  # the password of a URL in an option
 _VARIABLE = re.compile(r"\$\{(\w+)\}")
 
 
@@ -51,11 +54,12 @@ class Url:
         rest, _, query = rest.partition("?")
         authority, _, path = rest.partition("/")
         login, at, host = authority.rpartition("@")
-        # Such a host is the beginning of a password, which the message must not repeat.
-        if not all(re.fullmatch(r"(\[[^]]*\]|[^:]*)(:\d+)?|\$\{\w+\}", e) for e in host.split(",")):
+        # What follows a / or ? in a password would be shown as a path, or as an option.
+        is_cut = "@" in path or _CUT.search(_INNER.sub("", query)) or ("@" in query and not path)
+        if is_cut or not all(map(_HOST.fullmatch, host.split(","))):
             raise InvalidOption(
                 f"The {scheme} URL has no valid host and port. In a user name or password, write / "
-                "as %2F and ? as %3F."
+                "as %2F and ? as %3F; after the host, write @ as %40."
             )
         user, colon, password = login.partition(":")
         return cls(
@@ -97,6 +101,7 @@ class Url:
         # A user without a password is a token.
         found = [self.user if self.password is None else self.password]
         found += [str(value) for name, value in self.options.items() if _SECRET.search(name)]
+        found += [each for value in self.options.values() for each in _INNER.findall(str(value))]
         return filter(None, found)
 
     def __str__(self) -> str:

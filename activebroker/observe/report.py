@@ -14,6 +14,7 @@ from activebroker.protocol.specs import DIRECT
 from activebroker.protocol.status import (
     BlockStatus,
     ChannelStatus,
+    ConnectorStatus,
     DataStatus,
     EndedMove,
     GroupStatus,
@@ -186,6 +187,7 @@ class Report(msgspec.Struct, frozen=True):
     routers: list[Router] = []
     blocks: BlockStatus = BlockStatus()  # of the directory
     groups: list[GroupStatus] = []
+    connectors: list[ConnectorStatus] = []
     data: DataStatus | None = None
     waiting: dict[str, str] = {}  # by channel, why its filter runs nowhere
 
@@ -234,6 +236,7 @@ def report(
         registrars=told.registrars,
         blocks=told.blocks,
         groups=told.groups,
+        connectors=told.connectors,
         data=told.data,
         waiting={each.name: each.waits for each in told.channels if each.waits},
         routers=[

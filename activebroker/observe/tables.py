@@ -21,7 +21,7 @@ from activebroker.observe.report import (
     Router,
 )
 from activebroker.protocol.specs import DIRECT
-from activebroker.protocol.status import EndedMove, GroupStatus
+from activebroker.protocol.status import ConnectorStatus, EndedMove, GroupStatus
 
 RIGHT = ">"  # in front of the heading of a column of numbers
 
@@ -49,6 +49,10 @@ def tables(report: Report) -> RenderableType:
         parts.append(_routers(report.routers))
     if report.derivations:
         parts.append(_derivations(report.derivations))
+    if report.connectors:
+        parts.append(_connectors(report.connectors))
+    if failing := [(each.name, each.error) for each in report.connectors if each.error]:
+        parts.append(_table("Sources and sinks with errors", ("name", "error"), failing))
     if report.groups:
         parts.append(_groups(report.groups))
     if report.moves:
@@ -175,6 +179,19 @@ def _derivations(derivations: list[Derivation]) -> Table:
 def _lost(each: Derivation) -> str:
     late = f" ({_count(each.late_events)} late)" if each.late_events else ""
     return f"{_count(each.lost_events)}{late}"
+
+
+def _connectors(connectors: list[ConnectorStatus]) -> Table:
+    def row(each: ConnectorStatus) -> tuple[str, ...]:
+        reads = each.kind == "source"
+        way = f"{each.url} → {each.channel}" if reads else f"{each.channel} → {each.url}"
+        parsed, lag = (each.parsed, each.lag) if reads else (None, None)
+        counts = each.read if reads else each.written, parsed, each.failed, lag
+        numbers = ("" if count is None else _count(count) for count in counts)
+        return each.name, way, each.at, each.state, *numbers
+
+    headings = ("name", "from → to", "place", "state", ">records", ">parsed", ">failed", ">lag")
+    return _table("Sources and sinks", headings, map(row, connectors))
 
 
 def _groups(groups: list[GroupStatus]) -> Table:

@@ -431,6 +431,10 @@ class Runtime:
             time.sleep(0.005)
         return True
 
+    def stop_sources(self) -> None:
+        """Before leaving: what its sources have committed is not read again."""
+        self._readers.stop()
+
     def stop(self) -> None:
         """End the thread, the workers and the transport; drop what was not delivered."""
         if self._stopping:

@@ -296,7 +296,9 @@ def play_pipelines(world: World, scenario: Scenario) -> None:
     faults.heal()
     complete()
     complete(pipelines.finish())
-    has_blocks = any(host.workers.store.blocks or host.workers.store.ahead for host in world.alive())
+    has_blocks = any(
+        host.workers.store.blocks or host.workers.store.ahead for host in world.alive()
+    )
     world.run_for(AHEAD + 2 * SWEEP if has_blocks or world.directory.plane.blocks.here else AWAITED)
     complete()
     for name, store in world.systems.items():

@@ -20,7 +20,7 @@ from activebroker.protocol.messages import CallBody
 from activebroker.protocol.sources import StartSource
 from activebroker.runtime.connectors.instances import OWN, unpack
 
-CLOSING = 2.0  # seconds that the end of a node waits for its sources to be closed
+CLOSING = 2.0  # seconds that the end of a node waits for its sources to commit, or to be closed
 
 
 class Driver(Protocol):
@@ -55,9 +55,18 @@ class SourceThreads(Readers):
         self._threads = [*(each for each in self._threads if each.is_alive()), thread]
         return reader
 
+    def stop(self) -> None:
+        """Let all commit what they can, since the node is about to leave. Any thread may call."""
+        for reader in list(self.running.values()):
+            reader.stop(0, ends=False)
+        self._join()
+
     def close(self) -> None:
         for reader in self.running.values():
             reader.abort()
+        self._join()
+
+    def _join(self) -> None:
         end = time.monotonic() + CLOSING
         for thread in self._threads:
             thread.join(max(0.0, end - time.monotonic()))

@@ -137,3 +137,17 @@ def test_a_sink_is_no_channel_for_users(fabric):
         fabric.channel(sink.name).upgrade(Totals)
     with pytest.raises(errors.NameTaken, match="it writes 'orders' to memory://user:"):
         fabric.channel("orders").add_sink(System().sink(), at="atlanta", name=sink.name)
+
+
+def test_a_program_that_runs_again_does_not_get_a_second_sink_beside_its_first(tmp_path):
+    system = System()
+
+    def run(keep):
+        with ab.Fabric(["atlanta"], data=tmp_path / str(keep)) as fabric:
+            totals = fabric.channel("orders", Order).derive(Totals, at="atlanta", keep=keep)
+            totals.add_sink(system.sink(), at="atlanta")
+            return len(fabric.status()["connectors"])
+
+    assert [run(keep=True), run(keep=True), run(keep=False)] == [1, 1, 1]
+    with pytest.raises(errors.NameTaken, match="keep=True"):
+        run(keep=False)

@@ -6,9 +6,11 @@ import logging
 
 import pytest
 from memory_for_tests import Order, System, Totals, orders, totals_of, until
+from rich.console import Console
 
 import activebroker as ab
 from activebroker import aio, errors
+from activebroker.observe import report, tables
 
 PLACES = pytest.mark.parametrize("at", [None, "atlanta"])
 
@@ -239,3 +241,31 @@ def test_in_asyncio():
 
     asyncio.run(main())
     assert [each.cents for each in sink.written] == [0, 1, 2, 3, 4]
+
+
+@PLACES
+def test_an_orderly_end_commits(at):
+    system = System(orders(5), ends=False)
+    with ab.Fabric(["atlanta"]) as fabric:
+        channel = fabric.channel("orders", Order)
+        with channel.subscribe(timeout=30) as events:
+            channel.add_source(system.source("at least once"), at=at)
+            take(events, 5)
+            system.partitions["0"] += orders(2, 5)
+            take(events, 2)
+    assert system.acknowledged == {"0": 7}
+
+
+def test_the_tables_of_the_status_show_it(fabric):
+    system, channel = System(orders(5), ends=False), fabric.channel("orders", Order)
+    with channel.subscribe(where="cents > 2", timeout=30) as events:
+        source = channel.add_source(system.source(), name="[red]shop")
+        take(events, 2)
+        system.error = OSError("refused")
+        until(lambda: source.status()["error"])
+        console = Console(width=200, record=True)
+        console.print(tables(report(fabric.status(), at=0.0)))
+    rows = [line.split() for line in console.export_text().splitlines()]
+    url = f"memory://user:***@host/{system.name}"
+    assert ["[red]shop", url, "→", "orders", "local", "retrying", "5", "2", "0"] in rows
+    assert ["[red]shop", "OSError:", "refused"] in rows
