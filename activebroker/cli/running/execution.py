@@ -10,11 +10,17 @@ from dataclasses import dataclass, field
 
 from activebroker.cli.pipes import BROKEN_PIPE, LOST, counted, has_hung_up
 from activebroker.cli.running.inputs import Input
-from activebroker.cli.running.job import INPUT, OUTPUT, Job, identity
+from activebroker.cli.running.job import FILTER, INPUT, OUTPUT, Job, identity
 from activebroker.cli.running.process import Interruption
 from activebroker.cli.running.progress import Reporter, Status, Totals
 from activebroker.cli.running.saved import Saved
-from activebroker.core.errors import ConnectorFailed, DeadlineExceeded, shortened
+from activebroker.core.errors import (
+    ActiveBrokerError,
+    ConnectorFailed,
+    DeadlineExceeded,
+    FilterStopped,
+    shortened,
+)
 from activebroker.core.names import fitted
 from activebroker.fabric import Channel
 from activebroker.fabric.connectors import SourceHandle
@@ -60,6 +66,7 @@ class Execution:
         self._reporter, self._interruption = reporter, interruption
         self._waiting, self._readings = deque(inputs), list[_Reading]()
         self._away: dict[str, str] = {}  # by connector: its last error
+        self._is_paused = False
         self._url = job.output(saved, stdout)
         self._stdout = None if self._url.path == job.sink.path != "-" else stdout
         try:
@@ -82,10 +89,10 @@ class Execution:
         self._interruption.defer()
         try:
             error = self._read()
+            if error or self._interruption.code:
+                self._pause()
             if self._job.data is None or not (error or self._interruption.code):
                 self._finish()
-            else:
-                self._pause()
         except BrokenPipeError:
             self._leave(BROKEN_PIPE)
             return BROKEN_PIPE
@@ -102,25 +109,22 @@ class Execution:
             return self._interruption.code
         return LOST if lost else 0
 
-    def _read(self) -> ConnectorFailed | None:
-        """Returns the error of a source; what it has read before is still written."""
+    def _read(self) -> ActiveBrokerError | None:
+        """Returns the error of a source or the filter; what came before it is still written."""
         # As `cat` does. Sources without an end are read together.
         in_turn = not any(each.is_endless for each in self._inputs)
-        error, stops = None, False
         while True:
-            going = [e for e in self._readings if e.status["state"] not in ("finished", "failed")]
-            failed = (e.status for e in self._readings if e.status["state"] == "failed")
-            error = error or next((ConnectorFailed(each["error"]) for each in failed), None)
-            if not stops and (stops := bool(error or self._interruption.code)):
-                if self._job.data is not None:
-                    return error
-                self._waiting.clear()
-                for each in going:
-                    each.input.stop()
+            for each in self._readings:
+                if each.status["state"] == "failed":
+                    return ConnectorFailed(each.status["error"])
+            if self._job.stops_on_error and self._failures[FILTER].count:
+                return FilterStopped('The filter has raised, and has on_error = "stop".')
+            going = [each for each in self._readings if each.status["state"] != "finished"]
+            if self._interruption.code or not (going or self._waiting):
+                return None
             if self._waiting and not (going and in_turn):
-                error = self._start(self._waiting.popleft())
-            elif not going:
-                return error
+                if error := self._start(self._waiting.popleft()):
+                    return error
             elif going[0].input.ended.wait(TICK):
                 with suppress(DeadlineExceeded, ConnectorFailed):
                     going[0].handle.wait(TICK)
@@ -144,29 +148,37 @@ class Execution:
         """Complete the output."""
         self._interruption.wait_for_the_end()
         with suppress(DeadlineExceeded, ConnectorFailed):
-            self._sink.close(timeout=TICK)
+            if self._job.data is None:
+                self._chain[0].close()  # which ends the streams of paused sources
+                self._sink.wait(TICK)
+            else:
+                self._sink.close(timeout=TICK)
         while self._look()["state"] != "finished":
             time.sleep(TICK)
 
     def _pause(self) -> None:
-        """Commit what is on its way; the output stays open for the next run."""
+        """Read no more, and commit what is on its way."""
+        self._reporter.mute_log()
         for each in self._readings:
+            each.input.give_up()
             with suppress(DeadlineExceeded):
                 each.handle.pause()
         self._look()
+        self._is_paused = True
 
     def _leave(self, code: int, text: str = "") -> None:
         """The sink takes no more. With a data directory, the next run writes what is left."""
         self._interruption.exit_after(LEAVING, code, text)
+        self._reporter.mute_log()
         for each in self._inputs:
-            each.stop()
+            each.give_up()
         if self._job.data is None:
             self._sink.close(discard=True)
 
     def _look(self) -> Status:
         """Report news, and return the sink's status. Raises ConnectorFailed, BrokenPipeError."""
         for each in self._readings:
-            if each.status["state"] not in ("finished", "failed"):
+            if not self._is_paused and each.status["state"] not in ("finished", "failed"):
                 each.status = each.handle.status()
                 self._notice(each.status)
         self._written = sink = self._sink.status()
@@ -185,12 +197,12 @@ class Execution:
 
     def _notice(self, status: Status) -> None:
         """Say when a server goes away, and when it is back."""
-        name = status["name"]
+        name, url = status["name"], status["url"]
         if status["state"] == "retrying" and status["error"] != self._away.get(name):
             self._away[name] = status["error"]
-            self._reporter.warn(f"Waiting for {status['url']}: {status['error']}")
+            self._reporter.warn(f"Waiting for {url}: {status['error']}")
         elif status["state"] == "running" and self._away.pop(name, None) is not None:
-            self._reporter.warn(f"{status['url']} is back.")
+            self._reporter.warn(f"{url} is back.")
 
     def _show(self, failures: _Failures) -> None:
         counts = failures.letters.counts()

@@ -1,4 +1,4 @@
-"""The sources of a run: they can be sampled before their channel exists, and ended early."""
+"""The sources of a run: they can be sampled before their channel exists."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Input(Source):
     """Stands before a source. What was sampled of a pipe or a server is kept, unacknowledged, and
     comes first; a file is simply read again.
 
-    `id` names its sessions at a server. With `forgets`, these are deleted after `stop`.
+    `id` names its sessions at a server. With `forgets`, these are deleted at the end.
     """
 
     def __init__(self, url: Url, id: str, forgets: bool) -> None:
@@ -43,7 +43,7 @@ class Input(Source):
         self.sampled: list[Records] = []
         self.bad_records: BinaryIO | None = None
         self._id, self._forgets = id, forgets
-        self._is_open = self._is_sampling = self._is_stopped = self._has_ended = False
+        self._is_open = self._is_sampling = self._is_given_up = self._has_ended = False
         self._type: EventType | None = None  # of the channel, if the source was opened without it
         self._retry_at, self._wait, self._reported = 0.0, FIRST_WAIT, ""
 
@@ -95,9 +95,9 @@ class Input(Source):
             self.close()
             self.sampled, self._has_ended = [], False
 
-    def stop(self) -> None:
-        """End after the records that have been read."""
-        self._is_stopped = True
+    def give_up(self) -> None:
+        """The run ends: the next `close` is the last."""
+        self._is_given_up = True
 
     def open(self, context: Context, positions: Mapping[str, Position]) -> None:
         self._type = context.type if self._is_sampling else None
@@ -117,7 +117,7 @@ class Input(Source):
         found: Sequence[Records] | None = None
         if self.sampled:
             found, self.sampled = self.sampled, []
-        elif not (self._has_ended or self._is_stopped):
+        elif not self._has_ended:
             found = self.inner.read(timeout)
         if found is None:
             self.ended.set()
@@ -131,7 +131,7 @@ class Input(Source):
     def close(self) -> None:
         if self._is_open:
             self._is_open = self._is_sampling = False
-            if self._forgets and (self._is_stopped or self.ended.is_set()):
+            if self._forgets and (self._is_given_up or self.ended.is_set()):
                 with suppress(Exception):  # its server is away, and lets the session expire
                     self.inner.remove()
             self.inner.close()
@@ -145,7 +145,7 @@ def _on_json(predicate: Predicate, type: EventType) -> Predicate:
     strings = {
         Field((each.name,)): Field((keys[each.name],), (True,))
         for each in type.schema
-        if pa.types.is_string(each.type) and not each.metadata
+        if each.name in keys and pa.types.is_string(each.type) and not each.metadata
     }
     known = strings | {each: each for each in HEADER.values()}
     return substituted(predicate, lambda field: known.get(field, _UNKNOWN))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from pathlib import Path
 
 from activebroker.cli.conditions import where_of
@@ -46,7 +47,7 @@ class Job:
             return list(self.filter.values())
         return [] if self.filter is None else [self.filter]
 
-    @property
+    @cached_property
     def acts_at_the_end(self) -> bool:
         """Whether the filter may hold events back until its stream ends."""
         for cls in (FilterSpec.of(each).cls for each in self.filters):
@@ -54,6 +55,10 @@ class Job:
             if is_timed or cls.on_end is not FIFOFilter.on_end:
                 return True
         return False
+
+    @cached_property
+    def stops_on_error(self) -> bool:
+        return any(FilterSpec.of(each).cls.on_error == "stop" for each in self.filters)
 
     @property
     def needs_columns(self) -> bool:

@@ -62,6 +62,10 @@ class Reporter(logging.Handler):
         if not self._quiet:
             self.warn(text)
 
+    def mute_log(self) -> None:
+        """It would only tell of the run's own end."""
+        self.setLevel(logging.CRITICAL)
+
     def emit(self, record: logging.LogRecord) -> None:
         self.warn(record.getMessage())
 

@@ -89,5 +89,5 @@ def _check_exists(input: Input, reporter: Reporter) -> None:
 
 def _release(inputs: list[Input]) -> None:
     for each in inputs:
-        each.stop()
+        each.give_up()
         each.close()
