@@ -95,7 +95,7 @@ class ActiveBrokerError(Exception):
 
 
 class EventTypeError(ActiveBrokerError, TypeError):
-    """A dataclass cannot be an event type: a field's annotation is not supported."""
+    """A class cannot be an event type: a field's annotation is not supported."""
 
 
 class EventRefused(ActiveBrokerError, ValueError):

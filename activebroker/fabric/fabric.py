@@ -98,9 +98,11 @@ class Fabric(Closing, Bound):
     ) -> Channel:
         """Open a channel; it is created with the first type given.
 
-        `type` is a dataclass, a `pyarrow.Schema`, or `object` for any picklable content. Without it
-        the channel must exist. Processes may have different versions of a class, if all fields that
-        these do not share have defaults; events come with the fields of the reader's version.
+        `type` is a class with fields (docs/event-types.md), a `pyarrow.Schema`, `Json` for dicts,
+        or `object` for any picklable content. Without it the channel must exist.
+
+        Processes may have different versions of a class, if all fields that these do not share have
+        defaults; events come with the fields of the reader's version.
 
         `routing` says how events get from suppliers to subscriptions: "direct", or from broker to
         broker by "hierarchical", "rendezvous", "ring_tree" or "zones"; "auto" chooses by the

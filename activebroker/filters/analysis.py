@@ -65,6 +65,8 @@ def analyse_next(spec: FilterSpec, input_type: EventType) -> Extraction:
     function = spec.args[0] if spec.cls is FunctionFilter else None
     if not (isinstance(function, FunctionType) and is_closed(function)):
         return analyse(spec, input_type)
+    if input_type.is_dict and not input_type.untyped:  # its fields are no names in the code
+        return analyse(spec, input_type)
     code = function.__code__
     plain_fields = input_type.field_names if input_type.listed else ()
     if not input_type.untyped and not set(code.co_names) <= set(plain_fields):

@@ -48,6 +48,8 @@ def carried(arrow: pa.DataType) -> pa.DataType:
     """The type in which Spark carries such a column between two processes of ours."""
     if pa.types.is_fixed_size_list(arrow) or pa.types.is_large_binary(arrow):
         return pa.binary()
+    if pa.types.is_time(arrow) or pa.types.is_duration(arrow):
+        return pa.int64()
     return _within(arrow, carried)
 
 
@@ -55,6 +57,8 @@ def readable(arrow: pa.DataType) -> pa.DataType:
     """The type that a user of Spark expects for such a column."""
     if pa.types.is_fixed_size_list(arrow):
         return pa.list_(readable(arrow.value_type))
+    if pa.types.is_time(arrow):  # few releases of Spark have such a type
+        return pa.string()
     return _WIDER.get(arrow) or _within(arrow, readable)
 
 

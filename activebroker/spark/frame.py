@@ -17,6 +17,7 @@ import pyarrow.compute as pc
 
 from activebroker.core.errors import EventRefused, EventTypeError, suggestion
 from activebroker.events import EventType, Origin, from_table, type_of
+from activebroker.events.columns.generic import annotation_name, kind_of
 from activebroker.events.columns.records import Record
 from activebroker.spark.columns import arrow_of, readable
 from predicate_extract.algebra.schema import family, is_plain_column
@@ -61,9 +62,9 @@ class Frame:
         return cls(pa.schema(fields), others)
 
     def event_type(self, given: type | None) -> EventType:
-        """The event type of a dataclass, or of all columns that can be fields.
+        """The event type of a class, or of all columns that can be fields.
 
-        Raises: EventRefused, if the dataclass has a field without a column of its type;
+        Raises: EventRefused, if the class has a field without a column of its type;
         EventTypeError, if no column can be a field.
         """
         if not self.schema:
@@ -71,6 +72,7 @@ class Frame:
         if given is None:
             return type_of(self.schema)
         type_ = type_of(given)
+        check_columns(type_)
         for name in type_.schema.names:
             if name in self.others:
                 raise EventRefused(
@@ -103,6 +105,28 @@ class Frame:
             return ""
         told = "; ".join(f"{name!r}: {why}" for name, why in self.others.items())
         return f" Some columns cannot be fields: {told}."
+
+
+def check_columns(type: EventType) -> None:
+    """Raise EventTypeError for a type whose fields cannot be read from a DataFrame's columns."""
+    remedy = "Declare another class, or publish the rows and derive the filter at='spark'."
+    if type.untyped:
+        raise EventTypeError(f"The rows of a DataFrame need a class with fields. {remedy}")
+    for field in type.schema:
+        if not _has_column(field):
+            raise EventTypeError(
+                f"{type.name}.{field.name} is a {annotation_name(field)}, which cannot be read "
+                f"from a column of a DataFrame. {remedy}"
+            )
+
+
+def _has_column(field: pa.Field) -> bool:
+    arrow = field.type
+    if kind_of(field) in ("dict", "fixed", "union", "json"):
+        return False
+    if pa.types.is_time(arrow) or pa.types.is_duration(arrow):
+        return False
+    return all(_has_column(arrow.field(i)) for i in range(arrow.num_fields))
 
 
 def required(type: EventType, schema: pa.Schema) -> list[Path]:
@@ -184,7 +208,9 @@ def forwarded(df: DataFrame, names: Iterable[str], output: type | None) -> Struc
 
     if output is None:
         return df.select(*contents(df, names)).schema
-    fields = [each.with_type(readable(each.type)) for each in EventType.of(output).schema]
+    if (type := EventType.of(output)).untyped:
+        check_columns(type)
+    fields = [each.with_type(readable(each.type)) for each in type.schema]
     return from_arrow_schema(pa.schema(fields), prefer_timestamp_ntz=True)
 
 

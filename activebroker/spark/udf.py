@@ -13,6 +13,7 @@ from activebroker.events import EventType
 from activebroker.filters import FilterSpec, analyse, pack
 from activebroker.filters.portions import remembers
 from activebroker.spark.executors import check
+from activebroker.spark.frame import check_columns
 from activebroker.spark.gateway import find
 from activebroker.spark.header import HeaderUse
 from activebroker.spark.session import require_extra
@@ -45,6 +46,7 @@ def udf(
 
     spec = FilterSpec.of(filter)
     type = spec.input_type(EventType.of(event_type))
+    check_columns(type)
     extraction = analyse(spec, type, header=False)
     envelope = pack(spec, type, extraction, key=KEY)
     if remembers(spec.cls, envelope) or spec.output is not None or not extraction.as_it_is:

@@ -16,7 +16,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from ipaddress import IPv4Address, IPv6Address
 from typing import Any
+from uuid import UUID
 
 from predicate_extract.algebra import instances, lists
 from predicate_extract.algebra.constants import Member
@@ -328,7 +330,7 @@ FUNCTIONS: dict[str, Function] = {
     "int": Function(on(integer, *NUMBERS, *_TEXT), {(_INT,): _INT}),
     "float": Function(on(float, *NUMBERS, *_TEXT), dict.fromkeys(_NUMBER, _FLOAT)),
     "str": Function(
-        on(str, *NUMBERS, str, *_MOMENTS, type(None)),
+        on(str, *NUMBERS, str, *_MOMENTS, type(None), UUID, IPv4Address, IPv6Address),
         dict.fromkeys([*_NUMBER, (_STR,), *_MOMENT], _STR),
     ),
     "bool": Function(on(bool, *PLAIN), dict.fromkeys([*_NUMBER, (_STR,), *_MOMENT], _INT)),
