@@ -20,7 +20,9 @@ from activebroker.events.columns.json_text import loads
 from activebroker.records import spans
 from activebroker.records.block import BadRecord
 from activebroker.records.decoding import Parsed, Part, without
+from activebroker.records.key_search import KeySearch, is_searchable
 from activebroker.records.plain import json_text
+from activebroker.records.pushdown import Judge
 from activebroker.records.spans import Bools, Ints, bytes_at, cut
 from activebroker.records.target import (
     MISSING,
@@ -31,6 +33,8 @@ from activebroker.records.target import (
     resumed,
 )
 
+LEAST_SEARCHED = 500  # records; the search has a fixed cost
+MOST_SEARCHED_KEYS = 2  # each takes a pass over the bytes, and the parser one for all
 _SPACE = b" \t\r\n"
 
 
@@ -99,6 +103,23 @@ class JsonTexts(Parsed):
         if failed.any():
             texts = texts.take(pa.array(np.arange(len(places)), mask=failed))
         return texts.cast(pa.binary()).view(pa.string()), failed
+
+    def _keeps(self, target: Target, judge: Judge, places: Ints) -> Bools:
+        keys = set(judge.keys.values())
+        if not self._can_search(keys) or not judge.searching.is_due(len(places)):
+            return super()._keeps(target, judge, places)
+        search = KeySearch(self._data, self._starts, self._ends)
+        values = {key: search.values(key, judge.drops_missing) for key in keys}
+        keep = judge.keeps(values, len(places))
+        undecided = places[search.undecided]
+        judge.searching.note(len(places), len(undecided))
+        if len(undecided):
+            keep[undecided] = super()._keeps(target, judge, undecided)
+        return keep
+
+    def _can_search(self, keys: set[str]) -> bool:
+        is_quicker = len(self.rows) >= LEAST_SEARCHED and len(keys) <= MOST_SEARCHED_KEYS
+        return is_quicker and all(map(is_searchable, keys))
 
     def _quickly(self, target: Target, places: Ints, parts: list[Part]) -> Ints:
         if not target.is_json:
@@ -211,6 +232,13 @@ class JsonMessages(JsonTexts):
     def _texts(self, places: Ints) -> tuple[pa.Array, Bools | None]:
         return super()._texts(places) if self._fields is None else Parsed._texts(self, places)
 
+    def _can_search(self, keys: set[str]) -> bool:
+        return super()._can_search(keys) and keys.isdisjoint(self._added_keys)
+
+    @cached_property
+    def _added_keys(self) -> set[str]:
+        return set(chain.from_iterable(self._fields or ()))
+
     def _quickly(self, target: Target, places: Ints, parts: list[Part]) -> Ints:
         if self._fields is not None and (target.is_json or target.inferred):
             return places
@@ -220,10 +248,10 @@ class JsonMessages(JsonTexts):
         self, target: Target, keys: Mapping[str, str], places: Ints, whole: bool = False
     ) -> Mapping[str, Values]:
         values = super()._values(target, keys, places, whole)
-        if self._fields is None:
+        if self._fields is None or self._added_keys.isdisjoint(values):
             return values
         fields = list(map(self._fields.__getitem__, self.rows[places].tolist()))
-        for key in values.keys() & set(chain.from_iterable(fields)):
+        for key in values.keys() & self._added_keys:
             items = values[key].items
             known: dict[Any, Any] = {}
             for place, each in enumerate(fields):

@@ -57,7 +57,13 @@ class Judge:
         self._target = target
         self._root = _Condition(predicate, target)
         self.keys = {name: target.raw.get(name, name) for name in self._root.names}
-        self.judging, self.scanning = Habit(), Habit()
+        self.judging, self.searching = Habit(), Habit()
+
+    @cached_property
+    def drops_missing(self) -> bool:
+        """Whether it needs one key, and a record without that is not wanted."""
+        missing = {key: Values([MISSING]) for key in self.keys.values()}
+        return len(missing) == 1 and not self.keeps(missing, 1)[0]
 
     def keeps(self, values: Mapping[str, Values], records: int) -> Bools:
         """The records that may be wanted, or have a value that does not fit its field."""

@@ -1,0 +1,129 @@
+"""The values of a key in many JSON records, found by a byte search instead of a parser.
+
+In valid JSON, the bytes `"key":` are a key unless a backslash precedes them, and the only other way
+to write such a key is with `\\u00..`. So a record without these that has the bytes once, before
+any inner `{`, has its value right after them, and a record without them lacks the key. Every other
+record is left to the parser.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import cached_property
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from activebroker.events.columns.json_text import loads
+from activebroker.records import spans
+from activebroker.records.spans import Bools, Ints, bytes_at, marked
+from activebroker.records.target import MISSING, UNREADABLE, Values, resumed
+
+# Such a key has no short escape, and cannot be what is between two strings.
+is_searchable = re.compile(r"[\w@$][\w@$. -]{0,99}", re.ASCII).fullmatch
+
+_QUOTE, _BACKSLASH, _COLON, _SPACE = b'"\\: '
+_BEGINS_WORD = marked(256, list(b"-0123456789tfnNI"))  # a number, true, false, null, NaN, Infinity
+_ASCII_HEX = marked(256, list(b"234567"))
+_SAMPLE = 2048  # bytes in which the rarest part of a key is chosen
+
+
+class KeySearch:
+    """In records at ascending ranges of a buffer, each of which begins with `{`, and ends with `}`.
+    `undecided` are the records for which one of the `values` so far is UNREADABLE."""
+
+    def __init__(self, data: bytes, starts: Ints, ends: Ints) -> None:
+        self._data, self._starts, self._ends = data, starts, ends
+        self.undecided: Bools = np.zeros(len(starts), np.bool_)
+        escapes = spans.positions(data, b"\\")
+        escapes = escapes[bytes_at(data, escapes + 1) == ord("u")]
+        escapes = escapes[_ASCII_HEX[bytes_at(data, escapes + 4)]]
+        for digit in (2, 3):
+            escapes = escapes[bytes_at(data, escapes + digit) == ord("0")]
+        self.undecided[self._owners(escapes)[1]] = True
+
+    def values(self, key: str, inner_counts: bool = False) -> Values:
+        """If `inner_counts`, the value of a key in an inner object may stand for a missing one."""
+        data, needle = self._data, f'"{key}"'.encode()
+        found, records = self._owners(_occurrences(data, needle))
+        after = found + len(needle)
+        begins = after + 1
+        begins += bytes_at(data, begins) == _SPACE
+        good = (bytes_at(data, after) == _COLON) & (bytes_at(data, found - 1) != _BACKSLASH)
+        repeats = records[1:] == records[:-1]
+        good[1:] &= ~repeats
+        good[:-1] &= ~repeats
+        if not inner_counts and (inner := self._inner_starts) is not None:
+            good &= found < inner[records]
+        ends = self._value_ends(begins, self._ends[records] - 1, good)
+        self.undecided[records[~good]] = True
+        coded = spans.cut(data, begins[good], ends[good]).dictionary_encode()
+        items, all_read = _parsed(coded.dictionary)
+        codes = np.full(len(self._starts), len(items))
+        codes[records[good]] = coded.indices.to_numpy()
+        if not all_read:
+            self.undecided |= np.array([*(each is UNREADABLE for each in items), False])[codes]
+        return Values([*items, MISSING] if (codes == len(items)).any() else items, codes)
+
+    def _owners(self, places: Ints) -> tuple[Ints, Ints]:
+        """Those of some ascending places that are in a record, and their records."""
+        starts, ends = self._starts, self._ends
+        if len(places) == len(starts) and ((starts <= places) & (places < ends)).all():
+            return places, np.arange(len(starts))
+        records = np.searchsorted(starts, places, "right") - 1
+        inside = (records >= 0) & (places < ends[records])
+        return places[inside], records[inside]
+
+    @cached_property
+    def _inner_starts(self) -> Ints | None:
+        """Where each record has its second `{`, or ends; None if none has one."""
+        if spans.count(self._data, b"{", int(self._ends[-1])) == len(self._starts):
+            return None
+        braces = np.append(spans.positions(self._data, b"{"), len(self._data))
+        return braces[np.searchsorted(braces, self._starts, "right")]
+
+    def _value_ends(self, begins: Ints, limits: Ints, good: Bools) -> Ints:
+        """Where strings and words end; `good` becomes false for all other values."""
+        first = bytes_at(self._data, begins)
+        strings, words = good & (first == _QUOTE), good & _BEGINS_WORD[first]
+        ends = limits.copy()
+        ends[words] = np.minimum(self._next(b",", begins[words]), limits[words])
+        ends[strings] = self._next(b'"', begins[strings] + 1) + 1
+        good &= (strings | words) & (ends <= limits)
+        good &= ~strings | (bytes_at(self._data, ends - 2) != _BACKSLASH)
+        return ends
+
+    def _next(self, byte: bytes, starts: Ints) -> Ints:
+        """Where a byte follows each start; the end of the data if the next start comes first."""
+        distances = pc.find_substring(spans.tails(self._data, starts), byte).to_numpy()
+        return np.where(distances < 0, len(self._data), starts + distances)
+
+
+def _occurrences(data: bytes, needle: bytes) -> Ints:
+    """Where a needle of three bytes or more begins. Of some consecutive words in it, one is
+    aligned in the data, and numpy compares aligned words far more quickly than Python searches."""
+    width = 4 if len(needle) >= 7 else 2
+    parts = [needle[at : at + width] for at in range(len(needle) - width + 1)]
+    counts = [data.count(part, 0, _SAMPLE) for part in parts]
+    first = min(range(len(parts) - width + 1), key=lambda at: sum(counts[at : at + width]))
+    words = np.frombuffer(data, f"u{width}", len(data) // width)
+    sought = np.frombuffer(b"".join(parts[first : first + width]), words.dtype)
+    hits = spans.places_of(words, list(sought))
+    there = words[hits]
+    starts = np.concatenate([hits[there == w] * width - at for at, w in enumerate(sought, first)])
+    starts = np.sort(starts[(starts >= 0) & (starts <= len(data) - len(needle))], kind="stable")
+    if not len(starts):
+        return starts
+    windows = np.ndarray(len(data) - len(needle) + 1, f"S{len(needle)}", data, strides=(1,))
+    found: Ints = starts[windows[starts] == needle]
+    return found
+
+
+def _parsed(tokens: pa.Array) -> tuple[list[object], bool]:
+    """The values of whole strings and of words without a comma, and whether all are valid."""
+    texts = spans.as_list(tokens)
+    try:
+        return loads(b"[%s]" % b",".join(texts)), True
+    except ValueError:
+        return resumed(loads, texts, UNREADABLE), False
