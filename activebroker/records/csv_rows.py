@@ -33,7 +33,7 @@ from activebroker.records.plain import json_text
 from activebroker.records.spans import Ints, cut
 from activebroker.records.target import MISSING, UNREADABLE, Target, Unfit, Values, resumed
 
-_SAMPLE = 500  # distinct cells of a column, from which its style is learned
+_SAMPLE = 300  # distinct cells of a column, from which its style is learned
 _TOTALS = "(grand )?totals?|sum|summe|gesamt"
 _IS_TOTAL = re.compile(f"({_TOTALS}):?".encode(), re.IGNORECASE).fullmatch
 

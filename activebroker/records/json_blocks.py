@@ -159,7 +159,7 @@ class JsonTexts(Parsed):
 
     def _not_utf8(self, places: Ints) -> Bools:
         """msgspec does not look at the characters of the strings that it skips."""
-        if len(places) * 4 > len(self.rows) and self._is_ascii:
+        if len(places) * 20 > len(self.rows) and self._is_ascii:
             return np.zeros(len(places), np.bool_)
         if spans.is_utf8(texts := self._cut(places)):
             return np.zeros(len(places), np.bool_)

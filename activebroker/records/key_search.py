@@ -101,23 +101,29 @@ class KeySearch:
 
 
 def _occurrences(data: bytes, needle: bytes) -> Ints:
-    """Where a needle of three bytes or more begins. Of some consecutive words in it, one is
-    aligned in the data, and numpy compares aligned words far more quickly than Python searches."""
-    width = 4 if len(needle) >= 7 else 2
-    parts = [needle[at : at + width] for at in range(len(needle) - width + 1)]
-    counts = [data.count(part, 0, _SAMPLE) for part in parts]
-    first = min(range(len(parts) - width + 1), key=lambda at: sum(counts[at : at + width]))
-    words = np.frombuffer(data, f"u{width}", len(data) // width)
-    sought = np.frombuffer(b"".join(parts[first : first + width]), words.dtype)
-    hits = spans.places_of(words, list(sought))
-    there = words[hits]
-    starts = np.concatenate([hits[there == w] * width - at for at, w in enumerate(sought, first)])
-    starts = np.sort(starts[(starts >= 0) & (starts <= len(data) - len(needle))], kind="stable")
-    if not len(starts):
-        return starts
-    windows = np.ndarray(len(data) - len(needle) + 1, f"S{len(needle)}", data, strides=(1,))
-    found: Ints = starts[windows[starts] == needle]
-    return found
+    """Where a needle begins. numpy finds two of its bytes more quickly than Python finds it."""
+    if (size := len(data) - len(needle) + 1) <= 0:
+        return spans.NO_ROWS
+    one, two = _rare_pair(spans.octets(data[:_SAMPLE]), needle)
+    windows = np.ndarray(size, f"S{len(needle)}", data, strides=(1,))
+    octets, found = spans.octets(data), []
+    for start in range(0, size, spans.CACHED):
+        end = min(start + spans.CACHED, size)
+        hits = octets[start + one : end + one] == needle[one]
+        hits &= octets[start + two : end + two] == needle[two]
+        starts = hits.nonzero()[0] + start
+        found.append(starts[windows[starts] == needle])
+    return np.concatenate(found)
+
+
+def _rare_pair(sample: spans.Octets, needle: bytes) -> tuple[int, int]:
+    """The two places in a needle whose bytes are least often so far apart in a sample."""
+    if len(sample) < len(needle):
+        return 0, 1
+    octets = spans.octets(needle)
+    windows = np.lib.stride_tricks.sliding_window_view(sample, len(needle))
+    one = int(np.bincount(sample, minlength=256)[octets].argmin())
+    return one, int((windows[windows[:, one] == needle[one]] == octets).sum(axis=0).argmin())
 
 
 def _parsed(tokens: pa.Array) -> tuple[list[object], bool]:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
@@ -16,7 +14,7 @@ NO_ROWS: Ints = np.empty(0, np.int64)
 MOST_BYTES = 16 << 20  # of one record
 TOO_LONG = f"the record has more than {MOST_BYTES >> 20} MiB, which is the limit; split it"
 SHOWN_BYTES = 1024  # of such a record in its dead letter
-_CACHED = 1 << 18  # bytes that stay in the processor's cache from one step to the next
+CACHED = 1 << 18  # bytes that stay in the processor's cache from one step to the next
 
 
 def octets(data: bytes) -> Octets:
@@ -27,26 +25,15 @@ def positions(data: bytes, byte: bytes) -> Ints:
     """Where a byte is."""
     if byte not in data:  # far quicker than numpy
         return NO_ROWS
-    return places_of(octets(data), [byte[0]])
-
-
-def places_of(words: npt.NDArray[Any], sought: list[Any]) -> Ints:
-    """Where an array has one of a few values."""
-    found = [NO_ROWS]
-    step = _CACHED // words.itemsize
-    for start in range(0, len(words), step):
-        part = words[start : start + step]
-        hits = part == sought[0]
-        for word in sought[1:]:
-            hits |= part == word
-        found.append(hits.nonzero()[0] + start)
-    return np.concatenate(found)
+    whole = octets(data)
+    parts = ((start, whole[start : start + CACHED]) for start in range(0, len(data), CACHED))
+    return np.concatenate([(part == byte[0]).nonzero()[0] + start for start, part in parts])
 
 
 def count(data: bytes, byte: bytes, end: int) -> int:
     """As `bytes.count`, in a fraction of its time."""
     head = octets(data)[:end]
-    parts = (head[start : start + _CACHED] for start in range(0, end, _CACHED))
+    parts = (head[start : start + CACHED] for start in range(0, end, CACHED))
     return sum(int(np.count_nonzero(part == byte[0])) for part in parts)
 
 

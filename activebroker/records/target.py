@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import dataclasses
+import struct
 from collections.abc import Callable, Iterable, Mapping
-from functools import lru_cache
+from contextlib import suppress
+from functools import cache, lru_cache
 from types import NoneType
 from typing import Any, NamedTuple
 
@@ -195,15 +197,26 @@ def _natives(kind: Kind) -> set[type]:
 
 
 def _native_column(kind: Kind, items: list[Any]) -> pa.Array | None:
-    natives = _natives(kind)
-    if float in natives:
-        natives.add(int)  # Arrow refuses those that a float may not hold
-    if not natives or not set(map(type, items)) <= natives:
+    """The column of values that need no conversion; None if some do."""
+    if (native := _NATIVE.get(type(item_of(kind)))) is None:
         return None
     try:
-        return pa.array(items, kind.arrow)
-    except (OverflowError, ValueError):
+        if native is not float:
+            msgspec.convert(items, _lists(native, kind.nullable))  # a third of the time of a loop
+        elif not set(map(type, items)) <= {int, *_natives(kind)}:
+            return None  # Arrow itself refuses integers that a float may not hold
+        if native is int:
+            with suppress(struct.error):  # for None; else this takes a third of Arrow's time
+                words = pa.py_buffer(struct.pack(f"{len(items)}q", *items))
+                return pa.Array.from_buffers(kind.arrow, len(items), [None, words], 0)
+        return pa.array(items, kind.arrow, from_pandas=False)
+    except (OverflowError, ValueError, TypeError):
         return None
+
+
+@cache
+def _lists(native: Any, nullable: bool) -> Any:
+    return list.__class_getitem__(native | None if nullable else native)
 
 
 def _encoded(kind: Kind, items: list[Any], unfit: Bools | None) -> pa.Array:
