@@ -49,9 +49,12 @@ class _Row(NamedTuple):
 
     @property
     def values(self) -> list[str]:
-        """The cells that are numbers or dates, and so hardly names."""
+        """The cells that are numbers or dates, and so hardly names; a year may be one."""
         cells = (cell.decode(errors="replace") for cell in self.raw)
-        return [cell for cell in cells if _is_value(cell)]
+        return [cell for cell in cells if _is_value(cell) and not _YEAR(cell)]
+
+    def has(self, characters: bytes) -> bool:
+        return any(each in cell for cell in self.raw for each in characters)
 
 
 def find_header(
@@ -74,7 +77,7 @@ def find_header(
     first = stated or (2 if declared else 1)
     tables = {each: _rows(sample, each, first, enough) for each in delimiters}
     delimiter = max(tables, key=lambda each: _fit(tables[each], stated is not None))
-    if _fit(tables[delimiter], stated is not None) <= (0, 0) and len(delimiters) > 1:
+    if not _fit(tables[delimiter], stated is not None) and len(delimiters) > 1:
         delimiter = "\t" if format == "tsv" else ","
     rows = tables[delimiter]
     if not rows:
@@ -117,13 +120,17 @@ def _width(rows: list[_Row]) -> int:
     return max(counts, key=lambda width: (counts[width] * width, width), default=1)
 
 
-def _fit(rows: list[_Row], from_first: bool) -> tuple[int, int]:
-    """How well a delimiter divides the rows: whether there is a header for them, and how many have
-    the same width."""
+def _fit(rows: list[_Row], from_first: bool) -> tuple[int, ...]:
+    """How well a delimiter divides the rows: whether one of them is a clean header, how many have
+    the usual width and no rarer delimiter, and how many have that width. Empty if it does not."""
     if (width := _width(rows)) == 1 or (from_first and len(rows[0].raw) < 2):
-        return 0, 0
-    has_names = any(len(row.raw) >= max(2, width - 1) and not row.values for row in rows)
-    return has_names, sum(len(row.raw) == width for row in rows)
+        return ()
+    has_names = any(
+        len(row.raw) >= max(2, width - 1) and not row.values and not row.has(b",;\t|")
+        for row in rows
+    )
+    usual = [row for row in rows if len(row.raw) == width]
+    return has_names, sum(not row.has(b";\t") for row in usual), len(usual)
 
 
 def _is_plain(rows: list[_Row]) -> bool:
@@ -152,7 +159,7 @@ def _header_row(rows: list[_Row]) -> _Row:
         head = rows[0]
     if not head.raw:
         raise ConnectorFailed(f"line {head.line}: a quote in the header is not closed")
-    if values := [cell for cell in head.values if not _YEAR(cell)]:
+    if values := head.values:
         raise ConnectorFailed(
             f"line {head.line} has {values[0][:40]!r} in the place of a column's name. Give the "
             f"option header={head.line} if it is the header, header=LINE if another line is, or "
@@ -176,7 +183,7 @@ def _is_above_header(rows: list[_Row], full: int) -> bool:
 
 def _is_title(above: _Row, head: _Row, below: list[_Row]) -> bool:
     """Whether a row is no header itself. One column of `Smith, John` looks like two."""
-    if head.values and not all(map(_YEAR, head.values)):
+    if head.values:
         return False
     apart = above.next_line < head.line
     return apart or any(row.values for row in below) or (above.filled == 1 and head.filled > 2)

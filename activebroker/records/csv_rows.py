@@ -220,7 +220,9 @@ class CsvRows(Parsed):
                 alike.setdefault(folded(name), []).append(at)
         readers = {}
         for name, key in target.keys.items():
-            match exact.get(key) or alike.get(folded(key)):
+            spellings = target.spellings(name)
+            found = [*map(exact.get, spellings), *map(alike.get, map(folded, spellings))]
+            match next(filter(None, found), None):
                 case [at]:
                     readers[key] = at, field_reader(target, name, self.styles[at], self._nulls)
                 case [one, two, *_]:

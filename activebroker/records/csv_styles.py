@@ -12,6 +12,10 @@ import msgspec
 import pyarrow as pa
 
 from activebroker.events import Misfit
+from activebroker.events.columns.containers import OptionalKey
+from activebroker.events.columns.kinds import Kind
+from activebroker.events.columns.scalars import Float
+from activebroker.events.columns.values import Either
 from activebroker.records.cells import (
     BOOLEANS,
     LIKELY_POINT,
@@ -146,6 +150,8 @@ def natural_reader(style: Style, nulls: Collection[str]) -> Reader:
 def field_reader(target: Target, name: str, style: Style, nulls: Collection[str]) -> Reader:
     """For the column of a field: it gives what `EventType.convert` takes."""
     kind = target.kinds[name]
+    if isinstance(kind, OptionalKey):
+        kind = kind.item
     item = item_of(kind)
     is_string = item.signature == "str"
     if target.inferred and is_string and style.kind != "date":
@@ -159,7 +165,7 @@ def field_reader(target: Target, name: str, style: Style, nulls: Collection[str]
     if item.signature == "Json":
         natural = natural_reader(style, nulls)
         return lambda cell: _embedded(cell) if cell[:1] in ("{", "[") else natural(cell)
-    spelled = _speller(item.arrow, style)
+    spelled = str if name in target.parsing else _speller(item, style)
     has_words = pa.types.is_string(item.arrow)  # such as an enum, which may have a member NA
 
     def read(cell: str) -> Any:
@@ -167,8 +173,6 @@ def field_reader(target: Target, name: str, style: Style, nulls: Collection[str]
             if cell and (has_words or cell not in nulls):
                 return target.of_text(name, spelled(cell))
         except Misfit as misfit:
-            if name not in target.raw:
-                return cell  # a validator may know what it means
             if cell not in nulls:
                 raise Unfit(misfit.text) from None
         if kind.nullable:
@@ -180,9 +184,12 @@ def field_reader(target: Target, name: str, style: Style, nulls: Collection[str]
     return read
 
 
-def _speller(arrow: pa.DataType, style: Style) -> Reader:
+def _speller(kind: Kind, style: Style) -> Reader:
     """Gives a cell in the form that `EventType.convert` reads."""
-    types = pa.types
+    types, arrow = pa.types, kind.arrow
+    if isinstance(kind, Either) and kind.alternatives.keys() & {int, float}:
+        natural = natural_reader(msgspec.structs.replace(style, kind="mixed"), ())
+        return natural if str in kind.alternatives else _speller(Float(), style)
     if (types.is_timestamp(arrow) or types.is_date(arrow)) and style.order != "text":
         return lambda cell: iso_date(cell, style.order) or cell
     if not (types.is_integer(arrow) or types.is_floating(arrow) or types.is_decimal(arrow)):

@@ -37,24 +37,28 @@ def infer(blocks: Sequence[Block], *, reads: Iterable[Field] = (), strict: bool 
     that they are written as they came. A strict type has one class for each field, as the columns
     of a table need. A later record that does not fit is a bad record.
     """
+    reads = list(reads)
     parsed = [block for block in blocks if isinstance(block, Parsed)]
     tables = [block for block in parsed if isinstance(block, CsvRows)]
     inference = _Inference(strict, any(isinstance(block, JsonTexts) for block in parsed))
     if tables and len(tables) == len(parsed):
-        return type_from(inference.of_csv(tables, list(reads)))
+        return type_from(inference.of_csv(tables, reads))
     found: dict[str, list[Any]] = {}
     for block in parsed:
         if isinstance(block, Columns):  # it may have no rows
             found |= {name: found.get(name, []) for name in block.batch.schema.names}
         _collect(block.sample(SAMPLE), found)
-    return type_from(inference.of_values("Record", found, list(reads), 0))
+    seen = {folded(key) for key, values in found.items() if values}
+    if any(folded(str(each.path[0])) not in seen for each in reads if each.path):
+        for block in parsed:  # the filter may be after a rare key
+            _collect(block.sample(len(block) + 1), found)
+    return type_from(inference.of_values("Record", found, reads, 0))
 
 
 class _Inference:
     def __init__(self, strict: bool, is_json: bool) -> None:
         self._strict = strict
         self._keeps_text = is_json and not strict
-        self._widens = is_json and not strict  # other formats have a type for each field
 
     def of_csv(self, tables: list[CsvRows], reads: list[Field]) -> Shape:
         kinds: dict[str, set[str]] = {}
@@ -111,7 +115,7 @@ class _Inference:
             largest = max((abs(each) for each in values if type(each) is int), default=0)
             if largest >= 2**63 or (float in classes and largest > 2**53):
                 return "Json"
-            return "float" if float in classes else "int | float" if self._widens else "int"
+            return "float" if float in classes else "int | float" if self._keeps_text else "int"
         if classes == {datetime}:
             return "datetime" if values[0].tzinfo is None else "datetime (UTC)"
         only = classes.pop() if len(classes) == 1 else None

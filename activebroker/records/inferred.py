@@ -23,8 +23,8 @@ Shape = dict[str, Any]
 ANNOTATIONS: dict[str, Any] = {
     "int": int,
     "float": float,
-    "int | float": Json,
-    "int | float | str": Json,
+    "int | float": int | float,
+    "int | float | str": int | float | str,
     "str": str,
     "bool": bool,
     "bytes": bytes,
@@ -95,8 +95,7 @@ def _keys_of(cls: Any) -> dict[str, str]:
         return {name: key for name, key, _ in cls.__shape__["fields"]}
     type = EventType.of(cls)
     assert isinstance(type.codec, Record)
-    known = getattr(type.codec, "keys", type.raw_fields)
-    return {name: known.get(name, name) for name in type.codec.fields}
+    return type.codec.keys
 
 
 def renamed(cls: Any, record: Any) -> Any:

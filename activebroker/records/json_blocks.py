@@ -15,8 +15,8 @@ import numpy as np
 import pyarrow as pa
 
 from activebroker.events import Misfit
-from activebroker.events.columns.generated import getter
-from activebroker.events.columns.json_text import loads
+from activebroker.events.columns.generated import Namespace
+from activebroker.events.columns.json_text import dumps, is_json, loads
 from activebroker.records import spans
 from activebroker.records.block import BadRecord
 from activebroker.records.decoding import Parsed, Part, without
@@ -227,7 +227,14 @@ class JsonMessages(JsonTexts):
         return {**record, **{key: added_field(target, key, value) for key, value in fields.items()}}
 
     def _text(self, record: Mapping[str, Any], place: int) -> bytes:
-        return super()._text(record, place) if self._fields is None else json_text(record)
+        text = super()._text(record, place)
+        if self._fields is None or not (keys := self._fields[self.rows[place]].keys()):
+            return text
+        added = json_text({key: record[key] for key in keys})
+        if len(record) > len(keys) and keys.isdisjoint(parse(text)):
+            return b"%s,%s" % (text[:-1], added[1:])
+        own = parse(text) | parse(added)
+        return dumps(own) if is_json(own) else json.dumps(own).encode()
 
     def _texts(self, places: Ints) -> tuple[pa.Array, Bools | None]:
         return super()._texts(places) if self._fields is None else Parsed._texts(self, places)
@@ -273,7 +280,7 @@ class JsonMessages(JsonTexts):
 def added_field(target: Target | None, key: str, value: Any) -> Any:
     """The value that a record gets for one of the `fields` of its message. Raises `Unfit`."""
     name = target.names.get(key) if target else None
-    if target and name is None and not (target.type.untyped or target.inferred):
+    if target and name is None and target.columnar and not target.inferred:
         return None  # it is ignored
     if isinstance(value, bytes):
         if target and name and pa.types.is_binary(target.kinds[name].arrow):
@@ -287,8 +294,6 @@ def added_field(target: Target | None, key: str, value: Any) -> Any:
     try:
         return target.of_text(name, value)
     except Misfit as misfit:
-        if name not in target.raw:
-            return value  # a validator may know what it means
         raise target.unfit(misfit) from None
 
 
@@ -322,7 +327,8 @@ class _Shape:
     def __init__(self, keys: tuple[str, ...], closed: bool) -> None:
         self.keys = keys
         names = [f"f{number}" for number in range(len(keys))]
-        self.columns = getter(names)
+        lists = ", ".join(f"[o.{name} for o in objects]" for name in names)
+        self.columns = Namespace().define([f"generated = lambda objects: [{lists}]"])
         fields = [(name, Any, MISSING) for name in names]
         plain = msgspec.defstruct("Values", fields, gc=False)
         self.unreadable = plain(*[UNREADABLE] * len(keys))

@@ -39,8 +39,8 @@ def json_format(text: bytes, final: bool, expects_lines: bool) -> str | None:
         return DocumentsFormat.name
     if first != b"{" and not expects_lines:
         raise ConnectorFailed(
-            f"the file begins with {text.lstrip()[:20]!r}, not with a JSON object or array; "
-            "give its format, such as format=csv"
+            "the file does not begin with a JSON object or array; give its format, such as "
+            "format=csv"
         )
     line, newline, _ = text.lstrip()[: spans.MOST_BYTES + 1].partition(b"\n")
     if not newline and not final and len(line) <= spans.MOST_BYTES:

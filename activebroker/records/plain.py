@@ -93,7 +93,8 @@ def _object(value: Any) -> dict[str, Any]:
     if isinstance(value, Match):
         return {"content": plain(value.content), "names": list(value.names)}
     if isinstance(value, Inferred) and (text := getattr(value, TEXT, None)) is not None:
-        return _merged(value, loads(text))
+        merged: dict[str, Any] = plain(_merged(value, loads(text)))
+        return merged
     return {key: plain(getattr(value, name)) for name, key in output_keys(type(value)).items()}
 
 
@@ -117,5 +118,5 @@ def _merged(content: Inferred, record: dict[str, Any]) -> dict[str, Any]:
         if isinstance(value, Inferred) and isinstance(before, dict):
             _merged(value, before)
         elif value != before or isinstance(value, bool) != isinstance(before, bool):
-            record[key] = plain(value)
+            record[key] = value
     return record

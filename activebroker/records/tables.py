@@ -10,6 +10,7 @@ import numpy as np
 import pyarrow as pa
 
 from activebroker.events import EventType, Misfit, sketch
+from activebroker.events.columns.kinds import Origin
 from activebroker.records.block import BadRecord, Decoded
 from activebroker.records.decoding import Parsed
 from activebroker.records.json_blocks import added_field
@@ -109,14 +110,12 @@ class Columns(Parsed):
             return None
         if target.closed and len(names) > len(target.keys):
             return None
-        # In a table, a string for these is the text of a value or the name of a member.
-        if any(
-            kind.metadata.get("activebroker.kind") in _OTHERWISE for kind in target.kinds.values()
-        ):
+        # `conform` takes a string for the text of a JSON value, and a null for an absent key.
+        if target.is_dict or any("Json" in kind.signature for kind in target.kinds.values()):
             return None
         with suppress(Misfit, pa.ArrowException):
             return [
-                kind.conform(self.batch.column(target.keys[name]))
+                kind.conform(self.batch.column(target.keys[name]), Origin.ROWS)
                 for name, kind in target.kinds.items()
             ]
         return None
@@ -160,9 +159,6 @@ class Columns(Parsed):
         values = resumed(_python, (column[place] for column in self._columns), None)
         record = dict(zip(self.batch.schema.names, values, strict=True))
         return BadRecord(place, _shown(record), reason)
-
-
-_OTHERWISE = ("json", "enum")
 
 
 def column_names(type: EventType, available: Iterable[str]) -> list[str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import struct
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -15,10 +14,12 @@ import numpy as np
 import pyarrow as pa
 
 from activebroker.events import JSON, EventType, Misfit
+from activebroker.events.columns.generated import ABSENT
 from activebroker.events.columns.kinds import Kind, Origin
 from activebroker.events.columns.nested import Maybe
 from activebroker.events.columns.records import Record
 from activebroker.events.columns.scalars import Bool, Float, Int, Str
+from activebroker.events.columns.values import Either
 from activebroker.records.inferred import TEXT, Inferred, keys_of, renamed
 from activebroker.records.spans import Bools, Ints, marked
 
@@ -53,7 +54,7 @@ class Target:
 
     The `raw` fields depend on nothing but the value of their key. If the type is `columnar`, its
     columns can be made one by one, without contents. A record with a key that a `closed` type
-    lacks is bad, since the key's value would be lost.
+    lacks is bad, since the key's value would be lost. A validator parses the `parsing` fields.
     """
 
     def __init__(self, type: EventType) -> None:
@@ -64,17 +65,20 @@ class Target:
         self.keeps_text = self.inferred and TEXT in self.kinds
         self.closed = self.inferred and not self.keeps_text
         self.is_json = type == JSON
-        self.is_dict = type.untyped or issubclass(cls, dict)
         self.keys = {} if type.untyped else keys_of(cls)
         self.names = {key: name for name, key in self.keys.items()}
         self.raw = self.keys if self.inferred else dict(type.raw_fields)
-        is_dataclass = dataclasses.is_dataclass(cls)
-        self.columnar = is_dataclass and self.raw == self.keys
-        self._defaults = {
-            field.name: field.default
-            for field in (dataclasses.fields(cls) if is_dataclass else ())
-            if field.default is not dataclasses.MISSING
-        }
+        model = codec.model if isinstance(codec, Record) else None
+        self.is_dict = model is None or model.is_dict
+        self.columnar = model is not None and not model.validates and self.raw == self.keys
+        self._declared = model.fields if model else {}
+        reads_record = model is not None and model.reads_record
+        self.parsing = {name for name, f in self._declared.items() if f.parses or reads_record}
+
+    def spellings(self, name: str) -> list[str]:
+        """What the column of a field may be called, the best first."""
+        aliases = (str(key[0]) for key in self._declared[name].keys if len(key) == 1)
+        return [self.keys[name]] if self.inferred else [*aliases, name]
 
     def content(self, record: Mapping[str, Any], text: str | None = None) -> Any:
         """The content for a record, whose JSON `text` an inferred type may keep. Raises `Unfit`."""
@@ -97,6 +101,8 @@ class Target:
 
     def of_text(self, name: str, text: Any) -> Any:
         """The value of a field for a string, as in a cell. Raises `Misfit`."""
+        if name in self.parsing:
+            return text
         try:
             return self.kinds[name].convert(text, Origin.TEXT)
         except Misfit as misfit:
@@ -111,7 +117,7 @@ class Target:
                 return values, None
             return values, values.spread(np.array([each is UNREADABLE for each in items]))
         kind = self.kinds[name]
-        if classes <= _natives(kind):
+        if classes <= _natives(kind) and (int not in classes or _has_64_bits(items)):
             return values, None
         items, unfit = self._converted(name, items)
         if not _natives(kind):
@@ -146,7 +152,8 @@ class Target:
         return converted, marked(len(items), unfit) if unfit else None
 
     def _converter(self, name: str) -> Callable[[Any], Any]:
-        kind, default = self.kinds[name], self._defaults.get(name, UNREADABLE)
+        kind, declared = self.kinds[name], self._declared[name]
+        default = declared.default() if declared.default and declared.constant else UNREADABLE
         inner = kind.classes[0] if self.inferred and kind.classes else None
 
         def convert(value: Any) -> Any:
@@ -191,14 +198,26 @@ def resumed(function: Callable[[Any], Any], items: Iterable[Any], instead: Any) 
 
 def _natives(kind: Kind) -> set[type]:
     """The classes whose values the kind takes as they are, unless they are beyond its range."""
-    if (native := _NATIVE.get(type(item_of(kind)))) is None:
-        return set()
-    return {native, NoneType} if kind.nullable else {native}
+    item = item_of(kind)
+    kinds = item.alternatives.values() if isinstance(item, Either) else [item]
+    natives = {_NATIVE[type(each)] for each in kinds if type(each) in _NATIVE}
+    return natives | {NoneType} if natives and kind.nullable else natives
+
+
+def _has_64_bits(items: list[Any]) -> bool:
+    """Whether the integers among some values of native classes have no more."""
+    try:
+        msgspec.convert(items, _lists(Int.native | float | str | bool, True))
+    except msgspec.ValidationError:
+        return False
+    return True
 
 
 def _native_column(kind: Kind, items: list[Any]) -> pa.Array | None:
     """The column of values that need no conversion; None if some do."""
-    if (native := _NATIVE.get(type(item_of(kind)))) is None:
+    if isinstance(item := item_of(kind), Either):
+        return _union_column(kind, item, items)
+    if (native := _NATIVE.get(type(item))) is None:
         return None
     try:
         if native is not float:
@@ -212,6 +231,20 @@ def _native_column(kind: Kind, items: list[Any]) -> pa.Array | None:
         return pa.array(items, kind.arrow, from_pandas=False)
     except (OverflowError, ValueError, TypeError):
         return None
+
+
+def _union_column(kind: Kind, union: Either, items: list[Any]) -> pa.Array | None:
+    """The same for a union, if the values are integers, as in most fields that were inferred."""
+    ints = _native_column(Maybe(Int()) if kind.nullable else Int(), items)
+    if ints is None or int not in union.alternatives:
+        return None
+    fields = list(union.arrow)
+    columns = [
+        ints if cls is int else pa.nulls(len(items), field.type)
+        for cls, field in zip(union.alternatives, fields, strict=True)
+    ]
+    missing = ints.is_null() if ints.null_count else None
+    return pa.StructArray.from_arrays(columns, fields=fields, mask=missing)
 
 
 @cache
@@ -231,5 +264,5 @@ def _as_delivered(kind: Kind, items: list[Any], unfit: Bools | None) -> list[Any
     places = range(len(items)) if unfit is None else np.flatnonzero(~unfit).tolist()
     delivered = kind.decode(kind.encode([items[place] for place in places]))
     for place, value in zip(places, delivered, strict=True):
-        items[place] = value
+        items[place] = MISSING if value is ABSENT else value
     return items

@@ -47,6 +47,7 @@ SAVED = {
     "header": CLEAN.replace("order_id,name", "Order ID , NAME"),
     "title": "Orders, March 2024\n\n" + CLEAN,
     "title without gap": "Orders\n" + CLEAN,
+    "titles with commas": "Orders, March\nSales, Europe\n" + GERMAN.replace("-3", "-3,0"),
     "padded title": "Orders;;;\n;;;\n" + GERMAN,
     "details": "Account,123\nOwner,Sales\nCurrency,EUR\nPeriod,March\n\n" + CLEAN,
     "groups": "Order,,Payment,\n" + CLEAN,
@@ -94,7 +95,7 @@ def column(annotation, *cells, delimiter=";", **options):
         (Region | None, ["NA", "null"], {}, [Region.NORTH_AMERICA, None]),
         (Decimal, ["0,10"], {}, [Decimal("0.1")]),
         (list[int], ["[1, 2]"], {}, [[1, 2]]),
-        (Json, ["[1]", "2", "3"], {}, [[1], "2", "3"]),
+        (Json, ["[1]", "2", "3"], {}, [[1], 2, 3]),
         (date, ["01/02/2024", "13/02/2024"], {}, [date(2024, 2, 1), date(2024, 2, 13)]),
         (date, ["1/2/2024", "2/13/2024"], {}, [date(2024, 1, 2), date(2024, 2, 13)]),
         (date, ["01/02/2024"], {"dates": "mdy"}, [date(2024, 1, 2)]),
@@ -191,6 +192,13 @@ def test_a_file_without_a_header():
     assert read("1,a\n", columns="n,s").contents == [{"n": 1, "s": "a"}]
     assert read("1,a\n", header=0).contents == [{"column_1": 1, "column_2": "a"}]
     assert read("x,y\n1,a\n", header=1, columns=["n", "s"]).contents == [{"n": 1, "s": "a"}]
+
+
+def test_a_delimiter_in_the_cells_does_not_win():
+    assert read("n,tags\n1,a;b;c\n2,d;e;f\n").contents[0] == {"n": 1, "tags": "a;b;c"}
+    assert read("a, b;c\n1,5;2,5\n").contents == [{"a, b": 1.5, "c": 2.5}]
+    with pytest.raises(ConnectorFailed, match="line 1 has '1'"):
+        read("1;2,5;a\n2;3,5;b\n")
 
 
 def test_years_may_be_names():

@@ -116,9 +116,9 @@ def test_fields_are_spelled_as_the_filter_reads_them():
     assert describe_type(infer(blocks_of('{"user": {"a": 1}}'), reads=reads)) == "user: Json"
 
 
-def test_a_key_that_the_filter_reads_may_appear_later():
-    cls = infer(blocks_of('{"a": 1}'), reads=[Field(("error",))])
-    assert [each.error for each in read('{"a": 1}\n{"error": "x"}', cls).contents] == [None, "x"]
+def test_a_rare_key_that_the_filter_reads_is_found():
+    blocks = blocks_of('{"a": "x"}\n' * 5000 + '{"error": "x"}\n')
+    assert describe_type(infer(blocks, reads=[Field(("error",))])) == "a: str, error: str"
 
 
 def test_any_key_gets_a_name_of_its_own():

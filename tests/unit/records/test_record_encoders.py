@@ -70,7 +70,12 @@ EVERYTHING = Everything(
     *(IPv4Address("10.0.0.1"), {"b", "a"}, (1, "a"), {"k": 1}, Point(1), {"a": 1}),
     *(Aliased(orderId=1), "x", {"a": [None]}),
 )
-Text = make_dataclass("Text", [("s", str), ("n", int, -1)])
+
+
+@dataclass
+class Text:
+    s: str
+    n: int = -1
 
 
 def as_csv(batch, **options):

@@ -264,22 +264,18 @@ def test_csv_and_columns(search):
     agrees()
 
 
+@pytest.mark.slow
 def test_filter_classes(search):
     """A record that is left out is one with which the filter itself does nothing."""
-    types = [event_type(each) for each in (Plain, Loose, Nested, Validated)]
-
-    @search(60)
-    @given(st.sampled_from(types), st.integers())
-    def agrees(type, seed):
+    for seed in range(search(60).max_examples):
         random = Random(seed)
+        type = event_type(random.choice((Plain, Loose, Nested, Validated)))
         namespace = load(Writer(random).program())
         predicate = extract(namespace["Filter"], 1).predicate
         block = JsonLines(b"\n".join(json_record(random) for _ in range(50)))
         everything, pushed = decoded([block], type), decoded([block], type, predicate)
         seen = zip(everything.rows, watch(namespace, everything.contents), strict=True)
-        assert {row for row, each in seen if each.counts} <= set(pushed.rows)
-
-    agrees()
+        assert {row for row, each in seen if each.counts} <= set(pushed.rows), seed
 
 
 def many(*lines):
