@@ -34,6 +34,7 @@ from activebroker.records.spans import Ints, cut
 from activebroker.records.target import MISSING, UNREADABLE, Target, Unfit, Values, resumed
 
 _SAMPLE = 300  # distinct cells of a column, from which its style is learned
+_SPACE = b" \t"
 _TOTALS = "(grand )?totals?|sum|summe|gesamt"
 _IS_TOTAL = re.compile(f"({_TOTALS}):?".encode(), re.IGNORECASE).fullmatch
 
@@ -105,7 +106,7 @@ class CsvRows(Parsed):
         if int(grid.starts[at]) in self._broken:
             reason = 'a quoted cell is not closed properly; write a quote inside a cell as ""'
             return not self._refuse(at, reason)
-        cells = [cell.strip() for cell in self._cells(at)]
+        cells = [cell.strip(_SPACE) for cell in self._cells(at)]
         if not any(cells):
             return False
         if any(cells[width:]) or (len(cells) < width and not self._options.ragged):
@@ -122,7 +123,7 @@ class CsvRows(Parsed):
 
     def _label(self, at: int) -> int | None:
         """The column in which a row begins with a word such as Total."""
-        column, cell = next((n, cell) for n, cell in enumerate(self._cells(at)) if cell.strip())
+        column, cell = next((n, cell) for n, cell in enumerate(self._cells(at)) if cell.strip(_SPACE))
         return column if _IS_TOTAL(cell) else None
 
     def _is_total(self, at: int) -> bool:

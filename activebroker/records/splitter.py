@@ -76,13 +76,17 @@ class Splitter:
         if self._encoding is None and not self._find_encoding(final):
             return None
         text, undecoded = self._as_utf8(final)
+        # At the end, a part of a character makes the last record a bad one.
+        whole = text + b"\xff" if final and undecoded else text
         if self._format is None:
-            if (name := self._find_format(text, final)) is None:
+            if (name := self._find_format(whole, final)) is None:
                 return None
             self._format = self._made(name, None)
-        block, used = self._format.split(text, final)
+        block, used = self._format.split(whole, final)
         rest = len(text) - used
-        if rest and text is not self._pending:
+        if rest < 0:
+            rest = undecoded = 0
+        elif rest and text is not self._pending:
             rest = self._size_in_stream(text[used:])
         self._drop(len(self._pending) - undecoded - rest)
         return block
@@ -122,8 +126,7 @@ class Splitter:
             raise ConnectorFailed(
                 f"the file is not in {self._encoding} ({error}); give the option encoding"
             ) from None
-        undecoded = len(decoder.getstate()[0])
-        return (text + b"\xff", 0) if final and undecoded else (text, undecoded)
+        return text, len(decoder.getstate()[0])
 
     def _size_in_stream(self, text: bytes) -> int:
         return len(text.decode(errors="surrogatepass").encode(self._encoding or "", self._errors))

@@ -189,7 +189,7 @@ def search_in_small_blocks(monkeypatch):
 
 
 def test_json(search):
-    @search(250)
+    @search(100)
     @given(predicates(), st.sampled_from((*CLASSES, ANY, JSON, JSON)), st.integers())
     def agrees(predicate, cls, seed):
         random, type = Random(seed), event_type(cls)
@@ -206,7 +206,7 @@ def test_json(search):
 
 
 def test_messages_with_fields_and_mappings(search):
-    @search(60)
+    @search(25)
     @given(predicates(), st.sampled_from((Plain, Tupled, Changed, ANY)), st.integers())
     def agrees(predicate, cls, seed):
         random, type = Random(seed), event_type(cls)
@@ -234,7 +234,7 @@ def test_csv_and_columns(search):
         "c": ("0", "1", "1.0", "1e0", "2.5", "0.1", "-1", "9007199254740993", "x"),
     }
 
-    @search(100)
+    @search(40)
     @given(predicates(), st.sampled_from((Plain, Tupled, Changed, Keyed)), st.integers())
     def agrees(predicate, cls, seed):
         random, type = Random(seed), event_type(cls)

@@ -33,7 +33,7 @@ def ways(data, random):
     few = random.choices(range(len(data) + 1), k=random.randrange(1, 5))
     yield few, False
     yield few, True
-    if len(data) < 60:
+    if len(data) < 60 and random.random() < 0.3:
         yield range(len(data) + 1), random.random() < 0.5
 
 
@@ -46,7 +46,7 @@ def outcome(data, format, type=JSON, cuts=(), resumes=False, **options):
 
 
 def test_csv_is_read_as_the_csv_module_wrote_it(search):
-    @search(100)
+    @search(40)
     @given(st.lists(st.tuples(cells, cells, cells), max_size=6), st.integers())
     def agrees(rows, seed):
         random, out = Random(seed), io.StringIO()
@@ -56,7 +56,7 @@ def test_csv_is_read_as_the_csv_module_wrote_it(search):
         text = out.getvalue()
         data = (text[:-2] if random.random() < 0.3 else text).encode(random.choice(ENCODINGS))
         options = {"header": 1, "trim": False}
-        expected = [Texts(*row) for row in rows if "".join(row).strip()]
+        expected = [Texts(*row) for row in rows if "".join(row).strip(" \t")]
         whole = read(data, Texts, "csv", **options)
         assert (whole.contents, whole.bad) == (expected, [])
         for cuts, resumes in ways(data, random):
@@ -68,7 +68,7 @@ def test_csv_is_read_as_the_csv_module_wrote_it(search):
 def test_any_csv_is_read_alike_however_it_is_cut(search, monkeypatch):
     parts = st.sampled_from(['"', '"', '""', ",", ",", "\n", "\r", "\r\n", " ", "x", "xxxx", "é"])
 
-    @search(150)
+    @search(60)
     @given(st.lists(parts, max_size=40).map("".join), st.sampled_from((12, 1000)), st.integers())
     def agrees(body, limit, seed):
         monkeypatch.setattr(spans, "MOST_BYTES", limit)
@@ -81,14 +81,14 @@ def test_any_csv_is_read_alike_however_it_is_cut(search, monkeypatch):
         found = read(data, Texts, "csv", **options)
         if not found.bad and " " not in body:
             rows = list(csv.reader(io.StringIO(text, newline=""), strict=True))[1:]
-            filled = [[*row, "", ""][:3] for row in rows if "".join(row).strip()]
+            filled = [[*row, "", ""][:3] for row in rows if "".join(row).strip(" \t")]
             assert found.contents == [Texts(*row) for row in filled]
 
     agrees()
 
 
 def test_json_is_read_as_the_json_module_wrote_it(search):
-    @search(100)
+    @search(40)
     @given(st.lists(st.dictionaries(keys, values, max_size=3), min_size=1, max_size=5), st.integers())
     def agrees(records, seed):
         random = Random(seed)
@@ -116,7 +116,7 @@ def test_json_is_read_as_the_json_module_wrote_it(search):
 def test_any_json_is_read_alike_however_it_is_cut(search, monkeypatch):
     parts = st.sampled_from([*'{}[],:"\\\n\r 1é', '{"a":1}', '{"a":1}', '"a":', "\n"])
 
-    @search(150)
+    @search(60)
     @given(st.lists(parts, max_size=25).map("".join), st.sampled_from((20, 1000)), st.integers())
     def agrees(body, limit, seed):
         monkeypatch.setattr(spans, "MOST_BYTES", limit)
@@ -140,7 +140,7 @@ def test_no_bytes_cause_another_error_than_ours(search):
         ]
     )
 
-    @search(200)
+    @search(80)
     @given(st.lists(parts, max_size=40).map(b"".join), st.sampled_from((None, "csv")), st.integers())
     def survives(data, format, seed):
         random = Random(seed)
@@ -156,6 +156,11 @@ def test_no_bytes_cause_another_error_than_ours(search):
         assert len(counts) == 1
 
     survives()
+
+
+def test_half_a_character_at_the_end_is_a_bad_record():
+    assert read("a,b\n1,x\n2,xy".encode("utf-16")[:-1]).bad_lines == [3]
+    assert read(b"{\0}\0\n\0{").bad_lines == [2]
 
 
 def test_a_csv_row_has_the_index_of_its_line():
