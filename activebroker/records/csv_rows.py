@@ -123,7 +123,9 @@ class CsvRows(Parsed):
 
     def _label(self, at: int) -> int | None:
         """The column in which a row begins with a word such as Total."""
-        column, cell = next((n, cell) for n, cell in enumerate(self._cells(at)) if cell.strip(_SPACE))
+        column, cell = next(
+            (n, cell) for n, cell in enumerate(self._cells(at)) if cell.strip(_SPACE)
+        )
         return column if _IS_TOTAL(cell) else None
 
     def _is_total(self, at: int) -> bool:

@@ -18,12 +18,11 @@ from activebroker.events.columns.scalars import Bool, Float, Int, Str
 from activebroker.records.inferred import TEXT
 from activebroker.records.json_blocks import JsonMessages
 from activebroker.records.plain import json_text, output_keys, plain
-from activebroker.records.spans import as_list
+from activebroker.records.spans import as_list, cut
 from activebroker.records.target import Target, Unfit, item_of, target_of
 from predicate_extract import TRUE
 
 _encode_lines = msgspec.json.Encoder().encode_lines
-_NEWLINE, _EMPTY = (pa.scalar(each, pa.large_binary()) for each in (b"\n", b""))
 
 
 def json_lines(batch: Batch) -> tuple[bytes, list[tuple[int, str]]]:
@@ -101,7 +100,8 @@ def _lines(texts: pa.Array) -> bytes:
 
 
 def _joined(texts: pa.Array) -> bytes:
-    lines = pc.binary_join_element_wise(texts, _EMPTY, _NEWLINE)
+    empty, newline = cut(b"\n", np.array([0, 0]), np.array([0, 1]))
+    lines = pc.binary_join_element_wise(texts, empty, newline)
     _, offsets, data = lines.buffers()
     text: bytes = data.slice(0, int(np.frombuffer(offsets, np.int64)[len(lines)])).to_pybytes()
     return text

@@ -83,7 +83,9 @@ def test_what_does_not_fit_is_a_bad_record_with_the_remedy(first, later, strict,
 
 
 def test_csv():
-    data = "Order ID;ZIP;Price;userId;Paid;Day;class;2024;Note\n7;01234;1,5;3;TRUE;13.02.2024;a;b;\n"
+    data = (
+        "Order ID;ZIP;Price;userId;Paid;Day;class;2024;Note\n7;01234;1,5;3;TRUE;13.02.2024;a;b;\n"
+    )
     cls = infer(blocks_of(data))
     assert describe_type(cls) == (
         "order_id: int | float, zip: str, price: float, userId: int | float, paid: bool, "
@@ -122,7 +124,21 @@ def test_a_rare_key_that_the_filter_reads_is_found():
 
 
 def test_any_key_gets_a_name_of_its_own():
-    keys = ["", " ", "a b", "a_b", "a-b", "_json", "__class__", "None", "mro", "ﬁ", "fi", "²", "self"]
+    keys = [
+        "",
+        " ",
+        "a b",
+        "a_b",
+        "a-b",
+        "_json",
+        "__class__",
+        "None",
+        "mro",
+        "ﬁ",
+        "fi",
+        "²",
+        "self",
+    ]
     line = json.dumps({key: at for at, key in enumerate(keys)})
     cls = infer(blocks_of(line), strict=True)
     assert json.loads(printed(cls, *read(line, cls).contents)[0]) == json.loads(line)

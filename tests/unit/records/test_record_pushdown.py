@@ -121,7 +121,9 @@ def json_record(random):
     keys = [key for key in usual if random.random() < 0.9]
     keys += random.choices(KEYS, k=random.randrange(3) * wild)
     random.shuffle(keys)
-    colon, comma = random.choice([(":", ","), (": ", ", "), *[(" : ", " ,"), (":  ", ",\t")] * wild])
+    colon, comma = random.choice(
+        [(":", ","), (": ", ", "), *[(" : ", " ,"), (":  ", ",\t")] * wild]
+    )
 
     def value(key):
         tame = key in usual and not (wild and random.random() < 0.5)

@@ -89,7 +89,9 @@ def test_any_csv_is_read_alike_however_it_is_cut(search, monkeypatch):
 
 def test_json_is_read_as_the_json_module_wrote_it(search):
     @search(40)
-    @given(st.lists(st.dictionaries(keys, values, max_size=3), min_size=1, max_size=5), st.integers())
+    @given(
+        st.lists(st.dictionaries(keys, values, max_size=3), min_size=1, max_size=5), st.integers()
+    )
     def agrees(records, seed):
         random = Random(seed)
         style = {"ensure_ascii": random.random() < 0.5}
@@ -135,13 +137,40 @@ def test_any_json_is_read_alike_however_it_is_cut(search, monkeypatch):
 def test_no_bytes_cause_another_error_than_ours(search):
     parts = st.binary(max_size=3) | st.sampled_from(
         [
-            *(b",", b";", b"\t", b"\n", b"\n", b"\r", b'"', b" ", b"a", b"b", b"1", b"1,5", b"1.234"),
-            *(b"01/02/2024", b"Total", b"sep=", b"{", b"}", b"[", b"\xff\xfe", b"\xe9", b"NA", b"1e999"),
+            *(
+                b",",
+                b";",
+                b"\t",
+                b"\n",
+                b"\n",
+                b"\r",
+                b'"',
+                b" ",
+                b"a",
+                b"b",
+                b"1",
+                b"1,5",
+                b"1.234",
+            ),
+            *(
+                b"01/02/2024",
+                b"Total",
+                b"sep=",
+                b"{",
+                b"}",
+                b"[",
+                b"\xff\xfe",
+                b"\xe9",
+                b"NA",
+                b"1e999",
+            ),
         ]
     )
 
     @search(80)
-    @given(st.lists(parts, max_size=40).map(b"".join), st.sampled_from((None, "csv")), st.integers())
+    @given(
+        st.lists(parts, max_size=40).map(b"".join), st.sampled_from((None, "csv")), st.integers()
+    )
     def survives(data, format, seed):
         random = Random(seed)
         options = random.choice([{}, {}, {"header": 0}, {"header": 2}, {"encoding": "shift_jis"}])
