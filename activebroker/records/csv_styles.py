@@ -14,7 +14,7 @@ import pyarrow as pa
 from activebroker.events import Misfit
 from activebroker.events.columns.containers import OptionalKey
 from activebroker.events.columns.kinds import Kind
-from activebroker.events.columns.scalars import Float
+from activebroker.events.columns.scalars import Dated, Float
 from activebroker.events.columns.values import Either
 from activebroker.records.cells import (
     BOOLEANS,
@@ -24,8 +24,9 @@ from activebroker.records.cells import (
     natural_number,
     number,
 )
+from activebroker.records.natives import item_of
 from activebroker.records.options import ReadOptions
-from activebroker.records.target import MISSING, Target, Unfit, item_of
+from activebroker.records.target import MISSING, Target, Unfit
 
 Reader = Callable[[str], Any]  # raises `Unfit`
 Sample = Mapping[str, int]  # cells that are not null, and how often each occurs
@@ -167,8 +168,11 @@ def field_reader(target: Target, name: str, style: Style, nulls: Collection[str]
         return lambda cell: _embedded(cell) if cell[:1] in ("{", "[") else natural(cell)
     spelled = str if name in target.parsing else _speller(item, style)
     has_words = pa.types.is_string(item.arrow)  # such as an enum, which may have a member NA
+    is_dated = isinstance(item, Dated)
 
     def read(cell: str) -> Any:
+        if is_dated and cell[4:5] == "-" and cell[:4].isdigit():
+            return cell  # as in JSON, where whole columns of these are converted at once
         try:
             if cell and (has_words or cell not in nulls):
                 return target.of_text(name, spelled(cell))

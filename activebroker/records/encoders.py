@@ -17,9 +17,10 @@ from activebroker.events.columns.json_text import dumps
 from activebroker.events.columns.scalars import Bool, Float, Int, Str
 from activebroker.records.inferred import TEXT
 from activebroker.records.json_blocks import JsonMessages
+from activebroker.records.natives import item_of
 from activebroker.records.plain import json_text, output_keys, plain
 from activebroker.records.spans import as_list, cut
-from activebroker.records.target import Target, Unfit, item_of, target_of
+from activebroker.records.target import Target, Unfit, target_of
 from predicate_extract import TRUE
 
 _encode_lines = msgspec.json.Encoder().encode_lines

@@ -8,6 +8,7 @@ import unicodedata
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from ipaddress import IPv4Address, IPv6Address
 from typing import Any
 from uuid import UUID
 
@@ -25,7 +26,7 @@ MOST_FIELDS = 1000  # of a JSON record; its text keeps the other keys
 MOST_INNER_FIELDS = 100  # an object with more keys is a dict
 MOST_DEPTH = 8
 
-_NAMED = (str, bool, bytes, date, time, timedelta, Decimal, UUID)
+_NAMED = (str, bool, bytes, date, time, timedelta, Decimal, UUID, IPv4Address, IPv6Address)
 _OF_STYLE = {"float": "float", "bool": "bool", "date": "str", "text": "str"}
 
 

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import lru_cache
+from ipaddress import IPv4Address, IPv6Address
 from typing import Annotated, Any, ClassVar
 from uuid import UUID
 
@@ -35,6 +36,8 @@ ANNOTATIONS: dict[str, Any] = {
     "timedelta": timedelta,
     "Decimal": Decimal,
     "UUID": UUID,
+    "IPv4Address": IPv4Address,
+    "IPv6Address": IPv6Address,
     "Json": Json,
 }
 

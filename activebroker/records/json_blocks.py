@@ -203,9 +203,11 @@ class JsonMessages(JsonTexts):
     ) -> None:
         self._messages = values
         texts: Any = values
-        if None in values:
+        try:
+            sizes = np.fromiter(map(len, texts), np.int64, len(texts))
+        except TypeError:
             texts = [b"{}" if value is None else value for value in values]
-        sizes = np.fromiter(map(len, texts), np.int64, len(texts))
+            sizes = np.fromiter(map(len, texts), np.int64, len(texts))
         ends = np.cumsum(sizes + 1) - 1
         super().__init__(b"\n".join(texts), ends - sizes, ends, lines)
         self._fields = fields if fields is not None and any(fields) else None

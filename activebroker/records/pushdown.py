@@ -14,6 +14,8 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from activebroker.events.columns.containers import OptionalKey
+from activebroker.events.columns.nested import Maybe, Struct
 from activebroker.records.spans import Bools, Ints
 from activebroker.records.target import MISSING, Target, Values, resumed
 from predicate_extract import TRUE, And, Call, Const, Field, Or, Predicate, Term
@@ -81,15 +83,32 @@ def judge_of(target: Target, wanted: Predicate) -> Judge | None:
     """None if no record can be ruled out by its raw values."""
     types = target.type.names
 
-    def known(field: Field) -> Const | None:
+    def known(field: Field) -> Term | None:
         if field.path[:1] == IS.path and not field.keyed:
             return Const(field.path[-1] in types)
-        return Const(types[0]) if field == TYPE else None
+        return Const(types[0]) if field == TYPE else _with_items(field, target)
 
     if any(map(known, wanted.fields())):
         wanted = substituted(wanted, known)
     weaker = _weakened(wanted, target)
     return None if weaker == TRUE else Judge(target, weaker)
+
+
+def _with_items(field: Field, target: Target) -> Field | None:
+    """The field as it is read from a content, if that differs: predicates name the keys of a
+    TypedDict as attributes."""
+    keyed = list(field.keyed or [False] * len(field.path))
+    kinds, is_dict = target.kinds, target.is_dict
+    for depth, name in enumerate(field.path):
+        if (kind := kinds.get(str(name))) is None:
+            break
+        keyed[depth] |= is_dict
+        while isinstance(kind, Maybe | OptionalKey):
+            kind = kind.item
+        if not isinstance(kind, Struct):
+            break
+        kinds, is_dict = kind.record.fields, kind.record.model.is_dict
+    return None if (read := Field(field.path, tuple(keyed))) == field else read
 
 
 def _weakened(predicate: Predicate, target: Target) -> Predicate:

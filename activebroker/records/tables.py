@@ -16,6 +16,7 @@ from activebroker.records.decoding import Parsed
 from activebroker.records.json_blocks import added_field
 from activebroker.records.plain import json_text, plain
 from activebroker.records.spans import Ints
+from activebroker.records.stored_columns import is_stored, stored_values
 from activebroker.records.target import (
     MISSING,
     UNREADABLE,
@@ -87,6 +88,8 @@ class Columns(Parsed):
     def __init__(self, batch: pa.RecordBatch) -> None:
         self.batch = batch
         self._columns: list[pa.Array] = batch.columns
+        self._names: list[str] = batch.schema.names
+        self._stored: dict[Target | None, dict[int, list[Any] | None]] = {}
         self.rows = np.arange(batch.num_rows)
         self.faults = []
 
@@ -103,7 +106,7 @@ class Columns(Parsed):
 
     def _conformed(self, target: Target) -> list[pa.Array] | None:
         """The columns of the type, if casts make these."""
-        names = self.batch.schema.names
+        names = self._names
         if not target.columnar or target.keeps_text or not target.keys:
             return None
         if any(names.count(key) != 1 for key in target.names):
@@ -112,6 +115,8 @@ class Columns(Parsed):
             return None
         # `conform` takes a string for the text of a JSON value, and a null for an absent key.
         if target.is_dict or any("Json" in kind.signature for kind in target.kinds.values()):
+            return None
+        if target.inferred and any(map(is_stored, self.batch.schema)):
             return None
         with suppress(Misfit, pa.ArrowException):
             return [
@@ -123,17 +128,30 @@ class Columns(Parsed):
     def _values(
         self, target: Target, keys: Mapping[str, str], places: Ints, whole: bool = False
     ) -> Mapping[str, Values]:
-        names = self.batch.schema.names
+        names = self._names
         if whole and target.closed and set(names) - target.names.keys():
             return dict.fromkeys(keys.values(), Values([UNREADABLE] * len(places)))
         return {
-            key: _values(target, self._listed(names.index(key), places))
+            key: _values(target, self._listed(target, names.index(key), places))
             if key in names
             else Values([MISSING] * len(places))
             for key in keys.values()
         }
 
-    def _listed(self, index: int, places: Ints) -> list[Any]:
+    def _stored_values(self, target: Target | None, index: int) -> list[Any] | None:
+        """All values of a column, if it is in a stored form."""
+        known = self._stored.setdefault(target, {})
+        if index not in known:
+            field, kind = self.batch.schema.field(index), None
+            if target and not target.inferred and field.name in target.names:
+                kind = target.kinds[target.names[field.name]]
+            column = self._columns[index]
+            known[index] = stored_values(field, column, kind) if is_stored(field) else None
+        return known[index]
+
+    def _listed(self, target: Target, index: int, places: Ints) -> list[Any]:
+        if (stored := self._stored_values(target, index)) is not None:
+            return [stored[place] for place in places.tolist()]
         column = self.batch.column(index).take(places)
         try:
             values: list[Any] = column.to_pylist(maps_as_pydicts="strict")
@@ -142,14 +160,17 @@ class Columns(Parsed):
         return values
 
     def _record(self, target: Target | None, place: int) -> Mapping[str, Any]:
-        needed = column_names(target.type, self.batch.schema.names) if target else None
         record: dict[str, Any] = {}
-        for name, column in zip(self.batch.schema.names, self._columns, strict=True):
-            if name not in record and (needed is None or name in needed):
-                try:
-                    record[name] = _python(column[place])
-                except (ValueError, OverflowError, KeyError) as error:
-                    raise Unfit(f"field {name!r}: Python cannot hold its value: {error}") from None
+        for index, name in enumerate(self._names):
+            if name in record or (target and not _needs(target, name)):
+                continue
+            stored = self._stored_values(target, index)
+            try:
+                record[name] = stored[place] if stored else _python(self._columns[index][place])
+            except (ValueError, OverflowError, KeyError) as error:
+                raise Unfit(f"field {name!r}: Python cannot hold its value: {error}") from None
+            if record[name] is UNREADABLE:
+                raise Unfit(f"field {name!r}: it is not valid JSON")
         return record
 
     def _text(self, record: Mapping[str, Any], place: int) -> bytes:
@@ -157,15 +178,17 @@ class Columns(Parsed):
 
     def _bad(self, place: int, reason: str) -> BadRecord:
         values = resumed(_python, (column[place] for column in self._columns), None)
-        record = dict(zip(self.batch.schema.names, values, strict=True))
+        record = dict(zip(self._names, values, strict=True))
         return BadRecord(place, _shown(record), reason)
 
 
 def column_names(type: EventType, available: Iterable[str]) -> list[str]:
     """Those of a file's columns that a type needs."""
-    target = target_of(type)
-    needs_all = not target.columnar or target.inferred
-    return [name for name in available if needs_all or name in target.names]
+    return [name for name in available if _needs(target_of(type), name)]
+
+
+def _needs(target: Target, column: str) -> bool:
+    return column in target.names or not target.columnar or target.inferred
 
 
 def _python(scalar: pa.Scalar) -> Any:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
-from functools import cache, lru_cache
+from functools import lru_cache
 from types import NoneType
 from typing import Any, NamedTuple
 
@@ -16,17 +14,14 @@ import pyarrow as pa
 from activebroker.events import JSON, EventType, Misfit
 from activebroker.events.columns.generated import ABSENT
 from activebroker.events.columns.kinds import Kind, Origin
-from activebroker.events.columns.nested import Maybe
 from activebroker.events.columns.records import Record
-from activebroker.events.columns.scalars import Bool, Float, Int, Str
-from activebroker.events.columns.values import Either
 from activebroker.records.inferred import TEXT, Inferred, keys_of, renamed
+from activebroker.records.natives import native_classes, native_column, native_values
 from activebroker.records.spans import Bools, Ints, marked
 
 MISSING: Any = msgspec.UNSET  # in the place of a value: the record lacks the key
 UNREADABLE: Any = object()  # in the place of a value: only the whole record can tell
 
-_NATIVE: dict[type, type] = {Int: int, Float: float, Str: str, Bool: bool}
 _REPEATING = (str, int, NoneType)  # equal values of these classes are converted alike
 
 
@@ -117,17 +112,17 @@ class Target:
                 return values, None
             return values, values.spread(np.array([each is UNREADABLE for each in items]))
         kind = self.kinds[name]
-        if classes <= _natives(kind) and (int not in classes or _has_64_bits(items)):
-            return values, None
+        if (quick := native_values(kind, items, classes)) is not None:
+            return Values(quick, values.codes), None
         items, unfit = self._converted(name, items)
-        if not _natives(kind):
+        if not native_classes(kind):
             items = _as_delivered(kind, items, unfit)
         return Values(items, values.codes), None if unfit is None else values.spread(unfit)
 
     def column(self, name: str, values: Values) -> tuple[pa.Array, Bools | None]:
         """The column of a raw field, and the records where it has no value."""
         kind, unfit = self.kinds[name], None
-        if (array := _native_column(kind, values.items)) is None:
+        if (array := native_column(kind, values.items)) is None:
             items, unfit = self._converted(name, values.items)
             array = _encoded(kind, items, unfit)
         return values.spread(array), None if unfit is None else values.spread(unfit)
@@ -135,7 +130,7 @@ class Target:
     def _converted(self, name: str, items: list[Any]) -> tuple[list[Any], Bools | None]:
         """None takes the place of each item that does not fit."""
         convert = self._converter(name)
-        natives = _natives(self.kinds[name]) & {float, bool, NoneType}
+        natives = native_classes(self.kinds[name]) & {float, bool, NoneType}
         known: dict[Any, Any] = {}
         converted, unfit = [], []
         for place, item in enumerate(items):
@@ -178,11 +173,6 @@ def _target(type: EventType, _: Any) -> Target:
     return Target(type)
 
 
-def item_of(kind: Kind) -> Kind:
-    """The kind of the values other than None."""
-    return kind.item if isinstance(kind, Maybe) else kind
-
-
 def resumed(function: Callable[[Any], Any], items: Iterable[Any], instead: Any) -> list[Any]:
     """What the function returns for each item, or `instead` where it raises."""
     results: list[Any] = []
@@ -194,62 +184,6 @@ def resumed(function: Callable[[Any], Any], items: Iterable[Any], instead: Any) 
             results.append(instead)
         else:
             return results
-
-
-def _natives(kind: Kind) -> set[type]:
-    """The classes whose values the kind takes as they are, unless they are beyond its range."""
-    item = item_of(kind)
-    kinds = item.alternatives.values() if isinstance(item, Either) else [item]
-    natives = {_NATIVE[type(each)] for each in kinds if type(each) in _NATIVE}
-    return natives | {NoneType} if natives and kind.nullable else natives
-
-
-def _has_64_bits(items: list[Any]) -> bool:
-    """Whether the integers among some values of native classes have no more."""
-    try:
-        msgspec.convert(items, _lists(Int.native | float | str | bool, True))
-    except msgspec.ValidationError:
-        return False
-    return True
-
-
-def _native_column(kind: Kind, items: list[Any]) -> pa.Array | None:
-    """The column of values that need no conversion; None if some do."""
-    if isinstance(item := item_of(kind), Either):
-        return _union_column(kind, item, items)
-    if (native := _NATIVE.get(type(item))) is None:
-        return None
-    try:
-        if native is not float:
-            msgspec.convert(items, _lists(native, kind.nullable))  # a third of the time of a loop
-        elif not set(map(type, items)) <= {int, *_natives(kind)}:
-            return None  # Arrow itself refuses integers that a float may not hold
-        if native is int:
-            with suppress(struct.error):  # for None; else this takes a third of Arrow's time
-                words = pa.py_buffer(struct.pack(f"{len(items)}q", *items))
-                return pa.Array.from_buffers(kind.arrow, len(items), [None, words], 0)
-        return pa.array(items, kind.arrow, from_pandas=False)
-    except (OverflowError, ValueError, TypeError):
-        return None
-
-
-def _union_column(kind: Kind, union: Either, items: list[Any]) -> pa.Array | None:
-    """The same for a union, if the values are integers, as in most fields that were inferred."""
-    ints = _native_column(Maybe(Int()) if kind.nullable else Int(), items)
-    if ints is None or int not in union.alternatives:
-        return None
-    fields = list(union.arrow)
-    columns = [
-        ints if cls is int else pa.nulls(len(items), field.type)
-        for cls, field in zip(union.alternatives, fields, strict=True)
-    ]
-    missing = ints.is_null() if ints.null_count else None
-    return pa.StructArray.from_arrays(columns, fields=fields, mask=missing)
-
-
-@cache
-def _lists(native: Any, nullable: bool) -> Any:
-    return list.__class_getitem__(native | None if nullable else native)
 
 
 def _encoded(kind: Kind, items: list[Any], unfit: Bools | None) -> pa.Array:

@@ -3,13 +3,14 @@
 from dataclasses import dataclass, field, make_dataclass
 from datetime import date, datetime
 from enum import Enum
-from itertools import count
+from itertools import count, product
+from typing import Annotated, TypedDict
 
 import pyarrow as pa
 import pytest
 from records_for_tests import decoded, event_type, read
 
-from activebroker.events import JSON
+from activebroker.events import JSON, Zone
 from activebroker.records import BadRecord, Columns, JsonLines, JsonMessages, Mappings, column_names
 from predicate_extract import Predicate
 
@@ -51,6 +52,28 @@ def test_an_object_over_two_lines_does_not_hide_two_in_one():
 def test_a_factory_is_called_for_each_record():
     cls = make_dataclass("Row", [("id", int, field(default_factory=count().__next__))])
     assert len({each.id for each in decoded([JsonLines(b"{}\n" * 9)], cls).contents}) == 9
+
+
+@pytest.mark.parametrize("annotation", [date, datetime, Annotated[datetime, Zone("Europe/Berlin")]])
+def test_a_column_of_iso_texts_is_what_each_text_is(annotation):
+    type = event_type(make_dataclass("Row", [("at", annotation | None)]))
+    days = ["2024-02-29", "2023-02-29", "1000-01-01", "2024-13-01", "2024-10-27", "2024-01-00"]
+    clocks = ["", "T00:30:00", " 23:59:59.5", "T24:00:00", "T01:02:60", "T01:02:03.1234567"]
+    for day, clock, offset in product(days, clocks, ["", "Z", "-14:59"]):
+        line = b'{"at": "%s"}\n' % (day + clock + offset).encode()
+        one, column = (decoded([JsonLines(line * copies)], type) for copies in (1, 5))
+        assert repr(column.contents) == repr(one.contents * 5)
+
+
+def test_keys_of_a_typed_dict_are_not_its_methods():
+    class Inner(TypedDict):
+        items: int
+
+    class Outer(TypedDict):
+        values: Inner | None
+
+    block = JsonLines(b'{"values": {"items": 1}}\n{"values": {"items": 2}}\n')
+    assert decoded([block], Outer, Predicate.parse("values.items = 2")).rows == [1]
 
 
 def test_keys_that_need_escapes_are_judged():

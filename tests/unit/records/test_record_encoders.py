@@ -14,13 +14,14 @@ from uuid import UUID
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.parquet as pq
 import pydantic
 import pytest
-from records_for_tests import batch_of, blocks_of, event_type, read
+from records_for_tests import batch_of, blocks_of, decoded, event_type, read
 
 from activebroker.events import ANY, JSON, Json, Zone, json_batch
 from activebroker.events.match import matches_of
-from activebroker.records import CsvWriter, infer, json_lines, json_messages, plain_rows
+from activebroker.records import Columns, CsvWriter, infer, json_lines, json_messages, plain_rows
 
 
 class Side(Enum):
@@ -93,6 +94,26 @@ def test_round_trip(content, copies):
     assert list(map(json.loads, text.splitlines())) == plain_rows(batch)
     for written in (text, as_csv(batch)[0]):
         assert read(written, type(content)).contents == [content] * copies
+
+
+@pytest.mark.parametrize("copies", [1, 6])
+def test_stored_columns_are_read_back(copies):
+    batch, file = batch_of(Everything, *[EVERYTHING] * copies), io.BytesIO()
+    pq.write_table(pa.table(batch.columns.columns[2:], schema=batch.type.schema), file)
+    block = Columns(pq.read_table(file).to_batches()[0])
+    assert decoded([block], Everything).contents == [EVERYTHING] * copies
+    for type in (JSON, infer([block])):
+        (row, *_) = plain_rows(batch_of(type, *decoded([block], type).contents))
+        assert [row[key] for key in ("side", "counts", "labels", "either", "anything", "host")] == [
+            *("BUY", {"k": 1}, {"a": 1}, "x", {"a": [None]}, "10.0.0.1")
+        ]
+
+
+def test_columns_of_json_texts_are_parsed():
+    block = Columns(pa.record_batch({"a": pa.array(["[1]", None, "["], pa.json_())}))
+    found = decoded([block], JSON)
+    assert found.contents == [{"a": [1]}, {"a": None}]
+    assert "not valid JSON" in found.reason
 
 
 def test_forms():

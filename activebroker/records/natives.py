@@ -1,0 +1,112 @@
+"""Values of JSON that become those of a field without a loop in Python. The functions return None
+where a value needs a closer look."""
+
+from __future__ import annotations
+
+import struct
+from contextlib import suppress
+from functools import cache
+from types import NoneType
+from typing import Annotated, Any
+
+import msgspec
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from activebroker.events.columns.kinds import Kind
+from activebroker.events.columns.nested import Maybe
+from activebroker.events.columns.scalars import Bool, Dated, Float, Int, Str
+from activebroker.events.columns.values import Either
+
+_NATIVE: dict[type, type] = {Int: int, Float: float, Str: str, Bool: bool}
+_EXACT: Any = Annotated[int, msgspec.Meta(ge=-(2**53), le=2**53)]  # as a float
+_DAY = r"[12]\d{3}-\d\d-\d\d"
+_CLOCK = r"[T ]([01]\d|2[0-3]):[0-5]\d:[0-5]\d(\.\d{1,6})?"
+_OFFSET = r"(Z|[+-](0\d|1[0-4]):[0-5]\d)"
+
+
+def item_of(kind: Kind) -> Kind:
+    """The kind of the values other than None."""
+    return kind.item if isinstance(kind, Maybe) else kind
+
+
+def native_classes(kind: Kind) -> set[type]:
+    """The classes whose values the kind takes as they are, unless they are beyond its range."""
+    item = item_of(kind)
+    kinds = item.alternatives.values() if isinstance(item, Either) else [item]
+    natives = {_NATIVE[type(each)] for each in kinds if type(each) in _NATIVE}
+    return natives | {NoneType} if natives and kind.nullable else natives
+
+
+def native_values(kind: Kind, items: list[Any], classes: set[type]) -> list[Any] | None:
+    """The values as a filter sees them; `classes` are theirs."""
+    natives = native_classes(kind)
+    try:
+        if classes <= natives:
+            if int in classes:
+                msgspec.convert(items, _lists(Int.native | float | str | bool, True))
+            return items
+        if isinstance(item_of(kind), Float) and classes <= {int, *natives}:
+            msgspec.convert(items, _lists(_EXACT | float, True))
+            floats: list[Any] = msgspec.convert(items, _lists(float, True))
+            return floats
+    except msgspec.ValidationError:
+        return None
+    dated = _dated_column(kind, items) if isinstance(item_of(kind), Dated) else None
+    return None if dated is None else kind.decode(dated)
+
+
+def native_column(kind: Kind, items: list[Any]) -> pa.Array | None:
+    """The column of the values."""
+    if isinstance(item := item_of(kind), Either):
+        return _union_column(kind, item, items)
+    if isinstance(item, Dated):
+        return _dated_column(kind, items)
+    if (native := _NATIVE.get(type(item))) is None:
+        return None
+    try:
+        if native is not float:
+            msgspec.convert(items, _lists(native, kind.nullable))  # a third of the time of a loop
+        elif not set(map(type, items)) <= {int, *native_classes(kind)}:
+            return None  # Arrow itself refuses integers that a float may not hold
+        if native is int:
+            with suppress(struct.error):  # for None; else this takes a third of Arrow's time
+                words = pa.py_buffer(struct.pack(f"{len(items)}q", *items))
+                return pa.Array.from_buffers(kind.arrow, len(items), [None, words], 0)
+        return pa.array(items, kind.arrow, from_pandas=False)
+    except (OverflowError, ValueError, TypeError):
+        return None
+
+
+def _dated_column(kind: Kind, items: list[Any]) -> pa.Array | None:
+    """The same for dates and timestamps in the usual ISO form."""
+    texts = native_column(Maybe(Str()) if kind.nullable else Str(), items)
+    if pa.types.is_date(kind.arrow):
+        pattern = _DAY
+    else:
+        pattern = _DAY + _CLOCK + (_OFFSET if kind.arrow.tz else "")
+    if texts is None or not pc.all(pc.match_substring_regex(texts, f"^{pattern}$")).as_py():
+        return None
+    try:
+        return texts.cast(kind.arrow)
+    except pa.ArrowInvalid:  # the month has no such day
+        return None
+
+
+def _union_column(kind: Kind, union: Either, items: list[Any]) -> pa.Array | None:
+    """The same for a union, if the values are integers, as in most fields that were inferred."""
+    ints = native_column(Maybe(Int()) if kind.nullable else Int(), items)
+    if ints is None or int not in union.alternatives:
+        return None
+    fields = list(union.arrow)
+    columns = [
+        ints if cls is int else pa.nulls(len(items), field.type)
+        for cls, field in zip(union.alternatives, fields, strict=True)
+    ]
+    missing = ints.is_null() if ints.null_count else None
+    return pa.StructArray.from_arrays(columns, fields=fields, mask=missing)
+
+
+@cache
+def _lists(native: Any, nullable: bool) -> Any:
+    return list.__class_getitem__(native | None if nullable else native)
