@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from activebroker.cli.pipes import BROKEN_PIPE, LOST, counted, has_hung_up
 from activebroker.cli.running.inputs import Input
-from activebroker.cli.running.job import FILTER, INPUT, OUTPUT, Job, identity
+from activebroker.cli.running.job import FILTER, INPUT, OUTPUT, Job
 from activebroker.cli.running.process import Interruption
 from activebroker.cli.running.progress import Reporter, Status, Totals
 from activebroker.cli.running.saved import Saved
@@ -133,7 +133,6 @@ class Execution:
     def _start(self, input: Input) -> ConnectorFailed | None:
         keep = self._job.data is not None and not self._job.acts_at_the_end
         name = "stdin" if input.url.path == "-" else str(input.url)
-        name = name if self._job.data is None or name == "stdin" else identity(input.url)
         taken = [each.name for each in self._chain]
         name = f"./{name}" if name in (*taken, OUTPUT) else name
         name = name.encode(errors="backslashreplace").decode()

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping, Sequence
+import os
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
@@ -19,11 +20,15 @@ from activebroker.events import ANY, JSON, EventType
 from activebroker.fabric import Channel, Fabric
 from activebroker.fabric.since import condition
 from activebroker.filters import FIFOFilter, FilterSpec, KeyedFilter
+from activebroker.filters.analysis import extraction_of
 from activebroker.filters.where import Where
 from activebroker.io import Url
 from activebroker.io.files.formats import by_name
+from activebroker.io.files.listing import names_a_stream
 from activebroker.io.url import FILE
 from activebroker.records import describe_type, type_from
+from activebroker.records.inferred import Shape
+from predicate_extract import Field
 
 INPUT, WHERE, FILTER, OUTPUT = "input", "where", "filter", "output"
 HERE = "consumer"
@@ -110,14 +115,39 @@ class Job:
                 if not name.startswith("$"):
                     sample.check(name, keys, reporter.warn)
             return JSON
-        saved.shape = sample.shape(access.fields | reads, self.needs_columns, reporter.warn)
+        whole = sample.shape(access.fields | reads, self.needs_columns, reporter.warn)
+        saved.shape = self._narrowed(whole, reads)
         cls = type_from(saved.shape)
-        reporter.inform(f"Inferred type: {shortened(describe_type(cls), 1000)}")
+        rest = "" if saved.shape == whole else " (other fields pass through)"
+        reporter.inform(f"Inferred type: {shortened(describe_type(cls), 1000)}{rest}")
         return EventType.of(cls)
 
-    def channels(self, fabric: Fabric, type: EventType, reporter: Reporter) -> list[Channel]:
+    def _narrowed(self, shape: Shape, reads: set[Field]) -> Shape:
+        """Only the fields that are read, if events are written as the text that they came in: the
+        others need no parsing, and may be anything. A later run's filter may read any."""
+        if not shape["text"] or self.data is not None or len(self.filters) != 1:
+            return shape
+        spec = FilterSpec.of(self.filters[0])
+        found = extraction_of(spec, EventType.of(type_from(shape)))
+        if issubclass(spec.cls, KeyedFilter) or not found.as_it_is or found.reads is None:
+            return shape
+        names = found.reads | {each.path[0] for each in reads if each.path}
+        fields = [each for each in shape["fields"] if each[0] in names]
+        # With a name that is no field, the error lists them all.
+        is_plain = len(fields) == len(names) and Field(()) not in reads
+        names_fields = self.sink.scheme != FILE  # in a topic's template, or as a key
+        return shape | {"fields": fields} if fields and is_plain and not names_fields else shape
+
+    def channels(
+        self, fabric: Fabric, type: EventType, saved: Saved, reporter: Reporter
+    ) -> list[Channel]:
         """From the input to the one that the sink writes."""
-        existing = {each["name"] for each in fabric.status()["channels"] if not each["closed"]}
+        existing = {e["name"]: e for e in fabric.status()["channels"] if not e["closed"]}
+        if saved.stops_on_error and FILTER in existing and not existing[FILTER]["stages"]:
+            raise InvalidOption(
+                f'The filter of {self.data} has on_error = "stop", and has stopped. The records '
+                "after its error are no longer known: begin again with another --data directory."
+            )
         try:
             chain = [fabric.channel(INPUT, type.cls)]
             if self.where is not None:
@@ -139,7 +169,7 @@ class Job:
         parent: Channel,
         name: str,
         filter: object,
-        existing: set[str],
+        existing: Container[str],
         reporter: Reporter,
     ) -> Channel:
         if name in existing:
@@ -165,8 +195,16 @@ class Job:
         return replace(self.sink, options={**self.sink.options, "mode": mode})
 
 
+def absolute(url: Url) -> Url:
+    """A data directory compares the URLs of its connectors."""
+    if url.scheme != FILE or names_a_stream(url.path):
+        return url
+    return replace(url, path=identity(url) + "/" * url.path.endswith("/"))
+
+
 def identity(url: Url) -> str:
     """The same from any working directory, and without passwords."""
-    if url.scheme != FILE or url.path == "-":
+    if url.scheme != FILE or names_a_stream(url.path):
         return str(url)
-    return str(Path(url.path).expanduser().resolve())
+    # Without following links: that to the current log file leads elsewhere each day.
+    return os.path.abspath(Path(url.path).expanduser())  # noqa: PTH100

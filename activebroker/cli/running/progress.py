@@ -8,12 +8,14 @@ import sys
 import threading
 import time
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 from activebroker.cli.pipes import note
-from activebroker.core.errors import shortened
+from activebroker.core.errors import EventRefused, shortened
 from activebroker.fabric.letters import DeadLetter
+from activebroker.records.inferred import TEXT
 
 Status = Mapping[str, Any]
 
@@ -89,7 +91,10 @@ class Reporter(logging.Handler):
         else:
             about = f"{letter.filter}, in a hook" if letter.seq < 0 else letter.filter
         lines = [f"{about}: {letter.error.removeprefix('EventRefused: ')}".replace("\n", " ")]
-        lines += [shortened(letter.content.strip("\r\n"), 300)] if letter.content else []
+        content = letter.content
+        with suppress(EventRefused, AttributeError):  # an inferred type may lack most fields
+            content = getattr(letter.event and letter.event.content, TEXT) or content
+        lines += [shortened(content.strip("\r\n"), 400)] if content else []
         lines += letter.traceback.splitlines()[:-1] if with_traceback else []
         self.warn("\n".join(lines))
 

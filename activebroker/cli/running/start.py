@@ -12,7 +12,7 @@ from pathlib import Path
 from activebroker.cli.pipes import LOST
 from activebroker.cli.running.execution import Execution
 from activebroker.cli.running.inputs import Input
-from activebroker.cli.running.job import Job
+from activebroker.cli.running.job import Job, absolute
 from activebroker.cli.running.overlap import check_apart
 from activebroker.cli.running.process import Interruption
 from activebroker.cli.running.progress import Reporter
@@ -53,6 +53,7 @@ def start(
         check_apart([*job.sources, job.sink], "--bad-records", Url.parse(bad_records), stdout)
     if job.data is not None:
         claim(job.data)
+        job = replace(job, sources=list(map(absolute, job.sources)), sink=absolute(job.sink))
     with ExitStack() as stack:
         inputs: list[Input] = []
         stack.callback(_release, inputs)
@@ -64,14 +65,14 @@ def start(
         if (type := job.event_type(inputs, saved, reporter)) is None:
             # Nothing is saved: the next run may find records, and so another type.
             job, type, fabric = replace(job, data=None), JSON, stack.enter_context(Fabric())
-        chain = job.channels(fabric, type, reporter)
+        chain = job.channels(fabric, type, saved, reporter)
         if saved.has_output and job.acts_at_the_end:
             reporter.inform("The filter's state ends with each complete run, as its stream does.")
         if bad_records is not None:
             file = stack.enter_context(bad_records.open("ab" if saved.has_output else "wb"))
             for each in inputs:
                 each.bad_records = file
-        saved.has_type = True
+        saved.has_type, saved.stops_on_error = True, job.stops_on_error
         saved.store(job.data)
         if any(each.path == "-" for each in job.sources) and os.isatty(0):
             reporter.inform("Reading standard input. Ctrl-D ends it.")
