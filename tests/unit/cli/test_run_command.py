@@ -322,8 +322,12 @@ def test_a_changed_condition_applies_to_later_records(run):
 @pytest.mark.spark
 @pytest.mark.timeout(300)
 def test_the_same_class_on_spark(run, spark):
-    tracker = spark.sparkContext.statusTracker()
-    before = tracker.getActiveJobsIds()
-    out, _ = run(SAMPLE / "filters.py:Returning", "--from", SAMPLE / "orders.csv", "--at", "spark")
-    assert ids(out) == [1005, 1007]
-    assert tracker.getActiveJobsIds() == before
+    Path("g.py").write_text(
+        (SAMPLE / "filters.py").read_text() + "class InTask(Returning):\n"
+        "    def on_start(self):\n"
+        "        from pyspark import TaskContext\n"
+        "        assert TaskContext.get() is not None\n"
+    )
+    arguments = "g.py:InTask", "--from", SAMPLE / "orders.csv"
+    assert ids(run(*arguments, "--at", "spark")[0]) == [1005, 1007]
+    assert "AssertionError" in run(*arguments, code=1)[1]

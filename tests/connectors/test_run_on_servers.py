@@ -1,0 +1,80 @@
+"""`activebroker run` between the topics of a real server."""
+
+import signal
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from brokers_for_tests import until
+
+pytestmark = pytest.mark.slow
+COMMAND = Path(sys.executable).with_name("activebroker")
+
+
+@contextmanager
+def running(system, folder, *more):
+    (folder / "f.py").write_text("def odd(record):\n    return record.n % 2\n")
+    urls = "--from", system.source_url(), "--to", system.sink_url()
+    with (
+        (folder / "said").open("w") as said,
+        subprocess.Popen(
+            [COMMAND, "run", "f.py:odd", *urls, *more], cwd=folder, stderr=said
+        ) as run,
+    ):
+        try:
+            yield run
+        finally:
+            run.kill()
+
+
+def put(system, *numbers):
+    system.put([b'{"n":%d}' % n for n in numbers])
+
+
+def numbers(system):
+    return [each["n"] for each in system.written()]
+
+
+def first(system, said):
+    """Even numbers until the source is seen to run: a server may keep nothing for later ones."""
+    until(lambda: put(system, 0) or "Inferred type" in said.read_text(), "the type is inferred")
+
+
+def test_it_waits_for_its_server_and_continues_after_ctrl_c(system, tmp_path):
+    said = tmp_path / "said"
+    if system.has_server:
+        system.stop()
+    with running(system, tmp_path, "--data", "state") as run:
+        if system.has_server:
+            until(lambda: "Waiting for" in said.read_text(), "the server is missed")
+            system.start()
+        first(system, said)
+        put(system, 1, 2, 3)
+        until(lambda: numbers(system) == [1, 3], "they are written")
+        run.send_signal(signal.SIGINT)
+        assert run.wait(60) == 0, said.read_text()
+    put(system, 4, 5)
+    with running(system, tmp_path, "--data", "state") as run:
+        until(lambda: 5 in numbers(system), "the next is written")
+        run.terminate()
+        assert run.wait(60) == 0, said.read_text()
+    assert numbers(system) == [1, 3, 5]
+
+
+def test_the_sample_is_not_lost(system, tmp_path):
+    with running(system, tmp_path) as run:
+        sent = []
+
+        def publish():
+            sent.append(2 * len(sent) + 1)
+            put(system, sent[-1])
+            return "Inferred type" in (tmp_path / "said").read_text()
+
+        until(publish, "the type is inferred")
+        until(lambda: sent[-1] in numbers(system), "they are written")
+        run.terminate()
+        assert run.wait(60) == 0
+    got = numbers(system)
+    assert got == sent[-len(got) :] and len(got) > 1
