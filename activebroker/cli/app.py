@@ -96,17 +96,22 @@ def main() -> None:
     app()
 
 
-def _without_pandas() -> None:
-    """Make pyarrow's first array without its import of pandas, which takes longer than all the rest
-    of the start. pyarrow imports it later if it is needed."""
-    if "pandas" not in sys.modules:
-        import pyarrow as pa
+class _NoPandas:
+    def find_spec(self, name: str, *_: object, **__: object) -> None:
+        if name == "pandas":
+            raise ModuleNotFoundError(name)
 
-        sys.modules["pandas"] = None  # type: ignore[assignment]
-        try:
-            pa.array([0])
-        finally:
-            del sys.modules["pandas"]
+
+def _without_pandas() -> None:
+    """Make pyarrow's first array without its import of pandas, which takes as long as all the rest
+    of the start. pyarrow imports it later if it is needed."""
+    import pyarrow as pa
+
+    sys.meta_path.insert(0, finder := _NoPandas())
+    try:
+        pa.array([0])
+    finally:
+        sys.meta_path.remove(finder)
 
 
 def _show(error: Exception) -> None:
