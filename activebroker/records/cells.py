@@ -22,7 +22,7 @@ _NUMBERS = {
     for mark, other in (".,", ",.")
 }
 _INTEGER = re.compile(r"-?[1-9]\d{0,17}|0", re.ASCII).fullmatch
-_FRACTION = re.compile(r"-?(?:[1-9]\d{0,17}|0)\.\d+", re.ASCII).fullmatch
+_FRACTION = re.compile(r"-?(?:[1-9]\d{0,14}|0)\.\d+", re.ASCII).fullmatch
 # Codes that can be read as numbers: 007, +4930123, 555 123 456, 12E34, 192.168.100.200
 _CODE = re.compile(r"-?0\d.*|\+\d+|[\d ]+ \d+|\d+[eE]\d+|\d+(\.\d+){3}", re.ASCII).fullmatch
 
@@ -103,7 +103,8 @@ def natural_number(cell: str, mark: str) -> int | float | None:
         return None
     if text.lstrip("-").isdigit():
         return int(text) if abs(int(text)) < 2**63 else None
-    return float(text) if math.isfinite(float(text)) else None
+    largest = math.inf if "e" in text.lower() else 2**53  # 12345678901234567.0 is an identifier
+    return float(text) if abs(float(text)) < largest else None
 
 
 def mark_of(cell: str) -> str | None:
