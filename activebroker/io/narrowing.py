@@ -18,6 +18,7 @@ from activebroker.events import JSON, EventType, Misfit
 from activebroker.events.columns.nested import Maybe
 from activebroker.events.columns.records import Record
 from activebroker.events.columns.scalars import Member, Str
+from activebroker.events.columns.values import OneOf
 from activebroker.io.topics import MQTT, Template
 from predicate_extract import (
     And,
@@ -250,7 +251,7 @@ def _levels(template: Template, type: EventType) -> dict[str, _Level]:
             continue
         kind = type.codec.fields[name]
         kind = kind.item if isinstance(kind, Maybe) else kind
-        if kind.__class__ is Str:
+        if kind.__class__ is Str or (isinstance(kind, OneOf) and kind.cls is str):
             found[name] = _Level(places[key], None)
         elif isinstance(kind, Member) and all(isinstance(each.value, str) for each in kind.cls):
             members = {}

@@ -3,7 +3,9 @@
 import itertools
 from dataclasses import dataclass
 from enum import Enum
+from typing import Literal, NamedTuple, TypedDict
 
+import pydantic
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -96,6 +98,25 @@ def test_only_fields_whose_spellings_are_known_narrow():
     assert filters("region = 'eu'", "w/{region}", EventType.of(Lowered)) == ["w/+"]
     assert filters("region = 'eu'", type=ANY) == ["w/+/+"]
     assert filters(lambda e: e.side is Side.BUY, "w/{side}") == ["w/BUY", "w/b"]
+
+
+class Model(pydantic.BaseModel):
+    area: Literal["eu", "us"] = pydantic.Field(alias="region")
+
+
+class Row(TypedDict):
+    region: str
+
+
+class Pair(NamedTuple):
+    region: str | None
+
+
+def test_event_types_of_other_libraries():
+    assert filters(lambda e: e.area == "eu", type=EventType.of(Model)) == ["w/eu/+"]
+    assert filters(lambda e: e["region"] == "eu", type=EventType.of(Row)) == ["w/eu/+"]
+    assert filters(lambda e: e.region == "eu", type=EventType.of(Pair)) == ["w/eu/+"]
+    Template("{region}", MQTT, wildcards=False).check(EventType.of(Model))
 
 
 def test_json_objects_are_narrowed_unless_a_missing_key_raises_first():

@@ -58,7 +58,7 @@ class NatsSink(Sink):
         connection.open(context.name)
         # With an older server, the header of a chain may stop the streams that source this one.
         version = connection.client.connected_server_version
-        usual = WINDOW if (version.major, version.minor) >= (2, 11) else 1
+        usual = WINDOW if (version.major, version.minor, version.patch) >= (2, 10, 22) else 1
         self._window = self._widest = self.options.window or usual
         if self.options.jetstream:
             connection.run(self._prepare(connection))
