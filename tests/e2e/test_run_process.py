@@ -37,7 +37,7 @@ def odd(record):
 
 def hangs(record):
     print("hanging", flush=True)
-    time.sleep(1000)
+    return time.sleep(1000) is None
 
 def has_pandas(record):
     return "pandas" in sys.modules

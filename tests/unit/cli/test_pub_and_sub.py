@@ -47,18 +47,18 @@ def printed(channel, *arguments, code=0):
 def test_without_the_event_class(fabric, tmp_path):
     orders = logged(fabric, "orders", Order, tmp_path)
     (tmp_path / "a.csv").write_text(
-        "Cents;Day;More\n5;2026-03-02;x\nmany;2026-03-02;\n;2026-03-03;\n"
+        "Cents;Day;Note\n5;2026-03-02;\nmany;2026-03-02;\n;2026-03-03;\n"
     )
+    content = {"cents": 700, "day": "2026-03-01", "note": ODD + "\x9b"}
     with orders.subscribe(timeout=30) as events:
         result = CliRunner().invoke(app, ["pub", "orders", str(tmp_path / "a.csv")])
-        run("pub", "orders", json.dumps({"cents": 700, "note": ODD + "\x9b"}), "--supplier", "shop")
+        run("pub", "orders", json.dumps(content), "--supplier", "shop")
         got = [next(iter(events)).content for _ in range(3)]
     assert result.exit_code == 1 and "a.csv, line 3: " in result.stderr
     assert "Published 2 events to orders. Not published: 1 bad record." in result.stderr
     last = Order(700, note=ODD + "\x9b")
     assert got == [Order(5, date(2026, 3, 2)), Order(None, date(2026, 3, 3)), last]
     (event,) = printed("orders", "--where", "cents > 100", "--headers")
-    content = {"cents": 700, "day": "2026-03-01", "note": last.note}
     expected = {"content": content, "supplier": "shop", "seq": 0, "position": 2}
     assert event == expected | {"time": event["time"]}
     assert [each["cents"] for each in printed("orders", "--count", 2)] == [5, None]
