@@ -178,5 +178,7 @@ class Brokers:
                 process.kill()
 
     def have_copies(self):
+        for name, process in self._running.items():
+            assert process.poll() is None, (self.folder / f"{name}.log").read_text()
         with suppress(ab.errors.Unreachable), self.connect() as fabric:
             return len(fabric.status()["data"]["copies"]) == len(self.names)

@@ -6,8 +6,10 @@ That of a connector is the class in `SYSTEMS`. It runs the real server, on a fre
 from __future__ import annotations
 
 import os
+import secrets
 import socket
 from abc import ABC, abstractmethod
+from contextlib import suppress
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
@@ -21,6 +23,7 @@ SYSTEMS = {
     "mqtt": ("mqtt_for_tests", "Mqtt"),
     "nats": ("nats_for_tests", "Nats"),
 }
+_given: set[int] = set()
 
 
 class System(ABC):
@@ -95,5 +98,9 @@ def missing(what: str) -> NoReturn:
 
 
 def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return free.getsockname()[1]
+    """Below the ports of clients, one of which could else take it while its server is down."""
+    while True:
+        if (port := 20_000 + secrets.randbelow(12_000)) not in _given:
+            with suppress(OSError), socket.create_server(("127.0.0.1", port)):
+                _given.add(port)
+                return port

@@ -17,6 +17,7 @@ import pytest
 from file_calls_for_tests import Reading, Row, Writing, lines, packed, write
 
 from activebroker.core.errors import ConnectorFailed
+from activebroker.io import Context
 
 
 @pytest.fixture
@@ -83,6 +84,25 @@ def test_an_archive_that_stalls_can_be_closed_and_one_that_ends_is_reported(pipe
     writer.close()
     with Reading(named(reader)) as reading, pytest.raises(ConnectorFailed, match="truncated"):
         reading.to_end()
+
+
+def test_a_source_that_is_opened_again_continues_in_its_pipe(pipe):
+    reader, writer = pipe
+    writer.write(b"n,text\n1,x\n2")
+    with Reading(named(reader)) as reading:
+        until_it_has(reading, 1)
+        reading.source.close()
+        reading.source.open(Context("in", "id", reading.type), {})
+        writer.write(b"3,x\n")
+        writer.close()
+        assert reading.to_end().numbers == [1, 23]
+
+
+def test_parquet_for_a_pipe_never_lacks_committed_rows(pipe):
+    with Writing(named(pipe[1]), format="parquet") as writing:
+        writing.commit(1)
+        with pytest.raises(ConnectorFailed, match="lost"):
+            writing.sink.open(Context("out", "one", writing.type))
 
 
 @pytest.mark.parametrize("follow", [False, True])

@@ -60,7 +60,14 @@ class Pipe(Feed):
             block = None if data == b"" else self._splitter.feed(data or b"", final=data is None)
         return [] if block is None else [Records("", block, origin=self._shown)]
 
+    @property
+    def can_continue(self) -> bool:
+        """Whether it holds nothing that `close` releases, and has more to read."""
+        return not (self._has_ended or self._input.file.closefd or self._pool or self._spool)
+
     def close(self) -> None:
+        if self.can_continue:
+            return
         self._input.has_ended = True
         if self._pool is not None:
             self._pool.shutdown()

@@ -25,6 +25,7 @@ class FileSource(Source):
         self._options = url.settings(Options)
         self._declare(names_a_stream(url.path))
         self._feed: Feed | None = None
+        self._pipe: Pipe | None = None  # after a pause, it has the header and half a line
         self._predicate: Predicate = TRUE
         self._has_listed = False
 
@@ -42,7 +43,9 @@ class FileSource(Source):
         try:
             self._declare(is_pipe := is_stream(path))
             if is_pipe:
-                self._feed = Pipe(path, self._options)
+                if self._pipe is None or not self._pipe.can_continue:
+                    self._pipe = Pipe(path, self._options)
+                self._feed = self._pipe
             else:
                 kind = Follower if self._options.follow else FileSequence
                 self._feed = kind(Listing(path), self._options, positions)

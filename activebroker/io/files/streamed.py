@@ -46,6 +46,11 @@ class Streamed(Output):
         if self._options.format == "parquet":
             from activebroker.io.files.parquet_encoder import ParquetEncoder  # slow to import
 
+            if self._layout.begun:
+                raise ConnectorFailed(
+                    f"The Parquet rows for {self._shown} were lost in a failure: write to a file.",
+                    cause="cannot_write",
+                )
             self._spool = Path(self._stack.enter_context(tempfile.TemporaryDirectory()), "spool")
             self._encoder = self._parquet = ParquetEncoder(Layout(), self._type, self._spool)
         else:
@@ -62,7 +67,8 @@ class Streamed(Output):
         return refused
 
     def commit(self, mark: bytes) -> None:
-        """Each write is flushed."""
+        if self._options.format == "parquet":  # else each write is flushed
+            self._layout.begun = True
 
     def finish(self) -> None:
         if self._is_finished:
@@ -74,6 +80,7 @@ class Streamed(Output):
                 whole.seek(0)
                 while data := whole.read(MEMBER):
                     self._write(data)
+            self._layout.begun = False
         elif (ending := self._encoder.ending()) or self._is_empty:
             self._send(ending)
 
