@@ -6,7 +6,7 @@ from functools import lru_cache
 
 from activebroker.events import Event
 from activebroker.filters.filter import FIFOFilter
-from predicate_extract import Extraction, Predicate
+from predicate_extract import TRUE, Extraction, Output, Predicate
 from predicate_extract.algebra.header import reader
 
 
@@ -36,6 +36,7 @@ class Where(FIFOFilter):
             as_it_is=True,
             raises=True,
             in_step=True,
+            outputs=(Output(TRUE, {}),),  # it has no effects; being exact, it needs no terms
         )
 
 

@@ -44,6 +44,7 @@ def first(system, said):
 
 def test_it_waits_for_its_server_and_continues_after_ctrl_c(system, tmp_path):
     said = tmp_path / "said"
+    system.sink_url()  # which may start a reader
     if system.has_server:
         system.stop()
     with running(system, tmp_path, "--data", "state") as run:
