@@ -72,7 +72,8 @@ main()
 DUCKDB = """
 import sys, duckdb
 duckdb.connect(config={{"threads": 1, "autoinstall_known_extensions": False}}).execute(
-    f'''COPY (SELECT * FROM read_ndjson('{{sys.argv[1]}}') WHERE {condition})
+    f'''SET enable_progress_bar = false;
+        COPY (SELECT * FROM read_ndjson('{{sys.argv[1]}}') WHERE {condition})
         TO '/dev/stdout' (FORMAT json, USE_TMP_FILE false)''')
 """
 
