@@ -172,6 +172,7 @@ def test_from_its_end_it_continues_with_what_was_appended_or_added(tmp_path, end
         assert read(tmp_path, positions).events == second.events[had:]
 
 
+@pytest.mark.slow(sample=3)
 @pytest.mark.parametrize("kind", ["jsonl", "csv.gz", "jsonl.zst", "parquet"])
 @pytest.mark.parametrize("same_head", [False, True])
 def test_a_replaced_file_is_never_resumed_in_the_middle(tmp_path, kind, same_head, small_reads):

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from file_calls_for_tests import Reading, append, lines, packed
-from sizes_for_tests import share
+from sizes_for_tests import guarding
 
 from activebroker.io.files import follower
 
@@ -85,6 +85,7 @@ def test_a_file_appears_and_grows_and_half_a_line_waits(tmp_path, logs):
     assert logs.news() == [2, 3]
 
 
+@pytest.mark.slow(sample=5)
 @pytest.mark.parametrize("how", ["rename", "copytruncate", "compress"])
 def test_the_rest_of_a_rotated_file_comes_first(tmp_path, logs, how):
     append(path := tmp_path / "app.log", lines(1))
@@ -253,7 +254,7 @@ class _Nothing(list):
 
 @pytest.mark.parametrize("name", ["app.log", ""], ids=["file", "folder"])
 def test_whatever_happens_around_crashes_each_line_has_one_number(tmp_path, name):
-    for seed in range(share(60)):
+    for seed in range(guarding(60)):
         draw, numbers = random.Random(seed), count()
         (folder := tmp_path / str(seed)).mkdir()
         (path := folder / "app.log").touch()

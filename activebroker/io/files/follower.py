@@ -57,9 +57,7 @@ class _Track:
     seen: os.stat_result | None = None  # then; also of an open file that has no name any more
     is_leaving: bool = False  # the file will not grow: an unterminated last line is a record
     is_drained: bool = False  # and it is read
-    rejected: set[tuple[int, int, str]] = field(
-        default_factory=set
-    )  # look-alikes
+    rejected: set[tuple[int, int, str]] = field(default_factory=set)  # look-alikes
 
     def position(self) -> Position:
         return positions.dump(Followed(self.seq, stored(self.path), self.cursor))

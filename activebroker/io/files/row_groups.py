@@ -11,6 +11,7 @@ from activebroker.events import EventType
 from activebroker.io.files.reader import Demand
 from activebroker.log.pruning import may_match
 from activebroker.log.statistics import ColumnStatistics, Stored
+from activebroker.records.target import target_of
 from predicate_extract import Field
 from predicate_extract.algebra.schema import child, family, find
 
@@ -31,7 +32,7 @@ class RowGroups:
 
     def _statistics(self, group: int, type: EventType, name: str) -> ColumnStatistics | None:
         """Of a field whose values are those of its column, without any conversion."""
-        key = type.raw_fields[name]
+        key = target_of(type).keys.get(name, "")  # also of an inferred type
         column, slot = child(self._schema, key), find(type.schema, Field((name,)))
         if column is None or slot is None or key not in self._columns:
             return None
@@ -42,8 +43,8 @@ class RowGroups:
         if stated is None or slot.family == "member":
             return None
         has_none = column.nullable and (not stated.has_null_count or stated.null_count > 0)
-        if has_none and not slot.nullable:
-            return None  # such a record is bad, or gets a default
+        if has_none and (not slot.nullable or type.is_dict):
+            return None  # such a record is bad, gets a default, or lacks the key
         if stated.has_null_count and stated.null_count == chunk.num_values:
             return ColumnStatistics((name,), True, (), True, False)
         if not stated.has_min_max or (bounds := _bounds(stated, slot.family)) is None:
