@@ -6,23 +6,25 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack
-from itertools import filterfalse
+from itertools import filterfalse, groupby
 from typing import Any
 
 from confluent_kafka import KafkaError, KafkaException, Message, TopicPartition
 
 from activebroker.core.errors import ConnectorFailed
 from activebroker.io.connector import Context
+from activebroker.io.kafka.avro import Reader
 from activebroker.io.kafka.cluster import Cluster, NoTopic
 from activebroker.io.kafka.group import Group
-from activebroker.io.kafka.messages import Blocks, Times, by_partition, offsets_of
+from activebroker.io.kafka.messages import Run
 from activebroker.io.kafka.settings import SourceOptions, options_of
 from activebroker.io.source import Position, Records, Source
 from activebroker.io.url import Url
 from activebroker.records import BadRecord, Block, JsonMessages, Mappings
 
 REFRESH = 2.0  # seconds between looks at the topic, which also show that the cluster is there
-READ_BYTES, READ_MESSAGES = 2 << 20, 10_000  # in one read
+READ_BYTES, OVERHEAD = 4 << 20, 100  # in one read, and what a message counts besides its value
+AT_ONCE = 256  # messages: they stay in the processor's cache, and start no garbage collection
 _OUT_OF_RANGE = {KafkaError._AUTO_OFFSET_RESET, KafkaError._LOG_TRUNCATION}
 
 
@@ -48,9 +50,11 @@ class KafkaSource(Source):
         self._ends: dict[int, int] = {}  # without `follow`
         self._news: list[Records] = []  # to be returned before any message
         self._faults: set[int] = set()  # partitions whose next offset is out of range
-        self._count = 100
-        self._blocks = Blocks(self.url, options)
-        self._opened.callback(self._blocks.close)
+        self._count = 1  # of messages to ask for, by their sizes
+        self._avro = None
+        if options.registry is not None:
+            self._avro = Reader(self.url, options)
+            self._opened.callback(self._avro.close)
         self._cluster = cluster = Cluster(self.url, options)
         self._opened.callback(cluster.close)
         self._group = Group(cluster, options.group or f"activebroker-{context.id}", self._topic)
@@ -156,37 +160,45 @@ class KafkaSource(Source):
     def _consume(self, timeout: float) -> list[Records]:
         # With a timeout, `consume` would wait until it has as many as it was asked for.
         consume: Callable[..., list[Any]] = self._consumer.consume
-        messages = consume(self._count, 0)
-        if not messages and (messages := consume(1, timeout)):
-            messages += consume(self._count, 0)
-        reached: dict[int, int] = {}  # partitions that have nothing more, with their ends
+        runs: dict[int, Run] = {}
+        messages, room = consume(self._count, 0) or consume(1, timeout), READ_BYTES
+        while messages:
+            size = sum(map(len, messages)) + OVERHEAD * len(messages)
+            self._count = max(1, min(AT_ONCE, READ_BYTES // 4 * len(messages) // size))
+            self._sort(messages, runs)
+            messages.clear()
+            if (room := room - size) > 0 and not self._faults:
+                messages = consume(self._count, 0)
+        read = []
+        for partition, run in runs.items():
+            if run.after > self._next[partition]:
+                self._next[partition] = run.after
+                block = run.block(self._avro)
+                read.append(self._records(partition, block, seqs=run.seqs, times=run.times))
+        return read
+
+    def _sort(self, messages: list[Any], runs: dict[int, Run]) -> None:
+        """Add messages to the runs of their partitions."""
+
+        def run(partition: int) -> Run:
+            if partition not in runs:
+                runs[partition] = Run(self._options, self._next[partition], self._ends.get(partition))
+            return runs[partition]
+
         if notices := list(filter(Message.error, messages)):
             messages = list(filterfalse(Message.error, messages))
+        for partition, own in groupby(messages, Message.partition):
+            if partition in self._next:
+                run(partition).add(list(own))
         for notice in notices:
             code, partition = notice.error().code(), notice.partition()
             if code == KafkaError._PARTITION_EOF:
-                reached[partition] = notice.offset()
+                if partition in self._next:
+                    run(partition).advance(notice.offset())
             elif code in _OUT_OF_RANGE:
                 self._faults.add(partition)
             elif code != KafkaError.GROUP_AUTHORIZATION_FAILED:
                 raise KafkaException(notice.error())  # librdkafka may have skipped a batch
-        if sample := messages[::61]:
-            fitting = READ_BYTES * len(sample) // (sum(map(len, sample)) + 1)
-            self._count = max(1, min(fitting, READ_MESSAGES))
-        found = by_partition(messages, self._size)
-        read = []
-        for partition in sorted((found.keys() | reached.keys()) & self._next.keys()):
-            own = found.get(partition, [])
-            after = max(own[-1].offset() + 1 if own else 0, reached.get(partition, 0))
-            if after > self._ends.get(partition, after):
-                after = self._ends[partition]
-                own = [each for each in own if each.offset() < after]
-            if after > self._next[partition]:
-                self._next[partition] = after
-                block, own = self._blocks.of(own)
-                seqs = offsets_of(own) if own else after
-                read.append(self._records(partition, block, seqs=seqs, times=Times(own)))
-        return read
 
     def _records(self, partition: int, block: Block | None = None, **more: Any) -> Records:
         """The records that lie before the partition's next offset."""
