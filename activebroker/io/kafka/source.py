@@ -182,7 +182,9 @@ class KafkaSource(Source):
 
         def run(partition: int) -> Run:
             if partition not in runs:
-                runs[partition] = Run(self._options, self._next[partition], self._ends.get(partition))
+                runs[partition] = Run(
+                    self._options, self._next[partition], self._ends.get(partition)
+                )
             return runs[partition]
 
         if notices := list(filter(Message.error, messages)):
