@@ -2,6 +2,7 @@
 
 import json
 import logging
+import signal
 import time
 from dataclasses import dataclass
 
@@ -303,3 +304,21 @@ def test_a_server_that_is_away_is_noticed(kafka, calls):
 def test_a_setting_that_the_client_lacks_is_not_retried(kafka, calls):
     with pytest.raises(ConnectorFailed, match=r"fetch\.minimum"):
         calls.source(kafka.input, **{"fetch.minimum": 1})
+
+
+def test_a_server_that_hangs_is_noticed_and_connectors_close(kafka, calls):
+    kafka.put(numbered(2))
+    read = calls.source(kafka.input, group=kafka.input, timeout=3).take(2)
+    sink, _ = calls.sink(kafka.output, timeout=3)
+    sink.write(fixtures.batch_of([{"n": 0}]))
+    kafka.process.send_signal(signal.SIGSTOP)
+    try:
+        read.source.commit(read.positions)
+        with pytest.raises(ConnectionError):
+            read.all()
+        with pytest.raises(ConnectionError):
+            sink.commit(b"")
+        t=time.time(); sink.close(); print("CLOSE", time.time()-t); read.source.close(); print("CLOSE", time.time()-t)
+        calls.close()
+    finally:
+        kafka.process.send_signal(signal.SIGCONT)

@@ -101,8 +101,8 @@ class Cluster:
         reports = {"logger": self._reports, "error_cb": self._reports.error}
         return kind({**defaults, **self._config, **reports})
 
-    def consumer(self, group: str) -> Consumer:
-        return self.client(Consumer, _CONSUMER | {"group.id": group})
+    def consumer(self, group: str, defaults: Mapping[str, Any] | None = None) -> Consumer:
+        return self.client(Consumer, {**_CONSUMER, **(defaults or {}), "group.id": group})
 
     def close(self) -> None:
         del self.admin  # an exception's traceback may keep this object, but not its threads

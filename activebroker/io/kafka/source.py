@@ -57,8 +57,6 @@ class KafkaSource(Source):
             self._opened.callback(self._avro.close)
         self._cluster = cluster = Cluster(self.url, options)
         self._opened.callback(cluster.close)
-        self._group = Group(cluster, options.group or f"activebroker-{context.id}", self._topic)
-        self._opened.callback(self._group.close)
         try:
             with cluster.explaining("read the topic"):
                 topic = cluster.answer(cluster.describe(self._topic))
@@ -74,6 +72,8 @@ class KafkaSource(Source):
         self._look_at = time.monotonic() + REFRESH
         known = {int(name): each["offset"] for name, each in positions.items()}
         with cluster.explaining("read the topic"):
+            self._group = Group(cluster, options.group or f"activebroker-{context.id}", self._topic)
+            self._opened.callback(self._group.close)
             self._consumer = cluster.consumer(self._group.name)
             self._opened.callback(self._consumer.close)
             if not options.follow:
@@ -113,7 +113,7 @@ class KafkaSource(Source):
     def _starts(self, known: Mapping[int, int]) -> dict[int, int]:
         """Where the partitions without a position begin."""
         new = [each for each in range(self._size) if each not in known]
-        stored = self._group.offsets() if self._options.group and not known else {}
+        stored = self._group.offsets(new) if self._options.group and not known else {}
         latest = self._options.start == "latest" and not (known or stored or self._awaited)
         return {p: stored.get(p, offset) for p, offset in self._offsets(new, end=latest).items()}
 
@@ -152,7 +152,6 @@ class KafkaSource(Source):
         topic, self._look = self._cluster.answer(self._look), None
         self._look_at = time.monotonic() + REFRESH
         self._check_ids(str(topic.topic_id))
-        self._group.mirror({})
         if self._options.follow and len(topic.partitions) > self._size:
             self._begin(self._offsets(range(self._size, len(topic.partitions)), end=False))
             self._size = len(topic.partitions)
