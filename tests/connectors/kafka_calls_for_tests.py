@@ -1,5 +1,6 @@
 """Calls Kafka's connectors as the runtime does, without a fabric."""
 
+import time
 import uuid
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
@@ -54,8 +55,9 @@ class Read:
                     self.times.append(records.times[row])
 
     def until(self, done):
+        deadline = time.monotonic() + 60
         while not done(self):
-            assert not self.ended
+            assert not self.ended and time.monotonic() < deadline, self.bad[:3]
             self.step()
         return self
 

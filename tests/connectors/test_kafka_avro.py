@@ -5,6 +5,7 @@ import random
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, date, datetime
 from decimal import Decimal
+from typing import Annotated
 from uuid import UUID
 
 import kafka_calls_for_tests as fixtures
@@ -17,6 +18,7 @@ from kafka_calls_for_tests import batch_of
 from kafka_for_tests import Registry
 
 from activebroker.core.errors import ConnectorFailed
+from activebroker.events import Zone
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("kafka")]
 kafka, calls = fixtures.kafka, fixtures.calls
@@ -39,7 +41,7 @@ class Line:
 @dataclass
 class Order:
     n: int
-    at: datetime
+    at: Annotated[datetime, Zone("UTC")]
     amount: Decimal
     id: UUID
     token: bytes | None

@@ -3,6 +3,7 @@
 import json
 import logging
 import signal
+import threading
 import time
 from dataclasses import dataclass
 
@@ -318,7 +319,7 @@ def test_a_server_that_hangs_is_noticed_and_connectors_close(kafka, calls):
             read.all()
         with pytest.raises(ConnectionError):
             sink.commit(b"")
-        t=time.time(); sink.close(); print("CLOSE", time.time()-t); read.source.close(); print("CLOSE", time.time()-t)
         calls.close()
+        until(lambda: "activebroker group" not in str(threading.enumerate()), "its thread ends")
     finally:
         kafka.process.send_signal(signal.SIGCONT)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Iterable, Mapping
+from typing import Any
 
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
 
-from activebroker.io.kafka.cluster import Cluster, log
+from activebroker.io.kafka.cluster import Cluster, code_of, log, timed_out
 
 LAST_WAIT = 3.0  # seconds that `close` waits for the last offsets to be stored
 AGAIN = 1.0  # seconds after a failure
@@ -31,9 +33,10 @@ class Group:
 
     def __init__(self, cluster: Cluster, name: str, topic: str) -> None:
         self.name, self._cluster, self._topic = name, cluster, topic
-        millis = int(cluster.timeout * 1000)  # a commit waits so long for a coordinator or answer
-        waits = {"session.timeout.ms": millis, "socket.timeout.ms": millis + 1100}
-        self._consumer = cluster.consumer(name, waits)
+        answers: list[Any] = []  # not through `self`: the client is freed when its last name is
+        reports = {"on_commit": lambda *answer: answers.append(answer)}
+        self._consumer, self._answers = cluster.consumer(name, reports), answers
+        self._denial: KafkaError | None = None
         self._unsent: dict[int, int] = {}
         self._closed = False
         self._changed = threading.Condition()
@@ -42,10 +45,20 @@ class Group:
 
     def offsets(self, partitions: Iterable[int]) -> dict[int, int]:
         asked = [TopicPartition(self._topic, each) for each in partitions]
-        stored = self._consumer.committed(asked, self._cluster.timeout)
-        for each in stored:
-            if each.error is not None:
-                raise KafkaException(each.error)
+        deadline, patience = time.monotonic() + self._cluster.timeout, 0.25
+        while True:
+            try:
+                stored = self._consumer.committed(asked, patience)
+                break
+            except KafkaException as error:
+                self._serve(0)
+                if self._denial is not None:
+                    raise KafkaException(self._denial) from None
+                if code_of(error) != KafkaError._TIMED_OUT or time.monotonic() > deadline:
+                    raise
+                patience = max(0.25, min(2 * patience, deadline - time.monotonic()))
+        self._denial = None
+        _check(stored)
         return {each.partition: each.offset for each in stored if each.offset >= 0}
 
     def mirror(self, offsets: Mapping[int, int]) -> None:
@@ -60,13 +73,15 @@ class Group:
         self._thread.join(LAST_WAIT)
 
     def _run(self) -> None:
-        warned = False
+        warned = works = False
         while offsets := self._take():
             last = self._closed
-            error = self._store(offsets)
-            if error is None:
-                warned = False
+            try:
+                self._store(offsets, probe=not works)
+                warned, works = False, True
                 continue
+            except KafkaException as failure:
+                error, works = failure.args[0], False
             if not warned and error.code() not in _PASSING:
                 warned = True
                 log.warning(
@@ -79,7 +94,7 @@ class Group:
             with self._changed:
                 self._unsent = offsets | self._unsent
                 self._changed.wait_for(lambda: self._closed, AGAIN)
-        self._consumer.close()
+        del self._consumer  # its `close` would wait for commits that get no answer
 
     def _take(self) -> dict[int, int]:
         """Wait for offsets. None come after `close`."""
@@ -88,13 +103,29 @@ class Group:
             offsets, self._unsent = self._unsent, {}
         return offsets
 
-    def _store(self, offsets: Mapping[int, int]) -> KafkaError | None:
-        asked = [TopicPartition(self._topic, *each) for each in offsets.items()]
-        try:
-            stored = self._consumer.commit(offsets=asked, asynchronous=False)
-        except KafkaException as failure:
-            error: KafkaError = failure.args[0]
-            return error
-        finally:
-            self._consumer.poll(0)  # its logs and reports would pile up
-        return next((each.error for each in stored if each.error), None)
+    def _store(self, offsets: Mapping[int, int], probe: bool) -> None:
+        if probe:  # without a coordinator, commits would be queued for ever
+            self.offsets([min(offsets)])
+        self._answers.clear()
+        self._consumer.commit(offsets=[TopicPartition(self._topic, *e) for e in offsets.items()])
+        deadline = time.monotonic() + self._cluster.timeout
+        while not self._answers:
+            if time.monotonic() > deadline:
+                raise timed_out("The group's coordinator does not answer")
+            self._serve(0.02)
+        error, stored = self._answers[-1]
+        if error is not None:
+            raise KafkaException(error)
+        _check(stored)
+
+    def _serve(self, timeout: float) -> None:
+        """Let the client call back. It reports a denial only once, and only in this way."""
+        while (notice := self._consumer.poll(timeout)) is not None:
+            if (error := notice.error()) and error.code() == KafkaError.GROUP_AUTHORIZATION_FAILED:
+                self._denial = error
+
+
+def _check(partitions: Iterable[TopicPartition]) -> None:
+    for each in partitions:
+        if each.error is not None:
+            raise KafkaException(each.error)
