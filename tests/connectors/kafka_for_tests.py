@@ -142,7 +142,10 @@ class Kafka(Server, System):
         name = name or f"topic-{uuid.uuid4().hex[:12]}"
         config = {key.replace("_", "."): str(value) for key, value in config.items()}
         new = NewTopic(name, partitions, config=config)
-        self.admin.create_topics([new])[name].result(WAIT)
+        while error := self.admin.create_topics([new])[name].exception(WAIT):
+            if error.args[0].code() != ck.KafkaError.INVALID_REPLICATION_FACTOR:
+                raise error
+            time.sleep(0.1)  # a broker that has missed heartbeats is fenced for a moment
         self.await_partitions(name, partitions)
         return name
 

@@ -23,7 +23,7 @@ from activebroker.io.url import Url
 from activebroker.records import BadRecord, Block, JsonMessages, Mappings
 
 REFRESH = 2.0  # seconds between looks at the topic, which also show that the cluster is there
-READ_BYTES, OVERHEAD = 4 << 20, 100  # in one read, and what a message counts besides its value
+READ_BYTES, OVERHEAD = 3 << 20, 100  # in one read, and what a message counts besides its value
 AT_ONCE = 256  # messages: they stay in the processor's cache, and start no garbage collection
 _OUT_OF_RANGE = {KafkaError._AUTO_OFFSET_RESET, KafkaError._LOG_TRUNCATION}
 
