@@ -415,7 +415,7 @@ class Channels:
             yield from self._wiring.tidy(log_notices([child]))
         if waits:
             yield from self._endings.recover(child, f"{body.at!r} is away")
-        if body.log is not None:
+        if body.log is not None or body.sink is not None:
             yield from start_replays(self._context, self._wiring, parent)
         remind_later(self._context, child)
         return child.info

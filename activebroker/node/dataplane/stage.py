@@ -270,7 +270,7 @@ class Stage:
             return replay
         # Subscribers have waited during a hand-over: one piece of work goes before a snapshot.
         resumes, self._resumes = self._resumes, False
-        if self.saving.due and not (resumes and self.inbox):
+        if self.saving.due and not (resumes and self.inbox) and not self._ends_next():
             self.saving.begin()
             if not self.stateless and not self.saving.fails:
                 self._enter(StageState.SNAPSHOTTING)
@@ -291,6 +291,15 @@ class Stage:
             self._go_past(self.skipped)
             self.skipped = {}
         return change or self._finish()
+
+    def _ends_next(self) -> bool:
+        """Whether the end of a stream can be taken now. Each asks for a checkpoint of all other
+        streams, so one has to do for thousands of partitions that end together."""
+        if self.spec.log or self.committing or self.changing or self.saving.holds:
+            return False
+        return (
+            self.outlet.ready and self._next() and isinstance(self.inbox.items[0][1], StreamEnded)
+        )
 
     def _go_past(self, upto: Offsets) -> None:
         """No event up to these offsets is for the filter."""

@@ -11,6 +11,7 @@ import activebroker as ab
 from activebroker.events import Misfit
 from activebroker.io import Records, Refused, Sink, Source, Url
 from activebroker.records import BadRecord, Block, Decoded
+from activebroker.runtime.connectors.instances import OWN
 
 SYSTEMS = {}  # by name: a connector that is pickled for a broker finds its system here
 
@@ -164,3 +165,12 @@ class MemorySink(InMemory, Sink):
 
     def finish(self):
         self.system.finished += 1
+
+
+def crash(fabric):
+    """End an embedded fabric without anything that closing does."""
+    membership = fabric._membership
+    membership._closed = True
+    membership._runtime.stop()
+    membership._host.close()
+    OWN.clear()

@@ -1,7 +1,7 @@
 """Sinks in an embedded fabric: commits, retries, refusals, moves and restarts."""
 
 import pytest
-from memory_for_tests import Order, System, Totals, orders, totals_of, until
+from memory_for_tests import Order, System, Totals, crash, orders, totals_of, until
 
 import activebroker as ab
 from activebroker import errors
@@ -96,9 +96,7 @@ def test_what_was_committed_before_its_checkpoint_is_not_written_again(tmp_path,
                 system.lose_answers = 1
                 until(lambda: system.lose_answers == 0)
                 system.error = OSError("away")
-                fabric._membership._runtime.stop()
-                fabric._membership._closed = True
-                fabric._membership._host.close()
+                crash(fabric)
                 assert (bool(system.written), source.acknowledged) == (True, {})
                 source.partitions["0"] += orders(30, 30)
                 source.step, source.ends, system.error = 50, True, None

@@ -5,7 +5,7 @@ import itertools
 import logging
 
 import pytest
-from memory_for_tests import Order, System, Totals, orders, totals_of, until
+from memory_for_tests import Order, System, Totals, crash, orders, totals_of, until
 from rich.console import Console
 
 import activebroker as ab
@@ -19,6 +19,12 @@ PLACES = pytest.mark.parametrize("at", [None, "atlanta"])
 def fabric():
     with ab.Fabric(["atlanta", "dallas"]) as fabric:
         yield fabric
+
+
+class OnlyTwo(ab.FIFOFilter):
+    def enqueue(self, event):
+        if event.content.cents == 2:
+            self.seen = True
 
 
 def take(events, count):
@@ -269,3 +275,25 @@ def test_the_tables_of_the_status_show_it(fabric):
     url = f"memory://user:***@host/{system.name}"
     assert ["[red]shop", url, "→", "orders", "local", "retrying", "5", "2", "0"] in rows
     assert ["[red]shop", "OSError:", "refused"] in rows
+
+
+def test_a_source_finishes_that_repeats_in_one_batch_what_a_narrow_filter_has_had(tmp_path):
+    system, written = System(orders(10), ends=False, step=5), System()
+    for run in range(2):
+        with ab.Fabric(["atlanta"], data=tmp_path) as fabric:
+            channel = fabric.channel("orders", Order)
+            channel.derive(OnlyTwo, name="two", at="atlanta", keep=True)
+            channel.add_sink(written.sink(), name="all")
+            if run == 0:  # the sink acknowledges nothing, so no position is committed
+                written.writes.clear()
+            source = channel.add_source(system.source(), name="shop", keep=True)
+            if run == 0:
+                records = fabric._membership._runtime._node.directory.context.records
+                until(lambda: records.of("offsets", "two") and records.stored == records.written)  # noqa: B023
+                crash(fabric)
+                written.writes.set()
+                system.step, system.ends = 10, True
+            else:
+                source.wait(30)
+    assert system.opened == [{}, {}]
+    assert [each.cents for each in written.written] == list(range(10))
