@@ -8,6 +8,7 @@ its functions.
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 from collections import UserDict
@@ -92,6 +93,9 @@ def main() -> None:
     if isinstance(sys.stdout, TextIOWrapper):  # users' names and texts may be more than it can show
         sys.stdout.reconfigure(errors="backslashreplace")
     if sys.argv[1:2] in (["run"], ["pub"], ["sub"]):
+        # Collections among the objects of modules take a tenth of a short run.
+        gc.freeze()
+        gc.set_threshold(20_000)
         _without_pandas()
     app()
 
