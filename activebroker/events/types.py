@@ -263,6 +263,9 @@ def typed(
                 f"{parent.name if parent else ''} has {inherited.signature}, not {own.signature}"
                 + (" (of another class)" if own.signature == inherited.signature else "")
             )
+    for at, each in _records_in(record).items() if defaults else ():
+        given = {name: (defaults or {}).get(at + name) for name in each.fields}
+        each.described = {name: value for name, value in given.items() if value is not None}
     return EventType(cls.__name__, cls, record, parent, generic, defaults)
 
 
@@ -292,17 +295,24 @@ def _named_as(cls: type) -> Any:
 
 def _defaults_of(record: Record) -> dict[str, pa.Array]:
     """Of a class, and of those inside it."""
-    return record.defaults | _defaults_within(record.fields)
+    found = _records_in(record).items()
+    return {at + name: value for at, each in found for name, value in each.defaults.items()}
 
 
-def _defaults_within(kinds: Mapping[str, Kind]) -> dict[str, pa.Array]:
-    found: dict[str, pa.Array] = {}
+def _records_in(record: Record, at: str = "") -> dict[str, Record]:
+    """A record and those inside it, by how the paths of their fields begin."""
+    return {at: record} | _records_of(record.fields, at)
+
+
+def _records_of(kinds: Mapping[str, Kind], at: str) -> dict[str, Record]:
+    found: dict[str, Record] = {}
     for name, kind in kinds.items():
         while isinstance(kind, Maybe | ListOf | OptionalKey):
             kind = kind.stored if isinstance(kind, OptionalKey) else kind.item
-        inner = _defaults_within(kind.items) if isinstance(kind, FixedTuple) else {}
-        inner = _defaults_of(kind.record) if isinstance(kind, Struct) else inner
-        found |= {f"{name}.{path}": each for path, each in inner.items()}
+        if isinstance(kind, FixedTuple):
+            found |= _records_of(kind.items, f"{at}{name}.")
+        elif isinstance(kind, Struct):
+            found |= _records_in(kind.record, f"{at}{name}.")
     return found
 
 

@@ -30,7 +30,15 @@ _OPTIONS = (
     *("frozen", "eq", "order", "array_like", "gc", "repr_omit_defaults", "omit_defaults"),
     *("forbid_unknown_fields", "weakref", "dict", "cache_hash", "tag", "tag_field"),
 )
-_MADE_WITH_IT = ("__slots__", "__match_args__", "__dict__", "__struct_", "__msgspec_")
+_MADE_WITH_IT = (
+    "__slots__",
+    "__match_args__",
+    "__dict__",
+    "__struct_",
+    "__msgspec_",
+    "__orig_",
+    "__annotat",
+)
 # What pydantic compiles from the rest of a class. It has the addresses of objects in it.
 _COMPILED = (
     *("__pydantic_core_schema__", "__pydantic_validator__", "__pydantic_serializer__"),
@@ -50,18 +58,22 @@ def mended(cls: type, reduced: Reduced) -> Reduced:
             state["__pydantic_setattr_handlers__"] = {}
     elif isinstance(model, TypedDictModel):
         meta, bases = typed_dict, ()
-        state = {key: value for key, value in state.items() if not key.startswith("__orig_")}
-        state = {key: value for key, value in state.items() if "__annotat" not in key}
-        state["__annotations__"] = dict(own_annotations(cls))
-        state.pop("__dict__", None)
+        state = _declared_state(cls, state)
     elif issubclass(cls, msgspec.Struct):
         meta = partial(struct, *_declaration(cls))
-        state = {
-            key: value
-            for key, value in state.items()
-            if not key.startswith(_MADE_WITH_IT) and not isinstance(value, MemberDescriptorType)
-        }
+        state = _declared_state(cls, state)
     return make, (meta, name, bases, *others), (state, slots), *rest
+
+
+def _declared_state(cls: type, state: dict[str, Any]) -> dict[str, Any]:
+    """The attributes that the metaclass does not make, and the annotations, which since Python 3.14
+    would otherwise stay those that the class was made with."""
+    kept = {
+        key: value
+        for key, value in state.items()
+        if not key.startswith(_MADE_WITH_IT) and not isinstance(value, MemberDescriptorType)
+    }
+    return kept | {"__annotations__": dict(own_annotations(cls))}
 
 
 def drop_addresses(state: dict[str, Any]) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import reprlib
 from collections.abc import Callable
-from enum import Enum, auto
+from enum import Enum
 from typing import Any
 
 import numpy as np
@@ -33,14 +33,13 @@ Bind = Callable[[object], str]
 class Origin(Enum):
     """Where a value that is converted comes from."""
 
-    PYTHON = auto()  # `publish`: no more than `fit` does
-    ROWS = auto()  # `publish_batch`: also what is written as a string or number, such as a date
-    RECORD = auto()  # JSON or Avro: also one kind of number for another; unknown fields are ignored
-    TEXT = auto()  # CSV: also numbers, booleans and containers from strings
+    PYTHON = "python"  # `publish`: no more than `fit` does
+    ROWS = "rows"  # `publish_batch`: also what is written as a string or number, such as a date
+    RECORD = "record"  # JSON or Avro: also one kind of number for another, and unknown fields
+    TEXT = "text"  # CSV: also numbers, booleans and containers from strings
 
-    @property
-    def is_outside(self) -> bool:
-        return self is Origin.RECORD or self is Origin.TEXT
+    def __init__(self, value: str) -> None:
+        self.is_outside = value in ("record", "text")  # an attribute: it is asked for each value
 
 
 class Misfit(Exception):

@@ -12,10 +12,10 @@ from typing import Any
 import pyarrow as pa
 
 from activebroker.core.errors import error_line, shortened, suggestion
-from activebroker.events.columns.generated import ABSENT, getter, record_tester
+from activebroker.events.columns.generated import ABSENT, Test, getter, record_tester, tester
 from activebroker.events.columns.kinds import ITEMS, Kind, Misfit, Origin, shown, sketch
 from activebroker.events.columns.libraries import PydanticModel, model_of
-from activebroker.events.columns.models import DataclassModel, Key, Model
+from activebroker.events.columns.models import DataclassModel, Declared, Key, Model
 
 _NULLS = attrgetter("null_count")
 
@@ -42,6 +42,7 @@ class Record:
         self.columns = getter(fields, model.read)
         self.build = model.builder({name for name, kind in fields.items() if kind.mutable})
         natives = [kind.native for kind in fields.values()]
+        self.described: dict[str, pa.Array] = {}  # the defaults that a generic class lacks
         self.natives = None if None in natives else natives
 
     def fit(self, value: Any) -> Any:
@@ -57,7 +58,9 @@ class Record:
             if not isinstance(value, Mapping):
                 raise Misfit.of(f"a dict, as {self.cls.__name__} declares it", value)
             return value if self.fits(value) else self._from_mapping(value, origin)
-        if isinstance(value, Mapping) and not isinstance(value, self.cls):
+        if value.__class__ is dict or (
+            isinstance(value, Mapping) and not isinstance(value, self.cls)
+        ):
             return self._from_mapping(value, origin)
         is_array = isinstance(value, list) and len(value) <= len(self.fields)
         if is_array and origin.is_outside and issubclass(self.cls, tuple):  # as JSON has these
@@ -200,19 +203,35 @@ class Record:
             changed = changed or values[-1] is not given
         return self.build(1, *([v] for v in values))[0] if changed else value
 
+    @cached_property
+    def _steps(self) -> list[tuple[str, Declared, Any, Test]]:
+        """Each field, its key if it has just one, and a test for values that fit as they are."""
+        return [
+            (
+                name,
+                each,
+                each.keys[0][0] if list(map(len, each.keys)) == [1] else None,
+                tester(self.fields[name]),
+            )
+            for name, each in self.model.fields.items()
+        ]
+
     def _from_mapping(self, mapping: Mapping[str, Any], origin: Origin) -> Any:
         model = self.model
         if isinstance(model, PydanticModel) and model.reads_record:
             return self._made(model.make_of, dict(mapping), origin, origin.is_outside)
-        if not origin.is_outside:
+        if not (outside := origin.is_outside):
             mapping = self._by_field(mapping, shown)
-        values = {}
-        for name, field in model.fields.items():
-            if origin.is_outside:
-                value = _found(mapping, field.keys)
+        is_text, values = origin is Origin.TEXT, {}
+        for name, field, key, fits in self._steps:
+            if outside:
+                value = _found(mapping, field.keys) if key is None else mapping.get(key, ABSENT)
+                if value is ABSENT and name in self.described:
+                    (values[name],) = self.fields[name].decode(self.described[name])
+                    continue
             elif (value := mapping.get(name, ABSENT)) is not ABSENT and not field.keys:
                 raise self._unexpected(name, shown(value))
-            if value is not ABSENT and field.parses:
+            if value is not ABSENT and (field.parses or (not is_text and fits(value))):
                 values[name] = value
             elif value is not ABSENT or (field.required and field.keys):
                 values[name] = self.convert_field(name, value, origin)

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from activebroker import Json, Precision, Shape, Zone
 from activebroker.core.errors import EventRefused
-from activebroker.events import JSON, EventType, Misfit, from_table
+from activebroker.events import JSON, EventType, Misfit, TypeRegistry, describe, from_table
 
 Aware = Annotated[datetime, Zone("UTC")]
 Money = Annotated[Decimal, Precision(20, 2)]
@@ -162,6 +162,14 @@ def test_a_misfit_has_the_path_of_its_field():
         type_with(list[Leg]).convert({"v": [{"day": "2024-05-01"}, {"stops": 1}]})
     assert caught.value.field == "v[1].day"
     assert JSON.convert({"a": 1}) == {"a": 1}
+
+
+def test_a_process_without_the_class_has_its_defaults():
+    fields = [("legs", list[Leg]), ("tags", list[str], field(default_factory=list))]
+    there = TypeRegistry().resolve(describe(EventType.of(make_dataclass("Row", fields))))
+    one, other = (there.convert({"legs": [{"day": "2024-05-01"}]}) for _ in range(2))
+    assert (one.legs[0].stops, one.tags) == (0, [])
+    assert one.tags is not other.tags
 
 
 @dataclass
