@@ -22,8 +22,8 @@ from activebroker.events.columns.kinds import sketch
 from activebroker.events.types import EventType
 
 RULE = (
-    "Versions of a class may differ in fields that have a default, in further members of an enum "
-    "or a Literal, in X and X | None, and in int and float"
+    "Versions of a class may differ in fields that have a default, in further members of an enum, "
+    "in X and X | None, and in int and float"
 )
 Fields: TypeAlias = pa.Schema | pa.StructType
 Misfits = dict[int, tuple[str, object, pa.Field]]  # by row: a path, its value, the reader's field

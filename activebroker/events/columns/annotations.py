@@ -20,7 +20,7 @@ import numpy as np
 import pyarrow as pa
 
 from activebroker.core.errors import EventTypeError
-from activebroker.events.columns import scalars
+from activebroker.events.columns import dates, scalars
 from activebroker.events.columns.containers import (
     COLLECTIONS,
     Collection,
@@ -58,7 +58,7 @@ class Zone:
 
     def __post_init__(self) -> None:
         try:
-            scalars.Timestamp(self.name)
+            dates.Timestamp(self.name)
         except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
             raise EventTypeError(
                 f"Zone({self.name!r}): no such time zone; use a name like 'Europe/Berlin'"
@@ -107,7 +107,7 @@ _PLAIN: dict[object, Callable[[], Kind]] = {
     bool: scalars.Bool,
     str: scalars.Str,
     bytes: scalars.Bytes,
-    date: scalars.Date,
+    date: dates.Date,
     time: TimeOfDay,
     timedelta: Duration,
     **{cls: partial(Spelled, name) for name, cls in SPELLED.items()},
@@ -142,10 +142,10 @@ def record_of(cls: type, within: _Within = ()) -> Record:
     if (model := model_of(cls)) is None:
         given = cls.__qualname__ if isinstance(cls, type) else shown(cls)
         raise EventTypeError(
-            f"{given} is not a dataclass, pydantic model, msgspec Struct, attrs class, NamedTuple "
-            "or TypedDict. Declare the fields of an event in such a class, or give their "
-            "pyarrow.Schema; or `activebroker.Json` for dicts, or `object` for any picklable "
-            "content"
+            f"{given} is not a dataclass. Declare the fields of an event in a class with "
+            "@dataclass, or in a pydantic model, msgspec Struct, attrs class, NamedTuple or "
+            "TypedDict; or give their pyarrow.Schema, `activebroker.Json` for dicts, or `object` "
+            "for any picklable content"
         )
     if not isinstance(model, DataclassModel) and not cls.__name__.isidentifier():
         raise EventTypeError(
@@ -294,10 +294,10 @@ def _marked(base: object, mark: _Mark | None) -> Kind:
     if isinstance(mark, Precision):
         return scalars.Decimals(mark.digits, mark.scale)
     if isinstance(mark, Zone):
-        return scalars.Timestamp(mark.name)
+        return dates.Timestamp(mark.name)
     if base is np.ndarray:
         raise _Unsupported(": an array needs its shape, Annotated[np.ndarray, Shape(n)]")
-    return scalars.Decimals(38, 18) if base is Decimal else scalars.Timestamp()
+    return scalars.Decimals(38, 18) if base is Decimal else dates.Timestamp()
 
 
 def _named(cls: type, within: _Within) -> Kind:

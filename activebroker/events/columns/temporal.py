@@ -11,6 +11,7 @@ import re
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from fractions import Fraction
+from typing import Any
 
 import msgspec
 
@@ -23,7 +24,7 @@ _TIME = re.compile(rf"(?=\d\d:){_CLOCK}", re.ASCII)
 _TIMESTAMP = re.compile(rf"(\d{{4}}-\d\d-\d\d|\d{{8}})([T ]{_CLOCK})?", re.ASCII)
 _HOURS = re.compile(r"(-?)(\d{1,12}):([0-5]\d):([0-5]\d(?:\.\d{1,30})?)", re.ASCII)
 _TOO_FINE = "microseconds cannot hold it"
-_UNITS: tuple[int | Fraction, ...] = (10**6, 10**3, 1, Fraction(1, 1000))  # s, ms, us, ns; in us
+_UNITS: tuple[Any, ...] = (10**6, 10**3, 1, Fraction(1, 1000))  # s, ms, us, ns; in us
 # From March 1973 to 2286, and as far before 1970. The ranges of two units do not touch.
 _LEAST, _MOST = 10**14, 10**16
 
