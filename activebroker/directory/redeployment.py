@@ -96,6 +96,8 @@ def remedy(known: Channel, body: Derive) -> str:
 def check_sink(graph: Graph, parent: Channel, body: Derive) -> None:
     """A sink keeps its filter alive. A program that does not keep that filter gets another one
     when it runs again, and both would write. Raises NameTaken."""
+    if body.sink is not None and any(body.name in each.sources for each in graph.roots):
+        raise NameTaken(f"A source {body.name!r} exists already: choose another name.")
     if body.sink is None or not isinstance(parent, Derived) or parent.lease is None:
         return
     for each in graph.below(parent.root):

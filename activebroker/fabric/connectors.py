@@ -32,6 +32,7 @@ from activebroker.fabric.membership import Membership
 from activebroker.filters.sequencer import pack_sink
 from activebroker.io import Connector, Sink, Source, Url
 from activebroker.io.schemes import sink_at, source_at
+from activebroker.node.program import RETURNING
 from activebroker.protocol.requests import CloseChannel, Derive
 from activebroker.protocol.sources import AddSource, ChangeSource, DescribeConnector
 from activebroker.protocol.specs import ConnectorSpec
@@ -260,7 +261,7 @@ def add_sink(
     spec = _spec(membership, f"{channel}.to", name, sink, url, at, None)
     envelope = pack_sink(type, key=membership.signing_key)
     is_embedded = membership.address is None
-    lease = None if at is not None or is_embedded else 0.0
+    lease = None if at is not None or is_embedded else RETURNING  # time to join again
     place = at or CONSUMER
     adding = Derive(channel, spec.name, envelope, place, membership.node, lease, sink=spec)
     is_new = _added(membership, spec, sink, at, lambda: membership.request(adding).later is None)

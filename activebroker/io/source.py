@@ -50,7 +50,8 @@ class Source(Connector, ABC):
 
     def partitions(self) -> Sequence[str]:
         """The partitions that `read` may return next. It is called before each `read`, so cache
-        what is slow. A source with one partition calls it ""."""
+        what is slow. A source with one partition calls it "". One with thousands lists only those
+        that have records; the others keep their positions and streams."""
         return ("",)
 
     def want(self, predicate: Predicate) -> None:

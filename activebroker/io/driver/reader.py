@@ -32,6 +32,7 @@ from predicate_extract import TRUE, Predicate
 
 READ = 0.05  # seconds that a source may wait for records: a new subscriber waits as long
 LOOK = 0.25  # seconds between looks at the clock
+MOST_IDLE = 64  # partitions that keep their suppliers while the source does not list them
 STOPPING = 8.0  # seconds that a source that stops waits for acknowledgements
 
 
@@ -177,6 +178,9 @@ class Reader:
         while True:
             if (now_listed := tuple(source.partitions())) != listed:
                 listed, ended = now_listed, ended.intersection(now_listed)
+                if listed and len(idle := suppliers.partitions.keys() - set(listed)) > MOST_IDLE:
+                    yield from suppliers.commit()
+                    yield from suppliers.close(sorted(idle))
                 yield from self._supply(source, [each for each in listed if each not in ended])
             self._apply(source)
             self._attend()

@@ -297,3 +297,17 @@ def test_a_source_finishes_that_repeats_in_one_batch_what_a_narrow_filter_has_ha
                 source.wait(30)
     assert system.opened == [{}, {}]
     assert [each.cents for each in written.written] == list(range(10))
+
+
+def test_partitions_that_are_not_listed_lose_their_suppliers_and_keep_their_state(fabric):
+    system, channel = System(ends=False), fabric.channel("orders", Order)
+    one = {"card": "a", "cents": 1}
+    with channel.derive(Totals).subscribe(timeout=30) as events:
+        source = channel.add_source(system.source())
+        system.partitions = {str(n): [one] for n in range(70)}
+        assert take(events, 70) == [Order("a", 1)] * 70
+        system.partitions = {"last": [one]}
+        assert take(events, 1) == [Order("a", 1)]
+        assert source.status()["partitions"] == 1
+        system.partitions = {"0": [one, one]}
+        assert take(events, 1) == [Order("a", 2)]

@@ -41,3 +41,17 @@ def test_a_fabric_resumes_from_it(version, deploys, tmp_path, monkeypatch):
             "ValueError: an empty order",
             Order("Ada", 0),
         )
+
+
+def test_a_source_and_a_sink_resume_from_it(tmp_path, monkeypatch):
+    """`pipeline_for_tests.py` wrote it."""
+    shutil.copytree(Path(__file__).parent / "stored" / "connectors_1", tmp_path / "pipeline")
+    monkeypatch.chdir(tmp_path / "pipeline")
+    with Path("in.jsonl").open("a") as file:
+        file.write('{"n":3}\n')
+    with ab.Fabric(["atlanta"], data="data") as fabric:
+        fabric.connector("in").wait(30)
+        fabric.connector("out").close()
+        (letter,) = fabric.channel("numbers").errors
+    assert (letter.record, letter.origin) == (b'{"n":', "in.jsonl, line 2")
+    assert Path("out.jsonl").read_text().split() == [f'{{"n":{n}}}' for n in range(4)]
