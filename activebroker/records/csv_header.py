@@ -20,6 +20,7 @@ SAMPLE_LINES = 30
 MOST_COLUMNS = 16_384  # as in a spreadsheet
 _DELIMITERS = "\t;|,"  # of two that fit equally, the one that is rarer in text
 _SEP_LINE = re.compile(rb'"?sep=([^"\r\n])"?[ ,;\t]*[\r\n]', re.IGNORECASE).match
+_MISQUOTED = re.compile(rb' *+[^"]++(?<=[,;\t|])"').match
 _YEAR = re.compile(r"(19|20)\d\d").fullmatch
 _ISO_DATE = re.compile(r"\d{4}-\d\d-\d\d").match
 
@@ -37,6 +38,7 @@ class _Row(NamedTuple):
     line: int
     next_line: int
     raw: list[bytes]  # its cells, without quotes; none if it is broken
+    misquoted: bool  # an unquoted cell has the start of a quoted one, after another delimiter
 
     @property
     def filled(self) -> int:
@@ -63,7 +65,8 @@ def find_header(
     """None if more of the file has to tell. Raises `ConnectorFailed`."""
     stated = 0 if options.columns and options.header is None else options.header
     most = SAMPLE_LINES + (stated or 0)
-    ends = [each.end() for each in islice(LINE_END.finditer(text, 0, spans.MOST_BYTES), most)]
+    last = max(text.rfind(each, 0, spans.MOST_BYTES) for each in (b"\r", b"\n"))
+    ends = [each.end() for each in islice(LINE_END.finditer(text, 0, last + 1), most)]
     enough = final or len(ends) == most or len(text) > spans.MOST_BYTES
     is_all = final and len(ends) < most and len(text) <= spans.MOST_BYTES
     sample = text if is_all else text[: ends[-1] if ends else 0]
@@ -75,7 +78,9 @@ def find_header(
     else:
         delimiters = "\t" if format == "tsv" and b"\t" in sample else _DELIMITERS
     first = stated or (2 if declared else 1)
-    tables = {each: _rows(sample, each, first, enough) for each in delimiters}
+    tables = {each: _rows(sample, each, first, is_all) for each in delimiters}
+    if enough and not any(tables.values()):  # a quote in the first row is not closed
+        tables = {each: _rows(sample, each, first, True) for each in delimiters}
     delimiter = max(tables, key=lambda each: _fit(tables[each], stated is not None))
     if not _fit(tables[delimiter], stated is not None) and len(delimiters) > 1:
         delimiter = "\t" if format == "tsv" else ","
@@ -85,6 +90,8 @@ def find_header(
             raise ConnectorFailed(f"line {first}: {spans.TOO_LONG}")
         if enough and len(ends) == most:
             raise ConnectorFailed(f"the first {most} lines are empty; give the option header=LINE")
+        if final and stated and text.strip():
+            raise ConnectorFailed(f"the file ends before line {stated}, which is to be its header")
         return None
     if stated == 0:
         names = listed(options.columns) if options.columns else [""] * len(rows[0].raw)
@@ -106,10 +113,10 @@ def _rows(sample: bytes, delimiter: str, first: int, final: bool) -> list[_Row]:
             continue
         if grid.widths[at] > MOST_COLUMNS:
             raise ConnectorFailed(f"line {lines[at]} has more than {MOST_COLUMNS:,} cells")
-        broken = start in grid.broken
-        cells = [] if broken else [unquoted(cell).strip() for cell in grid.cells(at)]
-        if broken or any(cells):
-            rows.append(_Row(lines[at], lines[at + 1], cells))
+        written = [] if start in grid.broken else grid.cells(at)
+        cells = [unquoted(cell).strip() for cell in written]
+        if not written or any(cells):
+            rows.append(_Row(lines[at], lines[at + 1], cells, any(map(_MISQUOTED, written))))
     return rows
 
 
@@ -121,8 +128,9 @@ def _width(rows: list[_Row]) -> int:
 
 
 def _fit(rows: list[_Row], from_first: bool) -> tuple[int, ...]:
-    """How well a delimiter divides the rows: whether one of them is a clean header, how many have
-    the usual width and no rarer delimiter, and how many have that width. Empty if it does not."""
+    """How well a delimiter divides the rows: whether it fits their quotes, whether one is a clean
+    header, how many have the usual width and no rarer delimiter, and how many have that width.
+    Empty if it does not divide them."""
     if (width := _width(rows)) == 1 or (from_first and len(rows[0].raw) < 2):
         return ()
     has_names = any(
@@ -130,7 +138,8 @@ def _fit(rows: list[_Row], from_first: bool) -> tuple[int, ...]:
         for row in rows
     )
     usual = [row for row in rows if len(row.raw) == width]
-    return has_names, sum(not row.has(b";\t") for row in usual), len(usual)
+    fits_quotes = not any(row.misquoted for row in rows)
+    return fits_quotes, has_names, sum(not row.has(b";\t") for row in usual), len(usual)
 
 
 def _is_plain(rows: list[_Row]) -> bool:

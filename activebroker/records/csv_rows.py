@@ -62,6 +62,7 @@ class CsvRows(Parsed):
         self._broken = set(grid.broken)
         self.faults = []
         is_record = grid.first_lines + first_line > header.skipped
+        is_record &= grid.ends - grid.starts >= grid.widths  # else it has only delimiters
         totals = []
         for at in np.flatnonzero(is_record & self._unusual()).tolist():
             is_record[at] = self._is_record(at)
@@ -89,12 +90,13 @@ class CsvRows(Parsed):
         if (wider := np.flatnonzero(grid.widths == len(self.keys) + 1)).size:
             starts, ends = grid.column(len(self.keys), wider)
             unusual[wider] = starts < ends  # else it is a delimiter at the end of the line
-        unusual |= (grid.ends - grid.starts > spans.MOST_BYTES) | (grid.ends == grid.starts)
+        unusual |= grid.ends - grid.starts > spans.MOST_BYTES
         unusual |= np.isin(grid.starts, grid.broken)
         firsts = spans.marked(256, [*b' \t"TtGgSs', *grid.delimiter, name[0]])
         rows = np.flatnonzero(firsts[spans.bytes_at(grid.text, grid.starts)])
-        header = "".join(f"\\x{byte:02x}" for byte in name[:8])
-        pattern = rf'^[ \t"\x{grid.delimiter[0]:02x}]*($|{header}|(?i:{_TOTALS}))'
+        header = "".join(f"\\x{byte:02x}" for byte in name[:50]) + ".*" * (len(name) > 50)
+        around = rf'[ \t"\x{grid.delimiter[0]:02x}]'
+        pattern = rf"^{around}*($|({header}|(?i:{_TOTALS}):?)({around}|$))"
         texts = cut(grid.text, grid.starts[rows], grid.ends[rows])
         unusual[rows] |= pc.match_substring_regex(texts, pattern).to_numpy(zero_copy_only=False)
         return unusual

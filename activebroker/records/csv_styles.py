@@ -55,10 +55,7 @@ def learned(
     orders = {at: _orders(sample) for at, sample in samples.items()}
     all_marks = {each.mark for each in styles}.union(*marks.values()) & {".", ","}
     all_orders = {each.order for each in styles}.union(*orders.values()) - {""}
-    if "," not in all_marks and delimiter != ";":
-        usual = "." if all_marks else LIKELY_POINT
-    else:  # between commas, a quoted 1,5 says too little about the other columns
-        usual = _only(all_marks) if delimiter != "," else ""
+    usual = _usual_mark(all_marks, delimiter)
     result = list(styles)
     for at, sample in samples.items():
         old = styles[at]
@@ -71,6 +68,16 @@ def learned(
         )
         result[at] = Style(kind, mark, order, doubt or not kind)
     return result
+
+
+def _usual_mark(proven: set[str], delimiter: str) -> str:
+    """For a column that proves none. A mark that is unusual for the delimiter says too little
+    about other columns: a file of 1,659 may have coordinates with a point."""
+    if "," in proven:
+        return "," if delimiter != "," and "." not in proven else ""
+    if proven:
+        return "." if delimiter == "," else LIKELY_POINT
+    return "" if delimiter == ";" else LIKELY_POINT
 
 
 def _only(values: Collection[str]) -> str:

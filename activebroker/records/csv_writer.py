@@ -38,6 +38,7 @@ class CsvWriter:
             self._headers = {key: target.keys[name] for name, key in output_keys(type.cls).items()}
         own = None if target.keeps_text else list(target.keys.values())
         self._known = list(target.keys.values())
+        self._folds = bool(own)  # two keys of dicts may differ in nothing but their letter case
         self.columns: list[str] | None = list(columns) if columns else own or None
         self._places: dict[str, int | None] = {}
 
@@ -85,7 +86,7 @@ class CsvWriter:
         taken = set(self._places.values())
         alike = (
             place
-            for place, column in enumerate(columns)
+            for place, column in enumerate(columns if self._folds else ())
             if folded(column) == folded(header) and place not in taken and column not in content
         )
         place = columns.index(header) if header in columns else next(alike, None)
@@ -95,6 +96,8 @@ class CsvWriter:
     def _cell(self, value: Any) -> str:
         if value is None:
             return ""
+        if type(value) is int and self._delimiter in ",;\t|":
+            return str(value)
         if not isinstance(value, str):
             text = dumps(value).decode()
         elif _FORMULA.match(value) and not _NUMBER.fullmatch(value):

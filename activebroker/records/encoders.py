@@ -11,7 +11,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from activebroker.core.errors import EventRefused
+from activebroker.core.errors import EventRefused, error_line
 from activebroker.events import Batch
 from activebroker.events.columns.json_text import dumps
 from activebroker.events.columns.scalars import Bool, Float, Int, Str
@@ -73,6 +73,8 @@ def _each(batch: Batch, encode: Callable[[Any], Any]) -> list[Any]:
             results.append(EventRefused(str(unfit)))
         except RecursionError:
             results.append(EventRefused("it is nested too deeply, or contains itself"))
+        except Exception as error:  # noqa: BLE001 - whatever a content's class raises
+            results.append(EventRefused(f"it cannot be written as JSON: {error_line(error)}"))
     for each in unreadable:
         results.insert(each.row, EventRefused(f"it cannot be decoded here: {each.reason}"))
     return results

@@ -14,6 +14,7 @@ from activebroker.records.block import BadRecord, Block
 from activebroker.records.json_blocks import JsonLines, JsonTexts, parse
 from activebroker.records.target import Unfit
 
+MOST_DEPTH = 10_000  # far more than any parser takes
 _STRING = rb'"(?:[^"\\\n]++|\\[^\n])*+"'
 _TO_BRACKET = re.compile(rb'(?:[^"{}\[\]]++|%s)*+' % _STRING).match
 _OTHER = re.compile(rb'(?:[^"{\[\],\n]++|%s)*+' % _STRING).match
@@ -168,6 +169,9 @@ class DocumentsFormat:
                     return at + 1
             elif byte == ord("[") or _before(text, at) in _BEFORE_VALUE[brackets[-1]]:
                 brackets.append(byte)
+                if len(brackets) > MOST_DEPTH:
+                    line = self._line + text.count(b"\n", 0, start)
+                    raise ConnectorFailed(f"line {line}: the JSON value is nested too deeply")
             else:
                 return at
             at += 1

@@ -139,6 +139,32 @@ def test_a_doubtful_cell_is_a_bad_record(annotation, cell, delimiter, said):
     assert said in reasons[0]
 
 
+@pytest.mark.parametrize(
+    ("row", "value"),
+    [
+        ("1.659;2,5", 1659),
+        ("1,659;2,5", 1.659),
+        ("1.659;2.5", 1.659),
+        ("1,659;2.5", None),
+        ('"1,659",2.5', 1659),
+        ('1.659,"2,5"', None),
+    ],
+)
+def test_what_another_column_tells_about_the_decimal_mark(row, value):
+    found = read(("a;b\n" if ";" in row else "a,b\n") + row)
+    assert found.contents[0]["a"] == value if value else "ambiguous" in found.reason
+
+
+def test_a_long_quoted_cell_does_not_confuse_the_header():
+    note = "a;b;c;d\n" * 50
+    assert read(f'n,note\n1,"{note}"\n').contents == [{"n": 1, "note": note}]
+
+
+def test_a_header_beyond_the_end_is_an_error():
+    with pytest.raises(ConnectorFailed, match="ends before line 5"):
+        read("a,b\n1,2\n", header=5)
+
+
 def test_later_rows_settle_what_was_ambiguous():
     data = "a;day\n1,234;01/02/2024\n2,5;13/02/2024\n1,234;01/02/2024\n"
     found = read(data, cuts=[data.index("2,5"), data.rindex("1,234")], resumes=True)

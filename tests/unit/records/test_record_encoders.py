@@ -169,9 +169,9 @@ def test_the_columns_of_dicts_are_those_of_the_first_events():
     writer = CsvWriter(JSON)
     assert (writer.columns, writer.header()) == (None, b"")
     assert writer.rows(batch_of(JSON, {"a": 1}, {"b": [1, 2]})) == (b'1,\n,"[1,2]"\n', [])
-    text, ((row, reason),) = writer.rows(batch_of(JSON, {"c": 1}, {"b": True}))
+    text, ((row, reason),) = writer.rows(batch_of(JSON, {"A": 1}, {"b": True}))
     assert (writer.header(), text, row) == (b"a,b\n", b",true\n", 0)
-    assert "no column 'c'" in reason
+    assert "no column 'A'" in reason
 
 
 def test_rows_follow_the_header_of_an_existing_file():

@@ -268,6 +268,7 @@ def test_a_document_past_the_limit_is_refused(monkeypatch):
         (b"PK\x03\x04....", "csv", "Excel workbook"),
         (b"PAR1....", None, "format=parquet"),
         (b"a,b\n1,2\n", "json", "format=csv"),
+        pytest.param(b"[" * 20_000, "json", "nested too deeply", id="deep"),
         (b"", "xml", "use one of jsonl"),
     ],
 )
