@@ -6,25 +6,65 @@ comparison does not hold, nor does its opposite. A key that a JSON object lacks 
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterator
 from decimal import Decimal
+from enum import Enum
+from ipaddress import IPv4Address, IPv6Address
+from typing import Any
+from uuid import UUID
 
 import pyarrow as pa
 
 from activebroker.core.errors import InvalidOption
-from activebroker.events import JSON, EventType, Misfit
+from activebroker.events import ANY, JSON, EventType, Misfit
 from activebroker.fabric.since import condition
 from predicate_extract import And, Call, Compare, Const, Field, In, IsNull, Not, Or, Predicate, Term
+from predicate_extract.algebra.constants import Member, is_plain
 from predicate_extract.algebra.header import HEADER, IS
 from predicate_extract.algebra.simplify import conjunction, disjunction, negation
 from predicate_extract.algebra.substitution import substituted
 
 HELP = "Only events for which this holds, as in \"cents > 100 AND country = 'DE'\"."
 NULL = Const(None)
+ISO_DATE = re.compile(r"\d{4}-\d\d-\d\d")
 
 
 def where_of(text: str, type: EventType) -> Predicate:
     """The predicate of `--where`. Raises InvalidSubscription, UnknownField and InvalidOption."""
-    return _guarded(condition(text, type), type, negated=False)
+    return _guarded(parsed(text, type), type, negated=False)
+
+
+def parsed(text: str, type: EventType = ANY) -> Predicate:
+    """The condition as it is written. Raises as `where_of` does."""
+    try:  # outside a locale of UTF-8, Python leaves the bytes of an argument undecoded
+        text = text.encode(errors="surrogateescape").decode()
+    except UnicodeError:
+        raise InvalidOption("--where is neither UTF-8 nor in the locale's encoding.") from None
+    return condition(text, type)
+
+
+def has_fitting_constants(predicate: Predicate, type: EventType) -> bool:
+    """Whether they are of their fields' types as they are. Raises InvalidOption."""
+    return all(_with_fitting_constants(each, type) == each for each in _atoms(predicate))
+
+
+def compared_with_dates(predicate: Predicate) -> Iterator[Field]:
+    """The fields that are compared with a string in the form of an ISO date."""
+    for field, constants in filter(None, map(_compared, _atoms(predicate))):
+        if any(isinstance(each.value, str) and ISO_DATE.match(each.value) for each in constants):
+            yield field
+
+
+def _atoms(predicate: Predicate) -> Iterator[Predicate]:
+    match predicate:
+        case Not(part):
+            yield from _atoms(part)
+        case And(parts) | Or(parts):
+            for part in parts:
+                yield from _atoms(part)
+        case _:
+            yield predicate
 
 
 def _guarded(predicate: Predicate, type: EventType, negated: bool) -> Predicate:
@@ -81,33 +121,52 @@ def _column(term: Term, type: EventType) -> pa.Field | None:
 
 
 def _with_fitting_constants(atom: Predicate, type: EventType) -> Predicate:
+    """In Python `'1067' == 1067` is false, and nobody is told."""
+    if (compared := _compared(atom)) is None:
+        return atom
+    field, constants = compared
+    values = [_fitting(each, field, type) for each in constants]
+    term: Term = field
+    if any(isinstance(each, UUID | IPv4Address | IPv6Address) for each in values):
+        term, values = Call("str", (field,)), list(map(str, values))  # there are no such constants
     match atom:
-        case Compare(op, Field() as field, Const() as const):
-            return Compare(op, field, _fitting(const, field, type))
-        case Compare(op, Const() as const, Field() as field):
-            return Compare(op, _fitting(const, field, type), field)
-        case In(Field() as field, values, hashed):
-            return In(field, tuple(_fitting(each, field, type) for each in values), hashed)
-    return atom
+        case In():
+            return In(term, tuple(map(Const, values)), atom.hashed)
+        case Compare(op, Const()):
+            return Compare(op, Const(values[0]), term)
+    assert isinstance(atom, Compare)
+    return Compare(atom.op, term, Const(values[0]))
 
 
-def _fitting(const: Const, field: Field, type: EventType) -> Const:
-    """A constant of the field's type. In Python `'1067' == 1067` is false, and nobody is told."""
-    column, value, types = _column(field, type), const.value, pa.types
+def _compared(atom: Term) -> tuple[Field, tuple[Const, ...]] | None:
+    match atom:
+        case Compare(_, Field() as field, Const() as const):
+            return field, (const,)
+        case Compare(_, Const() as const, Field() as field):
+            return field, (const,)
+        case In(Field() as field, constants):
+            return field, constants
+    return None
+
+
+def _fitting(const: Const, field: Field, type: EventType) -> Any:
+    column, value = _column(field, type), const.value
     if column is None or value is None:
-        return const
-    arrow, name = column.type, str(field.path[0])
-    if types.is_decimal(arrow) and isinstance(value, float):
-        return Const(Decimal(repr(value)))
-    if types.is_string(arrow) and not column.metadata and isinstance(value, int | float):
+        return value
+    if pa.types.is_decimal(column.type) and isinstance(value, float):
+        return Decimal(repr(value))
+    if pa.types.is_string(column.type) and not column.metadata and isinstance(value, int | float):
         raise InvalidOption(f"--where: {field} is a string. Put {const} in single quotes.")
-    kinds = types.is_temporal, types.is_decimal, types.is_integer, types.is_floating
-    is_plain = any(is_kind(arrow) for is_kind in (*kinds, types.is_boolean))
-    if is_plain and isinstance(value, str) and len(field.path) == 1 and name in type.raw_fields:
+    if not isinstance(value, str) or len(field.path) > 1 or column.name not in type.raw_fields:
+        return value
+    try:
         try:
-            return Const(type.convert_field(name, value, text=True))
-        except Misfit as misfit:
-            raise InvalidOption(
-                f"--where: {field} is compared with {const}: {misfit.text}"
-            ) from None
-    return const
+            fitting = type.convert_field(column.name, value)
+        except Misfit:
+            fitting = type.convert_field(column.name, value, text=True)
+    except Misfit as misfit:
+        raise InvalidOption(f"--where: {field} is compared with {const}: {misfit.text}") from None
+    if isinstance(fitting, Enum):
+        return Member(fitting.__class__.__name__, fitting.name)
+    is_scalar = is_plain(fitting) or isinstance(fitting, UUID | IPv4Address | IPv6Address)
+    return fitting if is_scalar else value

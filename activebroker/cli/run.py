@@ -113,6 +113,10 @@ def run(
     urls = [Url.parse(each, **options) for each in sources or ["-"]]
     if len(set(map(str, urls))) < len(urls):
         raise InvalidOption("--from names a source twice: its records would be repeated.")
+    if sys.stdin is None and any(each.path == "-" for each in urls):
+        raise InvalidOption("Standard input is closed: name a source with --from.")
+    if where is not None:
+        conditions.parsed(where)  # before a record is waited for
     output = Url.parse(sink, **options_of(to_options, "--to-option"))
     reporter = progress.Reporter(quiet, os.isatty(2) and not (sink == "-" and os.isatty(1)))
     with (

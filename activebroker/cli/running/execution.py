@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
 from activebroker.cli.pipes import BROKEN_PIPE, LOST, counted, has_hung_up
+from activebroker.cli.running import FILTER, INPUT, OUTPUT, WHERE
 from activebroker.cli.running.inputs import Input
-from activebroker.cli.running.job import FILTER, INPUT, OUTPUT, Job
+from activebroker.cli.running.job import Job
 from activebroker.cli.running.process import Interruption
 from activebroker.cli.running.progress import Reporter, Status, Totals
 from activebroker.cli.running.saved import Saved
@@ -234,11 +235,12 @@ class Execution:
         return bool(totals.failed)
 
     def _losses(self) -> str:
-        counts = {name: each.count for name, each in self._failures.items()}
-        bad, refused = counts.pop(INPUT), counts.pop(OUTPUT)
+        counts = Counter({name: each.count for name, each in self._failures.items()})
+        bad, refused = counts[INPUT], counts[OUTPUT]
         kinds = {
             counted(bad, "bad record"): bad,
-            f"{counted(sum(counts.values()), 'error')} of the filter": sum(counts.values()),
+            f"{counted(counts[WHERE], 'error')} of --where": counts[WHERE],
+            f"{counted(counts[FILTER], 'error')} of the filter": counts[FILTER],
             f"{counted(refused, 'event')} that the output has refused": refused,
         }
         text = f"Lost: {', '.join(text for text, count in kinds.items() if count)}."

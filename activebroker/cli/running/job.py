@@ -9,16 +9,16 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 
-from activebroker.cli.conditions import where_of
+from activebroker.cli.conditions import has_fitting_constants, parsed, where_of
+from activebroker.cli.running import FILTER, INPUT, WHERE
 from activebroker.cli.running.access import Access, declared_type
 from activebroker.cli.running.inputs import Input
 from activebroker.cli.running.progress import Reporter
 from activebroker.cli.running.sampling import Sample
 from activebroker.cli.running.saved import Saved
 from activebroker.core.errors import ChannelTypeConflict, InvalidOption, UpgradeFailed, shortened
-from activebroker.events import ANY, JSON, EventType
+from activebroker.events import JSON, EventType
 from activebroker.fabric import Channel, Fabric
-from activebroker.fabric.since import condition
 from activebroker.filters import FIFOFilter, FilterSpec, KeyedFilter
 from activebroker.filters.analysis import extraction_of
 from activebroker.filters.where import Where
@@ -28,9 +28,8 @@ from activebroker.io.files.listing import names_a_stream
 from activebroker.io.url import FILE
 from activebroker.records import describe_type, type_from
 from activebroker.records.inferred import Shape
-from predicate_extract import Field
+from predicate_extract import TRUE, Field, Predicate
 
-INPUT, WHERE, FILTER, OUTPUT = "input", "where", "filter", "output"
 HERE = "consumer"
 
 
@@ -108,14 +107,13 @@ class Job:
         sample = Sample(inputs, reporter.warn)
         if sample.is_empty:
             return None
-        reads = set(() if self.where is None else condition(self.where, ANY).fields())
-        if not self.filters and sample.is_json and not self.needs_columns:
-            keys = sample.keys()
-            for name in sorted({str(e.path[0]) for e in reads if e.path}.difference(keys)):
-                if not name.startswith("$"):
-                    sample.check(name, keys, reporter.warn)
-            return JSON
+        where = TRUE if self.where is None else parsed(self.where)
+        sample.check_dates(where, reporter.warn)
+        reads = set(where.fields())
         whole = sample.shape(access.fields | reads, self.needs_columns, reporter.warn)
+        type = EventType.of(type_from(whole))
+        if whole["text"] and not self.filters and _means_the_same_on_dicts(where, whole, type):
+            return JSON
         saved.shape = self._narrowed(whole, reads)
         cls = type_from(saved.shape)
         rest = "" if saved.shape == whole else " (other fields pass through)"
@@ -193,6 +191,13 @@ class Job:
             return replace(self.sink, path="-" if stdout == 1 else f"/dev/fd/{stdout}")
         mode = "append" if saved.has_output else self.sink.options.get("mode", "overwrite")
         return replace(self.sink, options={**self.sink.options, "mode": mode})
+
+
+def _means_the_same_on_dicts(where: Predicate, shape: Shape, type: EventType) -> bool:
+    """Then dicts are better: none is a bad record for the type of a value."""
+    renamed = {name for name, key, _ in shape["fields"] if name != key}
+    names = {each.path[0] for each in where.fields() if each.path}
+    return not renamed & names and has_fitting_constants(where, type)
 
 
 def absolute(url: Url) -> Url:

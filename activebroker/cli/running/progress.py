@@ -13,7 +13,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from activebroker.cli.pipes import note
+from activebroker.cli.running import WHERE
 from activebroker.core.errors import EventRefused, shortened
+from activebroker.events.columns.json_text import dumps, is_json
 from activebroker.fabric.letters import DeadLetter
 from activebroker.records.inferred import TEXT
 
@@ -88,12 +90,12 @@ class Reporter(logging.Handler):
     def failure(self, letter: DeadLetter, with_traceback: bool) -> None:
         if letter.origin:
             about = letter.origin
+        elif letter.channel == WHERE:
+            about, with_traceback = "--where cannot be evaluated", False
         else:
             about = f"{letter.filter}, in a hook" if letter.seq < 0 else letter.filter
         lines = [f"{about}: {letter.error.removeprefix('EventRefused: ')}".replace("\n", " ")]
-        content = letter.content
-        with suppress(EventRefused, AttributeError):  # an inferred type may lack most fields
-            content = getattr(letter.event and letter.event.content, TEXT) or content
+        content = _content(letter)
         lines += [shortened(content.strip("\r\n"), 400)] if content else []
         lines += letter.traceback.splitlines()[:-1] if with_traceback else []
         self.warn("\n".join(lines))
@@ -101,3 +103,14 @@ class Reporter(logging.Handler):
     def _write(self, text: str) -> None:
         sys.stderr.write(text)
         sys.stderr.flush()
+
+
+def _content(letter: DeadLetter) -> str:
+    """As JSON, if it came so: `letter.content` shows only some fields."""
+    with suppress(EventRefused):
+        content = None if letter.event is None else letter.event.content
+        if isinstance(content, dict) and is_json(content):
+            return dumps(content).decode()
+        if isinstance(text := getattr(content, TEXT, None), str):
+            return text
+    return letter.content

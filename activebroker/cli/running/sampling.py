@@ -6,15 +6,17 @@ import difflib
 import math
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
+from activebroker.cli.conditions import ISO_DATE, compared_with_dates
 from activebroker.cli.running.access import longest
 from activebroker.cli.running.inputs import Input
-from activebroker.core.errors import UnknownField, suggestion
+from activebroker.core.errors import UnknownField, shortened, suggestion
 from activebroker.records import Block, Columns, CsvRows, infer, shape_of
 from activebroker.records.decoding import Parsed
 from activebroker.records.inferred import Shape
 from activebroker.records.json_blocks import JsonTexts
-from predicate_extract import Field
+from predicate_extract import Field, Predicate
 
 ENOUGH = 1000  # records of each source
 LINGER = 0.05  # seconds for which more may come, once one has
@@ -48,10 +50,6 @@ class Sample:
         for each in inputs:
             each.end_sample()
 
-    @property
-    def is_json(self) -> bool:
-        return all(isinstance(each, JsonTexts) for each in self.blocks if isinstance(each, Parsed))
-
     def shape(self, reads: set[Field], strict: bool, report: Callable[[str], None]) -> Shape:
         """The inferred type. A key that is read, and that only later records may have, is added.
 
@@ -59,15 +57,16 @@ class Sample:
         """
         shape = shape_of(infer(self.blocks, reads=longest(reads), strict=strict))
         known = [name for name, _, _ in shape["fields"]]
+        keys = {key for _, key, _ in shape["fields"]}
         names = {str(each.path[0]) for each in reads if each.path}
-        for name in sorted(names.difference(known)):
+        for name in sorted(names.difference(known, keys)):
             if not shape["text"] or not name.isidentifier() or name.startswith("_"):
                 continue  # the analysis decides
-            self.check(name, known, report)
+            self._check(name, known, report)
             shape = shape | {"fields": [*shape["fields"], [name, name, "Json"]]}
         return shape
 
-    def check(self, name: str, known: Sequence[str], report: Callable[[str], None]) -> None:
+    def _check(self, name: str, known: Sequence[str], report: Callable[[str], None]) -> None:
         """Of a field that is read, and that the sample lacks."""
         if self.is_whole or difflib.get_close_matches(name, known, 1, 0.8):
             raise UnknownField(
@@ -77,8 +76,19 @@ class Sample:
             )
         report(f"None of the first records has the field {name!r}: it is null until one has.")
 
-    def keys(self) -> list[str]:
-        return [key for _, key, _ in shape_of(infer(self.blocks))["fields"]]
+    def check_dates(self, where: Predicate, report: Callable[[str], None]) -> None:
+        """The dates of JSON are strings, and only those in one form compare as dates do."""
+        for field in dict.fromkeys(compared_with_dates(where)):
+            blocks = (each for each in self.blocks if isinstance(each, JsonTexts))
+            for record in (record for block in blocks for record in block.sample(ENOUGH)):
+                with suppress(LookupError, AttributeError, TypeError):
+                    value = field.read_row(record)
+                    if isinstance(value, str) and value and not ISO_DATE.match(value):
+                        report(
+                            f"Warning: --where compares {field} with an ISO date, but it is a "
+                            f"string such as {shortened(value, 60)!r}. That compares characters."
+                        )
+                        break
 
 
 def _is_useful(block: Block) -> bool:

@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
+from enum import Enum
+from uuid import UUID
 
 import pytest
 
@@ -11,6 +13,12 @@ from activebroker.cli.conditions import where_of
 from activebroker.cli.running.access import Access, longest
 from activebroker.core.errors import InvalidOption
 from activebroker.events import JSON, EventType
+
+ID = UUID(int=10)
+
+
+class Side(Enum):
+    BUY = "b"
 
 
 @dataclass(frozen=True)
@@ -26,6 +34,9 @@ class Row:
     zip: str = ""
     day: date = date(2026, 3, 1)
     price: Decimal = Decimal("0.1")
+    side: Side = Side.BUY
+    id: UUID = ID
+    amount: int | float = 7
 
 
 ROWS = [{}, {"a": None, "b": 2}, {"a": 1, "user": {}}, {"a": 5, "b": 2, "user": {"age": 30}}]
@@ -57,7 +68,9 @@ def test_null_is_no_error(text, expected):
 
 def test_constants_take_the_type_of_their_field():
     type = EventType.of(Row)
-    for text in ("day = '2026-03-01'", "day IN ('2026-03-01')", "price = 0.1", "a = '7'"):
+    texts = ["day = '2026-03-01'", "day IN ('2026-03-01')", "price = 0.1", "a = '7'"]
+    texts += ["amount = '7'", "side = 'b'", "'BUY' = side", f"id = '{str(ID).upper()}'"]
+    for text in texts:
         assert where_of(text, type).evaluate(Row(a=7)) is True
     for text, message in (("zip = 1067", "Put 1067 in single quotes"), ("day > 'May'", "'May'")):
         with pytest.raises(InvalidOption, match=message):

@@ -52,7 +52,13 @@ def test_without_the_event_class(fabric, tmp_path):
     content = {"cents": 700, "day": "2026-03-01", "note": ODD + "\x9b"}
     with orders.subscribe(timeout=30) as events:
         result = CliRunner().invoke(app, ["pub", "orders", str(tmp_path / "a.csv")])
-        run("pub", "orders", json.dumps(content), "--supplier", "shop")
+        run(
+            "pub",
+            "orders",
+            json.dumps({"cents": 700, "note": content["note"]}),
+            "--supplier",
+            "shop",
+        )
         got = [next(iter(events)).content for _ in range(3)]
     assert result.exit_code == 1 and "a.csv, line 3: " in result.stderr
     assert "Published 2 events to orders. Not published: 1 bad record." in result.stderr

@@ -197,6 +197,25 @@ def test_a_key_that_the_first_records_lack(run):
 
 
 @pytest.mark.slow
+def test_a_condition_is_not_silently_false(run):
+    first = {"id": 1, "zip": "75011", "day": "31.01.2026", "city": "Café", "n": 1, "Order ID": 5}
+    Path("in.jsonl").write_text(lines([first, first | {"id": 2, "city": "", "n": "many"}]))
+
+    def where(text, code=0):
+        out, said = run("--where", text, "--from", "in.jsonl", code=code)
+        return ids(out), said
+
+    assert "Put 75011 in single quotes" in where("zip = 75011", code=2)[1]
+    assert where("id = '2'")[0] == [2]
+    assert where("Order_ID = 5")[0] == where('"Order ID" = 5')[0] == [1, 2]
+    assert where("city = 'Caf\udcc3\udca9'")[0] == [1]  # as in the locale C
+    assert "a string such as '31.01.2026'" in where("day < '2026-03-01'")[1]
+    got, said = where("n > 0", code=1)
+    assert got == [1] and '"many"' in said and "1 error of --where" in said
+    assert "Traceback" not in said
+
+
+@pytest.mark.slow
 def test_a_folder_runs_all_its_rules(run):
     Path("rules").mkdir()
     Path("rules/large.py").write_text("def rule(e):\n    return e['cents'] > 300\n")
@@ -267,7 +286,7 @@ def test_a_filter_that_stops_ends_the_run(run):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("to", ["out.jsonl", "out.json", "out.csv.gz", "out/"])
+@pytest.mark.parametrize("to", ["out.jsonl", "out.json", "out.csv.gz", "out.parquet", "out/"])
 def test_a_data_directory_continues_with_appended_records(run, to, monkeypatch):
     def totals(filter="Total", code=0):
         here = Path(os.path.relpath(home))
