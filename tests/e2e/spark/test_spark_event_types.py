@@ -6,14 +6,16 @@ from typing import Literal, NamedTuple, NotRequired, TypedDict
 from uuid import UUID
 
 import msgspec
+import pyarrow as pa
 import pydantic
 import pytest
 
 import activebroker as ab
 from activebroker.core.errors import EventRefused, EventTypeError
-from activebroker.events import EventType, encode
+from activebroker.events import EventType, encode, from_table
 from activebroker.filters import FilterSpec, analyse, pack, unpack
 from activebroker.spark import SparkRunner, apply, udf
+from activebroker.spark.columns import readable, reshape
 
 pytestmark = [
     pytest.mark.spark,
@@ -73,6 +75,15 @@ def test_a_filter_at_spark_takes_every_type(cls, contents, wanted):
     result = runner.run([encode(type, contents, "A", 0, 0)])
     assert not result.failures
     assert [c for each in result.batches for c in each.contents()] == list(filter(wanted, contents))
+
+
+def test_the_connector_shows_every_field(spark):
+    type = EventType.of(Call)
+    columns = encode(type, [call(1)], "A", 0, 0).columns
+    table = pa.table({f.name: reshape(columns[f.name], readable(f.type)) for f in type.schema})
+    rows = spark.createDataFrame(table).toArrow()
+    assert rows["clock"].to_pylist() == ["01:00:00.000000"]
+    assert from_table(type, rows, "c", "A", 0, 0)[0].contents() == [call(1)]
 
 
 class Model(pydantic.BaseModel):

@@ -32,6 +32,7 @@ def numbers(subscription):
     return [event.content["n"] for event in subscription]
 
 
+@pytest.mark.slow(sample=3)
 @pytest.mark.parametrize(
     ("where", "wanted"),
     [
