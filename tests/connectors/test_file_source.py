@@ -236,7 +236,9 @@ def test_a_position_holds_for_a_copy_of_the_folder(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["in.jsonl.gz", "in.jsonl.zst"])
-@pytest.mark.parametrize("filling", [b" " * 1023 + b"\n", b"x" * 1024], ids=["lines", "one line"])
+@pytest.mark.parametrize(
+    "filling", [lines(1, text="x" * 1003), b"x" * 1024], ids=["lines", "one line"]
+)
 def test_an_archive_of_a_gigabyte_takes_little_memory(tmp_path, name, filling):
     (path := tmp_path / name).write_bytes(
         packed(lines(1), name) + packed(filling * (1 << 15), name) * 32

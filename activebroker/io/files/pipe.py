@@ -9,7 +9,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Sequence
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from concurrent.futures import Future, wait
 from contextlib import suppress
 from io import FileIO
 from pathlib import Path
@@ -37,7 +37,7 @@ class Pipe(Feed):
         self._has_ended = False
         self._spool: FileIO | None = None  # Parquet is read from its end
         self._parquet: Reader | None = None
-        self._pool: ThreadPoolExecutor | None = None  # Arrow's zstd waits until a piece is full
+        self._is_zstd = False  # which waits until a piece is full, and so needs a thread
         self._piece: Future[bytes] | None = None
 
     def read(self, demand: Demand, timeout: float) -> Sequence[Records] | None:
@@ -63,14 +63,14 @@ class Pipe(Feed):
     @property
     def can_continue(self) -> bool:
         """Whether it holds nothing that `close` releases, and has more to read."""
-        return not (self._has_ended or self._input.file.closefd or self._pool or self._spool)
+        return not (self._has_ended or self._input.file.closefd or self._is_zstd or self._spool)
 
     def close(self) -> None:
         if self.can_continue:
             return
         self._input.has_ended = True
-        if self._pool is not None:
-            self._pool.shutdown()
+        if self._piece is not None:
+            wait([self._piece])
         if self._spool is not None:
             self._spool.close()
         self._input.file.close()
@@ -85,22 +85,21 @@ class Pipe(Feed):
             self._spool = tempfile.TemporaryFile(buffering=0)  # noqa: SIM115
         else:
             self._splitter = splitter_for(text_format(self._shown, self._options), self._options)
-        if compression == "zstd":
-            self._pool = ThreadPoolExecutor(1, "activebroker-zstd")
+        self._is_zstd = compression == "zstd"
         self._stream = decompressed(
-            self._input.wait if self._pool else self._input.read, compression
+            self._input.wait if self._is_zstd else self._input.read, compression
         )
         return True
 
     def _next(self, stream: Stream, timeout: float) -> bytes | None:
         """None at the end."""
-        if self._pool is None:
+        if not self._is_zstd:
             if not (data := stream.read(CHUNK)) and self._input.is_ready(timeout):
                 data = stream.read(CHUNK)
             return None if not data and self._input.has_ended else data
         pieces: list[bytes] = []
         while len(pieces) < CHUNK // ZSTD_PIECE:
-            self._piece = self._piece or self._pool.submit(stream.read, ZSTD_PIECE)
+            self._piece = self._piece or _in_a_thread(stream)
             if not wait([self._piece], LINGER if pieces else timeout).done:
                 break
             if pieces and (self._piece.exception() or not self._piece.result()):
@@ -124,6 +123,20 @@ class Pipe(Feed):
         piece = self._parquet.read(demand, final=True)
         self._has_ended = piece.is_last
         return [Records("", piece.block, origin=self._shown, complete=not piece.skipped)]
+
+
+def _in_a_thread(stream: Stream) -> Future[bytes]:
+    """Not that of a pool, which could not notice that the program ends."""
+    piece: Future[bytes] = Future()
+
+    def read() -> None:
+        try:
+            piece.set_result(stream.read(ZSTD_PIECE))
+        except Exception as error:  # noqa: BLE001 - the reader gets it
+            piece.set_exception(error)
+
+    threading.Thread(target=read, name="activebroker-zstd", daemon=False).start()
+    return piece
 
 
 class _Input:
