@@ -15,12 +15,12 @@ import typer
 from activebroker.cli.pipes import LOST, counted, note
 from activebroker.cli.session import Address, ChannelType, Key, Quiet, open_channel, take_part
 from activebroker.cli.urls import FromOptions, options_of
-from activebroker.core.errors import InvalidOption, shortened
+from activebroker.core.errors import ActiveBrokerError, EventRefused, InvalidOption, shortened
 from activebroker.events import JSON, EventType
 from activebroker.fabric import Supplier
 from activebroker.io import Context, Records, Url
 from activebroker.io.url import FILE
-from activebroker.records import Decoded, splitter_for
+from activebroker.records import splitter_for
 from activebroker.records.options import ReadOptions
 from predicate_extract import TRUE
 
@@ -61,14 +61,16 @@ def pub(
         opened = open_channel(fabric, channel, event_type)
         type = JSON if opened.type.untyped else opened.type
         with opened.supplier(name, keep=name is not None) as supplier:
-            for records in _literal(file) if _is_json(file) else _read(file, settings, type):
-                decoded = records.block.decode(type, TRUE)
-                _publish(supplier, decoded, type)
-                for each in decoded.bad[: max(0, SHOWN - bad)]:
-                    place = f"record {each.row + 1}" if each.line is None else f"line {each.line}"
-                    text = shortened(bytes(each.data).decode(errors="backslashreplace"), 300)
-                    note(f"{records.origin}, {place}: {each.reason}\n{text.strip()}")
-                bad += len(decoded.bad)
+            try:
+                for records in _literal(file) if _is_json(file) else _read(file, settings, type):
+                    problems = _publish(supplier, records, type)
+                    for each in problems[: max(0, SHOWN - bad)]:
+                        note(each)
+                    bad += len(problems)
+            except (ActiveBrokerError, KeyboardInterrupt):
+                if supplier.published:
+                    note(f"Stopped after {counted(supplier.published, 'event')}.")
+                raise
             supplier.flush(acknowledged=True)
     if bad or not quiet:
         left = f" Not published: {counted(bad, 'bad record')}." if bad else ""
@@ -99,10 +101,27 @@ def _read(path: str, options: dict[str, str], type: EventType) -> Iterator[Recor
             source.commit({each.partition: each.position for each in found})
 
 
-def _publish(supplier: Supplier, decoded: Decoded, type: EventType) -> None:
+def _publish(supplier: Supplier, records: Records, type: EventType) -> list[str]:
+    """Returns a message for each bad record."""
+    decoded = records.block.decode(type, TRUE)
+    problems = [_problem(records, e.line, e.reason, bytes(e.data)) for e in decoded.bad]
     if not len(decoded.rows):
-        return
-    if type is JSON:
-        supplier.publish_batch(type.codec.decode(decoded.columns, len(decoded.rows)))
-    else:
+        return problems
+    if type is not JSON:
         supplier.publish_batch(pa.RecordBatch.from_arrays(decoded.columns, schema=type.schema))
+        return problems
+    contents = type.codec.decode(decoded.columns, len(decoded.rows))
+    try:
+        supplier.publish_batch(contents)
+    except EventRefused:  # Python reads more than JSON has, such as NaN
+        for content, text in zip(contents, decoded.columns[0].to_pylist(), strict=True):
+            try:
+                supplier.publish(content)
+            except EventRefused as error:
+                problems.append(_problem(records, None, str(error), text))
+    return problems
+
+
+def _problem(records: Records, line: int | None, reason: str, data: bytes) -> str:
+    place = records.origin if line is None else f"{records.origin}, line {line}"
+    return f"{place}: {reason}\n{shortened(data.decode(errors='backslashreplace'), 300).strip()}"

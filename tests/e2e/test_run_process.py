@@ -141,7 +141,7 @@ def test_a_data_directory_gives_each_result_once_after_kills_and_ctrl_c():
             assert process.wait(60) == (130 if number == signal.SIGINT else -number)
     with running(*arguments.split()) as process:
         said = process.communicate(timeout=120)[1].decode()
-    assert process.returncode == 0, said
+    assert process.returncode == 0 and len(said.splitlines()) == 2, said
     assert 0 < int(re.search(r"Read ([\d,]+),", said)[1].replace(",", "")) < count
     assert [json.loads(each)["n"] for each in out.read_text().splitlines()] == list(
         range(1, count, 100)

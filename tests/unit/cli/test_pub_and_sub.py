@@ -79,6 +79,9 @@ def test_dicts(fabric, tmp_path, type):
     assert printed(name) == records
     if type is ab.Json:
         assert printed(name, "--where", "n > 1", code=1) == [{"n": 3}]
+        (tmp_path / "odd.jsonl").write_text('{"n": 4}\n{"n": NaN}\n{"n": 5}\n')
+        run("pub", name, tmp_path / "odd.jsonl", code=1)
+        assert printed(name)[len(records) :] == [{"n": 4}, {"n": 5}]
 
 
 @pytest.mark.slow

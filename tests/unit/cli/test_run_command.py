@@ -223,6 +223,9 @@ def test_a_folder_runs_all_its_rules(run):
     expected = [(1, ["even"]), (3, ["even", "large"]), (4, ["large"])]
     expected = [{"content": ORDERS[at], "names": names} for at, names in expected]
     assert parsed(run("rules", "--from", "in.jsonl")[0]) == expected
+    resuming = "rules", "--from", "in.jsonl", "--data", "state", "-q"
+    assert parsed(run(*resuming)[0]) == expected
+    assert run(*resuming)[0] == ""
     Path("rules/broken.py").write_text("import nowhere\ndef rule(e):\n    return True\n")
     out, said = run("rules", "--from", "in.jsonl", code=1)
     assert parsed(out) == expected and "Not loaded" in said and "broken.py" in said
