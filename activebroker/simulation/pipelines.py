@@ -7,14 +7,10 @@ that was produced after it was there. Of a queue, records may come again, but no
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
 
-from msgspec import structs
-
-from activebroker.core.errors import Cause
 from activebroker.directory.parts import SUPPLIER
 from activebroker.events import Batch, Event, build_batch, describe
 from activebroker.filters import FIFOFilter, make_runner
@@ -36,18 +32,17 @@ from activebroker.simulation.host import Host
 from activebroker.simulation.reference import ITEM, KEY, All, Seen, envelope_of, payload_of
 from activebroker.simulation.rejoining import Rejoining
 from activebroker.simulation.scenario import Scenario, Step
+from activebroker.simulation.scripts import Operator, Script
 from activebroker.simulation.systems import QUEUE, Store, Topic, item, seen_in
 from activebroker.simulation.users import Users
-from activebroker.simulation.world import Over, Stuck, World
+from activebroker.simulation.world import Stuck, World
 
 ROOT, SOURCE = "root", "in"
 PATIENCE = 150.0  # virtual seconds in which the source has to finish once nothing fails
-AGAIN = 0.3  # seconds until a request that has failed is repeated
 STATELESS = reference.Few, reference.Turn, reference.Above
 # Which records these forward does not depend on earlier ones.
 FROM_ANYWHERE = *STATELESS, reference.Twice, reference.Count, reference.CountAbove
 ANY_FILTER = *FROM_ANYWHERE, reference.Some, reference.HoldBack, reference.Grouped, reference.Recent
-Script = Generator[CallBody | float, Any, None]  # requests, each repeated until it succeeds
 
 
 @dataclass(eq=False)
@@ -65,58 +60,11 @@ class Pipelines:
         self.world = world
         self.topic = Topic(world.random, world.options.source, world.options.partitions)
         self.pipelines: list[Pipeline] = []
-        self.scripts = 0  # under way
+        self.operator = Operator(world)
         self._brokers = [name for name, host in world.hosts.items() if host.member.is_broker]
         self._movable: list[str] = []
         self._inlets = 1 << 40
         world.systems[SOURCE] = self.topic
-
-    # --- an operator, who repeats what has failed ---------------------------------------------
-
-    def run(self, script: Script) -> None:
-        self.scripts += 1
-        self._go_on(script, None)
-
-    def _go_on(self, script: Script, result: object) -> None:
-        try:
-            step = script.send(result)
-        except StopIteration:
-            self.scripts -= 1
-            return
-        if isinstance(step, float):
-            self.world.later(step, lambda _: self._go_on(script, None))
-        else:
-            self._ask(script, step)
-
-    def _ask(self, script: Script, body: Any) -> None:
-        world, asker = self.world, self.world.asker
-        if not asker.alive or not asker.serves:
-            world.later(AGAIN, lambda _: self._ask(script, body))
-            return
-        answer = asker.request(_from(body, asker.name, world))
-
-        def look(_: object) -> None:
-            if answer.done and (answer.error is None or isinstance(body, Move)):
-                self._go_on(script, answer.result)
-            elif answer.done or not asker.alive:
-                self._check_quarantine()
-                world.note("step", asker.name, f"repeats {type(body).__name__}: {answer.error}")
-                world.later(AGAIN, lambda _: self._ask(script, body))
-            else:
-                world.later(0.02, look)
-
-        look(None)
-
-    def _check_quarantine(self) -> None:
-        """Deaths that the directory cannot tell from a deadly filter end the run."""
-        directory = self.world.directory.directory
-        assert directory is not None
-        for each in directory.graph.derived:
-            is_spent = each.cause in (Cause.QUARANTINE, Cause.NO_PLACE) or each.stopped
-            parked = directory._recoveries.parked.get(each.name, "")
-            if self.world.deaths and (is_spent or "died" in parked):
-                self.world.counts["filters in quarantine"] += 1
-                raise Over
 
     def broker(self, number: int) -> str:
         return self._brokers[number % len(self._brokers)]
@@ -142,14 +90,16 @@ class Pipelines:
                         step.over * n / step.times, partial(self._produce, name, step.choice)
                     )
             case "add pipeline":
-                self.run(self._add(step, is_late=True))
+                self.operator.run(self._add(step, is_late=True))
             case "pause source":
-                self.run(self._pause(0.1 + step.choice % 3))
+                self.operator.run(self._pause(0.1 + step.choice % 3))
             case "move source":
-                self.run(_each(ChangeSource(ROOT, SOURCE, place=self.broker(step.place))))
+                self.operator.run(_each(ChangeSource(ROOT, SOURCE, place=self.broker(step.place))))
             case "move" if self._movable:
                 name = self._movable[step.object % len(self._movable)]
-                self.run(_each(Move(name, self.broker(step.place), "", world.options.patience)))
+                self.operator.run(
+                    _each(Move(name, self.broker(step.place), "", world.options.patience))
+                )
             case "fail server":
                 systems = list(world.systems.values())
                 system = systems[step.object % len(systems)]
@@ -209,7 +159,7 @@ class Pipelines:
     def finish(self) -> Script:
         self.topic.ends = True
         while (yield DescribeConnector(SOURCE)).state != "finished":
-            self._check_quarantine()
+            self.operator.check_quarantine()
             yield 0.25
         self.world.violations += self._checked((yield ReadLetters(ROOT, 0)))
         yield CloseChannel(ROOT)
@@ -275,16 +225,17 @@ def play_pipelines(world: World, scenario: Scenario) -> None:
     world.rejoin = Rejoining(Users(world, world.options)).departed
     world.inspect = checkers.forgotten
     pipelines = Pipelines(world)
+    operator = pipelines.operator
     faults = DurableFaults(world) if isinstance(world, DurableWorld) else Faults(world)
     first = [each for each in scenario.steps if each.do == "add pipeline" and not each.at]
 
     def complete(script: Script | None = None) -> None:
         if script is not None:
-            pipelines.run(script)
+            operator.run(script)
         try:
-            world.run_until(lambda: not pipelines.scripts and world.quiet(), PATIENCE)
+            world.run_until(lambda: not operator.scripts and world.quiet(), PATIENCE)
         except Stuck:
-            pipelines._check_quarantine()
+            operator.check_quarantine()
             raise
 
     complete(pipelines.set_up(first or [Step(0.0, "add pipeline", object=4)]))
@@ -317,16 +268,6 @@ def _spec(name: str, portable: bool = True) -> ConnectorSpec:
 def _each(*requests: CallBody) -> Script:
     for request in requests:  # noqa: UP028 - it is sent their results
         yield request
-
-
-def _from(body: Any, node: str, world: World) -> CallBody:
-    """The request as this node asks it, and for a broker that is still expected back."""
-    changes: dict[str, str] = {"node": node} if hasattr(body, "node") else {}
-    for place in ("at", "place"):
-        if getattr(body, place, None) == getattr(world, "gone", "") is not None:
-            changes[place] = node
-    request: CallBody = structs.replace(body, **changes)
-    return request
 
 
 def _by_supplier(batches: Iterable[Batch | None]) -> dict[str, list[Seen]]:
