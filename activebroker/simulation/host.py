@@ -130,7 +130,9 @@ class Host:
         self.slow_until = 0.0
         self.supplies: dict[int, Supply] = {}
         self.partitions: dict[int, Partition] = {}  # of sources, by outlet
-        self.readers = Readers(lambda order: ReaderThread(world, self, order).reader, self.post)
+        self.readers: Readers = Readers(
+            lambda order: ReaderThread(world, self, order).reader, self.post
+        )
         self.intakes: dict[int, Intake] = {}
         self.switches: dict[int, Callable[[], None]] = {}  # by new inlet: called when it takes over
         self.reports: list[FailuresReported] = []

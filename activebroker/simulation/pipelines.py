@@ -7,7 +7,7 @@ that was produced after it was there. Of a queue, records may come again, but no
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -48,7 +48,7 @@ ANY_FILTER = *FROM_ANYWHERE, reference.Some, reference.HoldBack, reference.Group
 @dataclass(eq=False)
 class Pipeline:
     name: str
-    filters: list[type[FIFOFilter]]
+    filters: Sequence[type[FIFOFilter]]
     is_late: bool
     got: Callable[[], dict[str, list[Seen]]] = dict
     since: dict[str, int] = field(default_factory=dict)  # the lengths when it was there
