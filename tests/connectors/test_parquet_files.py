@@ -6,7 +6,7 @@ import random
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
-from typing import Annotated
+from typing import Annotated, TypedDict
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -122,6 +122,30 @@ def test_only_the_row_groups_that_may_match_are_read(tmp_path):
         assert [(seq, row.n) for _, seq, row in rest] == [(n, n) for n in range(100)][
             100 - len(rest) :
         ]
+
+
+@dataclass(frozen=True)
+class Required:
+    x: float = 5.0
+
+
+class Sparse(TypedDict, total=False):
+    x: float
+
+
+@pytest.mark.parametrize(
+    ("cls", "odd", "where"),
+    [
+        (Required, math.nan, "x != 1"),
+        (Required, math.nan, "NOT x <= 1"),
+        (Required, None, "x = 5"),
+        (Sparse, None, "x = 5"),
+    ],
+)
+def test_a_value_that_the_bounds_do_not_tell_of_keeps_its_row_group(tmp_path, cls, odd, where):
+    pq.write_table(pa.table({"x": [1.0, odd]}), path := tmp_path / "in.parquet")
+    reading = read(path, cls=cls, wanted=Predicate.parse(where))
+    assert len(reading.events) + len(reading.bad) == 2
 
 
 def test_an_inferred_field_is_judged_by_its_own_column(tmp_path):
