@@ -183,25 +183,31 @@ def _levels(arrow: pa.DataType) -> int:
     return max((1 + _levels(arrow.field(i).type) for i in range(arrow.num_fields)), default=0)
 
 
-def _resolved(annotation: Any, marks: tuple[_Mark, ...]) -> tuple[Any, tuple[_Mark, ...]]:
+def _resolved(
+    annotation: Any, within: _Within, marks: tuple[_Mark, ...]
+) -> tuple[Any, tuple[_Mark, ...]]:
     """What an annotation stands for, without `Annotated`, `NewType` and aliases; and its marks."""
     if get_origin(annotation) is Annotated:
         base, *extra = get_args(annotation)
-        aware = [Zone("UTC") for m in extra if isinstance(m, msgspec.Meta) and m.tz]
-        return _resolved(base, (*aware, *marks, *(m for m in extra if isinstance(m, _Mark))))
+        # Not in a dataclass, where stored events have such a field without a zone.
+        metas = () if isinstance(within[-1], DataclassModel) else extra
+        aware = [Zone("UTC") for m in metas if isinstance(m, msgspec.Meta) and m.tz]
+        return _resolved(
+            base, within, (*aware, *marks, *(m for m in extra if isinstance(m, _Mark)))
+        )
     name = getattr(annotation, "__name__", "")
     if str(getattr(annotation, "__module__", "")).startswith("pydantic.") and name in _OF_PYDANTIC:
-        inner, own = _resolved(_OF_PYDANTIC[name], ())
+        inner, own = _resolved(_OF_PYDANTIC[name], within, ())
         return inner, (*own, *marks)
     if isinstance(annotation, typing.NewType):
-        return _resolved(annotation.__supertype__, marks)
+        return _resolved(annotation.__supertype__, within, marks)
     if type(annotation).__name__ == "TypeAliasType":
-        return _resolved(annotation.__value__, marks)
+        return _resolved(annotation.__value__, within, marks)
     return annotation, marks
 
 
 def _kind_of(annotation: Any, within: _Within, marks: tuple[_Mark, ...] = ()) -> Kind:
-    annotation, marks = _resolved(annotation, marks)
+    annotation, marks = _resolved(annotation, within, marks)
     origin, args = get_origin(annotation), get_args(annotation)
     if origin in _UNIONS or _stores_values(annotation, within):
         return _union(annotation, within, marks)
@@ -241,7 +247,7 @@ def _alternatives(
     annotation: Any, within: _Within, marks: tuple[_Mark, ...]
 ) -> Iterator[tuple[Any, tuple[_Mark, ...] | None]]:
     """The parts of a union with their marks; the values of a `Literal` have None for these."""
-    annotation, marks = _resolved(annotation, marks)
+    annotation, marks = _resolved(annotation, within, marks)
     if _stores_values(annotation, within):
         yield from ((member.value, None) for member in annotation)
     elif annotation is types.NoneType:

@@ -11,6 +11,7 @@ from decimal import Decimal
 from enum import Enum, Flag
 from typing import Annotated, ClassVar, Literal, Optional
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 import pytest
@@ -286,3 +287,9 @@ def test_a_subtype_may_not_have_a_field_of_another_class_in_the_same_column(inhe
 def test_wrong_marks_are_refused_where_they_are_written(make):
     with pytest.raises(EventTypeError):
         make()
+
+
+def test_annotations_of_other_libraries_do_not_change_the_type_of_a_dataclass():
+    plain = make_dataclass("Stamp", [("at", datetime)])
+    noted = make_dataclass("Stamp", [("at", Annotated[datetime, msgspec.Meta(tz=True)])])
+    assert EventType.of(noted).fingerprint == EventType.of(plain).fingerprint
