@@ -4,10 +4,10 @@
     uv run python benchmarks/kafka_peers.py
 
 The topic has the flights of nycflights13 as JSON, in four partitions; about 1 % are wanted. Each
-contender is a process, the peers in uv environments of their own. All get the same prefetch; the
-peers parse with orjson, and Bytewax works on batches. The rate is that between the first and the
-last wanted flight, so it has neither start-up nor the joining of a group; "whole" is the process
-from start to end. CPU time is that of all threads, librdkafka's included, and not Kafka's.
+contender is a process, the peers in uv environments of their own. The peers get our consumer's
+short back-off and parse with orjson, and Bytewax works on batches. The rate is that between the
+first and the last wanted flight, so it has neither start-up nor the joining of a group; "whole" is
+the process from start to end. CPU time is that of all its threads, librdkafka's included.
 
 Contenders import this file in their environments, so all other imports are in functions.
 """

@@ -281,8 +281,8 @@ def test_prefetch_and_reads_are_bounded(kafka, calls):
     delete_before(kafka, kafka.input, 500)
     with pytest.raises(ConnectorFailed, match="deleted"):
         read.all()
-    assert len(read.events) * len(value) < 16 << 20
-    assert max(len(each.block) for each in read.records) * len(value) < 4 << 20
+    assert len(read.events) * len(value) < 28 << 20  # one read, the queue, and one fetch
+    assert max(len(each.block) for each in read.records) * len(value) < 10 << 20
 
 
 def test_a_server_that_is_away_is_noticed(kafka, calls):

@@ -62,7 +62,7 @@ _CONSUMER = {
     "queued.min.messages": 30_000,
     "fetch.queue.backoff.ms": 10,  # by default a full queue is refilled after a second
     "fetch.wait.max.ms": 100,
-    "max.partition.fetch.bytes": 4 << 20,  # long runs of one partition make large blocks
+    "max.partition.fetch.bytes": 8 << 20,  # long runs of one partition make large blocks
 }
 
 

@@ -23,7 +23,7 @@ from activebroker.io.url import Url
 from activebroker.records import BadRecord, Block, JsonMessages, Mappings
 
 REFRESH = 2.0  # seconds between looks at the topic, which also show that the cluster is there
-READ_BYTES, OVERHEAD = 3 << 20, 100  # in one read, and what a message counts besides its value
+READ_BYTES, OVERHEAD = 8 << 20, 100  # in one read, and what a message counts besides its value
 AT_ONCE = 256  # messages: they stay in the processor's cache, and start no garbage collection
 _OUT_OF_RANGE = {KafkaError._AUTO_OFFSET_RESET, KafkaError._LOG_TRUNCATION}
 
@@ -163,7 +163,7 @@ class KafkaSource(Source):
         messages, room = consume(self._count, 0) or consume(1, timeout), READ_BYTES
         while messages:
             size = sum(map(len, messages)) + OVERHEAD * len(messages)
-            self._count = max(1, min(AT_ONCE, READ_BYTES // 4 * len(messages) // size))
+            self._count = max(1, min(AT_ONCE, READ_BYTES // 8 * len(messages) // size))
             self._sort(messages, runs)
             messages.clear()
             if (room := room - size) > 0 and not self._faults:
