@@ -37,13 +37,14 @@ def test_the_manuals_example(kafka, tmp_path, monkeypatch):
     until(kafka.written, "the transaction's marker is written")
     [message] = kafka.messages(kafka.output)
     assert (message.key(), message.value()) == (b"c3", *orders(60_000))
-    assert kafka.lag("large-orders", kafka.input) == 0
+    until(lambda: kafka.lag("large-orders", kafka.input) == 0, "the group has the offsets")
 
 
 def test_partitions_are_suppliers_and_dropped_records_leave_no_lag(kafka, fabric):
     topic = kafka.topic(2)
     channel = fabric.channel("orders", ab.Json)
-    with channel.derive(lambda order: order["cents"] > 10).subscribe(timeout=WAIT) as events:
+    with channel.derive(lambda order: order["cents"] > 10).subscribe(timeout=WAIT) as subscription:
+        events = iter(subscription)
         source = channel.add_source(f"kafka://{kafka.plain}/{topic}", at="atlanta", group=topic)
         kafka.send(topic, orders(1, 11, 2), partition=0, timestamp=1_700_000_000_000)
         first = next(events)
@@ -68,7 +69,8 @@ def test_the_remedy_for_deleted_records_works(kafka, fabric):
     url = f"kafka://{kafka.plain}/{kafka.input}"
     channel = fabric.channel("orders", ab.Json)
     kafka.put(orders(0, 1))
-    with channel.subscribe(timeout=WAIT) as events:
+    with channel.subscribe(timeout=WAIT) as subscription:
+        events = iter(subscription)
         source = channel.add_source(url, follow=False)
         source.wait(WAIT)
         kafka.put(orders(2, 3, 4))
@@ -88,7 +90,13 @@ def test_the_remedy_for_deleted_records_works(kafka, fabric):
 def test_the_command_filters_a_topic_into_another(kafka):
     kafka.put(orders(*range(100)))
     topics = "--from", f"{kafka.source_url()}&follow=false", "--to", kafka.sink_url()
-    command = [sys.executable, "-m", "activebroker", "run", "--where", "cents > 97", *topics]
+    command = [
+        Path(sys.executable).with_name("activebroker"),
+        "run",
+        "--where",
+        "cents > 97",
+        *topics,
+    ]
     done = subprocess.run(command, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     assert [each["cents"] for each in until(kafka.written, "they are written")] == [98, 99]

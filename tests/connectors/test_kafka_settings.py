@@ -1,8 +1,11 @@
 """URLs of Kafka: what they mean, and how mistakes are refused before anything is opened."""
 
+import runpy
+import sys
+
 import pytest
 
-from activebroker.core.errors import InvalidOption
+from activebroker.core.errors import InvalidOption, MissingExtra
 from activebroker.io import Url
 from activebroker.io.kafka import KafkaSink, KafkaSource
 from activebroker.io.kafka.settings import Options, client_config, options_of
@@ -83,3 +86,9 @@ def test_a_mistake_is_refused_with_its_remedy(kind, url, said):
 def test_a_sink_does_not_write_to_the_topic_of_marks():
     with pytest.raises(InvalidOption, match="marks"):
         KafkaSink(Url.parse("kafka://h/activebroker-marks"))
+
+
+def test_a_missing_extra_is_named(monkeypatch):
+    monkeypatch.setitem(sys.modules, "confluent_kafka", None)
+    with pytest.raises(MissingExtra, match=r"PATH\[kafka\]"):
+        runpy.run_path(sys.modules["activebroker.io.kafka"].__file__)

@@ -1,6 +1,7 @@
 """The Kafka sink against a real server."""
 
 import json
+import math
 import os
 import random
 from dataclasses import dataclass
@@ -13,6 +14,7 @@ from kafka_calls_for_tests import batch_of
 from kafka_for_tests import WAIT
 
 from activebroker.core.errors import ConnectorFailed
+from activebroker.events import json_batch
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("kafka")]
 kafka, calls = fixtures.kafka, fixtures.calls
@@ -23,6 +25,12 @@ class Order:
     n: int
     customer: str | None = "a"
     text: str = ""
+
+
+@dataclass
+class Measure:
+    n: int
+    value: float
 
 
 def orders(*bounds):
@@ -124,6 +132,17 @@ def test_keys_keep_their_order_in_the_partitions_that_javas_client_takes(kafka, 
         assert message.partition() == ck.murmur2(message.key(), 4)
         by_key.setdefault(message.key(), []).append(n)
     assert by_key == {b"customer %d" % k: list(range(k, 700, 7)) for k in range(7)}
+
+
+def test_what_cannot_be_encoded_costs_only_itself(kafka, calls):
+    sink, _ = calls.sink(kafka.output, key="who.id")
+    texts = [b'{"n": 0, "who": {"id": "\\ud800"}}', b'{"n": 1, "who": {"id": [1, "a"]}}']
+    assert [each.row for each in sink.write(json_batch(texts, "s", 0, [0, 0]))] == [0]
+    refused = sink.write(batch_of([Measure(2, math.inf), Measure(3, 1.5)]))
+    assert [(each.row, "infinite" in each.reason) for each in refused] == [(0, True)]
+    sink.commit(b"")
+    assert written(kafka, 2) == [1, 3]
+    assert [each.key() for each in kafka.messages(kafka.output)] == [b'[1,"a"]', None]
 
 
 def test_a_key_that_the_type_lacks_is_refused(kafka, calls):

@@ -11,7 +11,7 @@ from confluent_kafka import KafkaError, KafkaException, Message, Producer
 
 from activebroker.core.errors import ConnectorFailed, InvalidOption, suggestion
 from activebroker.events import Batch, EventType
-from activebroker.events.columns.json_text import dumps
+from activebroker.events.columns.json_text import dumps, loads
 from activebroker.io.connector import Context
 from activebroker.io.kafka.avro import Writer
 from activebroker.io.kafka.cluster import Cluster, code_of, timed_out
@@ -68,9 +68,8 @@ class KafkaSink(Sink):
             return self._marks.last(name)
 
     def write(self, batch: Batch) -> Sequence[Refused]:
-        keyed = self._key is not None or bool(self._headers)
-        rows = plain_contents(batch) if keyed or self._avro else []
-        values = list(map(self._avro.encode, rows)) if self._avro else json_messages(batch)
+        rows = plain_contents(batch) if self._avro else None
+        values = list(map(self._avro.encode, rows)) if self._avro and rows else json_messages(batch)
         refused = []
         with self._cluster.explaining("write"):
             for index, value in enumerate(values):
@@ -78,9 +77,14 @@ class KafkaSink(Sink):
                     refused.append(Refused(index, str(value)))
                     continue
                 key, headers, size = None, None, len(value)
-                if keyed:
-                    key = _field(rows[index], self._key)
-                    headers = [(name, _field(rows[index], path)) for name, path in self._headers]
+                if self._key or self._headers:
+                    try:
+                        row = rows[index] if rows else loads(value)
+                        key = _field(row, self._key)
+                        headers = [(name, _field(row, path)) for name, path in self._headers]
+                    except (ValueError, RecursionError) as error:  # a lone surrogate, say
+                        refused.append(Refused(index, f"A key or header has no encoding: {error}"))
+                        continue
                     size += len(key or b"")
                     size += sum(len(n.encode()) + len(v or b"") + PER_HEADER for n, v in headers)
                 if reason := self._refusal(key, size):
