@@ -12,6 +12,7 @@ from activebroker.records.target import Unfit
 LIKELY_POINT = "?"  # as a decimal mark: 1.234 has a fraction, but 1,234 is ambiguous
 BOOLEANS = {"true": True, "false": False}
 
+_FULL_WIDTH = {ord(each) + 0xFEE0: each for each in "0123456789+-.,"}
 _GROUPING = " '\u2019\u00a0\u202f"
 _NUMBERS = {
     mark: re.compile(
@@ -73,11 +74,19 @@ def decoded(cell: bytes, guesses: bool) -> str:
 
 def number_with(cell: str, mark: str) -> str | None:
     """The number as Python writes it, if the cell is one with this decimal mark."""
+    cell = _narrow(cell)
+    if cell.endswith("-") and mark in cell:  # as accounting systems write it
+        cell = "-" + cell[:-1]
     if (found := _NUMBERS[mark](cell)) is None:
         return None
     sign, whole, grouping, fraction, exponent = found.groups("")
     whole = whole.replace(grouping, "") if grouping else whole or "0"
     return f"{'-' if sign not in '+' else ''}{whole}{'.' * bool(fraction)}{fraction}{exponent}"
+
+
+def _narrow(cell: str) -> str:
+    """Without the full-width characters of East Asian keyboards."""
+    return cell if cell.isascii() else cell.translate(_FULL_WIDTH)
 
 
 def number(cell: str, mark: str) -> str | None:
@@ -99,7 +108,7 @@ def natural_number(cell: str, mark: str) -> int | float | None:
         return int(cell)
     if mark == "." and _FRACTION(cell):
         return float(cell)
-    if len(cell) > 400 or _CODE(cell) or (text := number(cell, mark)) is None:
+    if len(cell) > 400 or _CODE(_narrow(cell)) or (text := number(cell, mark)) is None:
         return None
     if text.lstrip("-").isdigit():
         return int(text) if abs(int(text)) < 2**63 else None
