@@ -185,7 +185,7 @@ def measure(command: list[str], folder: str, wanted: list[int]) -> tuple[float, 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--years", type=int, default=3, help="how often the topic has the flights")
+    parser.add_argument("--years", type=int, default=2, help="how often the topic has the flights")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--contend", nargs=4, help=argparse.SUPPRESS)
     options = parser.parse_args()
