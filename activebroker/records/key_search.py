@@ -11,11 +11,11 @@ from __future__ import annotations
 import re
 from functools import cached_property
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from activebroker.events.columns.json_text import loads
 from activebroker.records import spans
 from activebroker.records.spans import Bools, Ints, bytes_at, marked
 from activebroker.records.target import MISSING, UNREADABLE, Values, resumed
@@ -24,7 +24,7 @@ from activebroker.records.target import MISSING, UNREADABLE, Values, resumed
 is_searchable = re.compile(r"[\w@$][\w@$. -]{0,99}", re.ASCII).fullmatch
 
 _QUOTE, _BACKSLASH, _COLON, _SPACE = b'"\\: '
-_BEGINS_WORD = marked(256, list(b"-0123456789tfnNI"))  # a number, true, false, null, NaN, Infinity
+_BEGINS_WORD = marked(256, list(b"-0123456789tfn"))  # a number, true, false or null
 _ASCII_HEX = marked(256, list(b"234567"))
 _SAMPLE = 2048  # bytes in which the rarest part of a key is chosen
 
@@ -130,6 +130,6 @@ def _parsed(tokens: pa.Array) -> tuple[list[object], bool]:
     """The values of whole strings and of words without a comma, and whether all are valid."""
     texts = spans.as_list(tokens)
     try:
-        return loads(b"[%s]" % b",".join(texts)), True
+        return msgspec.json.decode(b"[%s]" % b",".join(texts)), True
     except ValueError:
-        return resumed(loads, texts, UNREADABLE), False
+        return resumed(msgspec.json.decode, texts, UNREADABLE), False

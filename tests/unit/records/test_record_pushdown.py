@@ -207,6 +207,7 @@ def test_json(search):
     agrees()
 
 
+@pytest.mark.slow
 def test_messages_with_fields_and_mappings(search):
     @search(25)
     @given(predicates(), st.sampled_from((Plain, Tupled, Changed, ANY)), st.integers())
@@ -311,6 +312,11 @@ def test_only_the_wanted_record_is_parsed(line):
 def test_an_unreadable_field_of_the_predicate_is_reported(line, before):
     block = many(line) if before else JsonLines(line.encode())
     assert decoded([block], Plain, Predicate.parse("a > 5")).bad_lines == [before + 1]
+
+
+def test_a_lone_surrogate_in_a_field_of_the_predicate_is_reported():
+    block = many('{"a": 1, "b": "\\ud800"}')
+    assert decoded([block], Plain, Predicate.parse("b = 'x'")).bad_lines == [101]
 
 
 @pytest.mark.parametrize(
