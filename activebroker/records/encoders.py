@@ -16,12 +16,11 @@ from activebroker.events import Batch
 from activebroker.events.columns.json_text import dumps
 from activebroker.events.columns.scalars import Bool, Float, Int, Str
 from activebroker.records.inferred import TEXT
-from activebroker.records.json_blocks import JsonMessages
+from activebroker.records.json_blocks import JsonLines
 from activebroker.records.natives import item_of
 from activebroker.records.plain import json_text, output_keys, plain
 from activebroker.records.spans import as_list, cut
 from activebroker.records.target import Target, Unfit, target_of
-from predicate_extract import TRUE
 
 _encode_lines = msgspec.json.Encoder().encode_lines
 
@@ -29,8 +28,10 @@ _encode_lines = msgspec.json.Encoder().encode_lines
 def json_lines(batch: Batch) -> tuple[bytes, list[tuple[int, str]]]:
     """A line for each event that JSON can hold, and the other rows with the reasons."""
     target = target_of(batch.type)
-    if (texts := _texts(batch, target)) is not None:
-        return _lines(texts), []
+    if target.is_json:
+        return _lines(batch.columns.column(2)), []
+    if (text := _kept_lines(batch, target)) is not None:
+        return text, []
     if (objects := _objects(batch, target)) is not None:
         return _encode_lines(objects), []
     messages = _each(batch, json_text)
@@ -41,8 +42,10 @@ def json_lines(batch: Batch) -> tuple[bytes, list[tuple[int, str]]]:
 def json_messages(batch: Batch) -> list[bytes | Exception]:
     """The text of each event, or the error that tells why it has none."""
     target = target_of(batch.type)
-    if (texts := _texts(batch, target)) is not None:
-        return [*as_list(texts)]
+    if target.is_json:
+        return [*as_list(batch.columns.column(2))]
+    if (text := _kept_lines(batch, target)) is not None:
+        return [*text.splitlines()]
     if (objects := _objects(batch, target)) is not None:
         return list(map(dumps, objects))
     return _each(batch, json_text)
@@ -80,16 +83,13 @@ def _each(batch: Batch, encode: Callable[[Any], Any]) -> list[Any]:
     return results
 
 
-def _texts(batch: Batch, target: Target) -> pa.Array | None:
-    """The texts that the events were read from, if they have these and are unchanged."""
-    if target.is_json:
-        return batch.columns.column(2)
+def _kept_lines(batch: Batch, target: Target) -> bytes | None:
+    """The texts that events of an inferred type were read from, unless a filter has changed one."""
     if not target.keeps_text or (kept := batch.columns.column(TEXT)).null_count:
         return None
-    texts = kept.cast(pa.large_binary())
-    again = JsonMessages(as_list(texts)).decode(batch.type, TRUE)
-    now = batch.columns.columns[2:]
-    return texts if all(a.equals(b) for a, b in zip(again.columns, now, strict=True)) else None
+    text = _lines(kept.cast(pa.large_binary()))
+    columns = dict(zip(batch.type.field_names, batch.columns.columns[2:], strict=True))
+    return text if JsonLines(text).has_values(target, columns) else None
 
 
 def _lines(texts: pa.Array) -> bytes:

@@ -117,6 +117,22 @@ class JsonTexts(Parsed):
             keep[undecided] = super()._keeps(target, judge, undecided)
         return keep
 
+    def has_values(self, target: Target, columns: Mapping[str, pa.Array]) -> bool:
+        """Whether the fields of the records, which are known to be valid, make these columns."""
+        keys, values = set(target.keys.values()), None
+        if len(self.rows) != len(self) or not len(self):
+            return False
+        if self._can_search(keys):
+            search = KeySearch(self._data, self._starts, self._ends)
+            found = {key: search.values(key) for key in keys}
+            values = None if search.undecided.any() else found
+        known = values if values is not None else self._values(target, target.keys, self.rows)
+        for name, key in target.keys.items():
+            column, unfit = target.column(name, known[key])
+            if unfit is not None or not column.equals(columns[name]):
+                return False
+        return True
+
     def _can_search(self, keys: set[str]) -> bool:
         is_quicker = len(self.rows) >= LEAST_SEARCHED and len(keys) <= MOST_SEARCHED_KEYS
         return is_quicker and all(map(is_searchable, keys))

@@ -50,6 +50,16 @@ def test_later_records_are_printed_as_they_came(copies):
     assert printed(cls, *read("\n".join(LATER * copies), cls).contents) == LATER * copies
 
 
+@pytest.mark.parametrize("changed", [0, 599])
+def test_one_change_among_many_records_is_printed(changed):
+    lines = [f'{{"n": {n}, "late": 1.50}}' for n in range(600)]
+    cls = infer(blocks_of('{"n": 1}'))
+    contents = read("\n".join(lines), cls).contents
+    assert printed(cls, *contents) == lines
+    contents[changed].n = -1
+    assert json.loads(printed(cls, *contents)[changed]) == {"n": -1, "late": 1.5}
+
+
 def test_a_filter_changes_only_what_it_changes():
     cls = infer(blocks_of(FIRST))
     one, two, _ = read("\n".join(LATER), cls).contents
