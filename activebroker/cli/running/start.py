@@ -65,6 +65,8 @@ def start(
         if (type := job.event_type(inputs, saved, reporter)) is None:
             # Nothing is saved: the next run may find records, and so another type.
             job, type, fabric = replace(job, data=None), JSON, stack.enter_context(Fabric())
+        if job.on_spark:
+            reporter.inform("Spark starts with the first events. That takes a while.")
         chain = job.channels(fabric, type, saved, reporter)
         if saved.has_output and job.acts_at_the_end:
             reporter.inform("The filter's state ends with each complete run, as its stream does.")
