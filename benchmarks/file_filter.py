@@ -175,11 +175,15 @@ def peers(case: Case, path: Path) -> Iterator[tuple[str, list[str]]]:
         return [sys.executable, "-c", text.format(**parts), str(path)]
 
     loop = {"condition": case.python}
-    yield "msgspec loop", program(LOOP, module="msgspec.json", function="decode", mode="rb", **loop)
-    if case.sql:
-        yield "json.loads loop", program(LOOP, module="json", function="loads", mode="rt", **loop)
-        yield "DuckDB, one thread", program(DUCKDB, condition=case.sql)
-    if case.jq and shutil.which("jq"):
+    if not case.sql:
+        yield (
+            "msgspec loop",
+            program(LOOP, module="msgspec.json", function="decode", mode="rb", **loop),
+        )
+        return
+    yield "json.loads loop", program(LOOP, module="json", function="loads", mode="rt", **loop)
+    yield "DuckDB, one thread", program(DUCKDB, condition=case.sql)
+    if shutil.which("jq"):
         yield "jq", ["jq", "-c", f"select({case.jq})", str(path)]
 
 

@@ -71,7 +71,7 @@ class Access:
                     if name in _OF_DICTS:
                         self._keyed(reader.path(of))
                 case ast.Attribute(of, name) if (path := reader.path(of)) is not None:
-                    if isinstance(node.ctx, ast.Load):
+                    if path or isinstance(node.ctx, ast.Load):
                         self.fields.add(Field((*path, name)))
                 case ast.Subscript(of):
                     self._keyed(reader.path(of))

@@ -116,7 +116,7 @@ class Job:
             return JSON
         saved.shape = self._narrowed(whole, reads)
         cls = type_from(saved.shape)
-        rest = "" if saved.shape == whole else " (other fields pass through)"
+        rest = "" if saved.shape["fields"] == whole["fields"] else " (other fields pass through)"
         reporter.inform(f"Inferred type: {shortened(describe_type(cls), 1000)}{rest}")
         return EventType.of(cls)
 
@@ -134,7 +134,11 @@ class Job:
         # With a name that is no field, the error lists them all.
         is_plain = len(fields) == len(names) and Field(()) not in reads
         names_fields = self.sink.scheme != FILE  # in a topic's template, or as a key
-        return shape | {"fields": fields} if fields and is_plain and not names_fields else shape
+        if not fields or not is_plain or names_fields:
+            return shape
+        # A list or an object may be changed in place.
+        unchanged = all(isinstance(of, str) and of != "Json" for _, _, of in fields)
+        return shape | {"fields": fields, "unchanged": unchanged}
 
     def channels(
         self, fabric: Fabric, type: EventType, saved: Saved, reporter: Reporter
