@@ -1,6 +1,6 @@
 """Filtering a file of JSON Lines: `activebroker run` beside Python loops, jq and DuckDB.
 
-    uv run python benchmarks/file_filter.py             # speed, on 1 GB
+    uv run python benchmarks/file_filter.py             # speed, on 800 MB
     uv run python benchmarks/file_filter.py --memory    # peak memory, on 200 MB and on 2 GB
 
 The records are the flights of nycflights13, repeated. Each contender is a whole process on one
@@ -234,7 +234,7 @@ def memory(data: Data) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--memory", action="store_true", help="measure memory instead of speed")
-    parser.add_argument("--size", type=int, default=1000, help="of the file for speed, in MB")
+    parser.add_argument("--size", type=int, default=800, help="of the file for speed, in MB")
     parser.add_argument("--alone", action="store_true", help="without the other contenders")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="file-filter-") as folder:
