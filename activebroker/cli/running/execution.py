@@ -7,6 +7,7 @@ from collections import Counter, deque
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from activebroker.cli.pipes import BROKEN_PIPE, LOST, counted, has_hung_up
 from activebroker.cli.running import FILTER, INPUT, OUTPUT, WHERE
@@ -26,6 +27,7 @@ from activebroker.core.names import fitted
 from activebroker.fabric import Channel
 from activebroker.fabric.connectors import SourceHandle
 from activebroker.fabric.letters import DeadLetters
+from activebroker.io.files.sidecar import hidden
 from activebroker.io.schemes import sink_at
 from activebroker.io.url import FILE
 
@@ -118,7 +120,7 @@ class Execution:
             for each in self._readings:
                 if each.status["state"] == "failed":
                     return ConnectorFailed(each.status["error"])
-            if self._job.stops_on_error and self._failures[FILTER].count:
+            if self._has_stopped:
                 return FilterStopped('The filter has raised, and has on_error = "stop".')
             going = [each for each in self._readings if each.status["state"] != "finished"]
             if self._interruption.code or not (going or self._waiting):
@@ -130,6 +132,10 @@ class Execution:
                 with suppress(DeadlineExceeded, ConnectorFailed):
                     going[0].handle.wait(TICK)
             self._look()
+
+    @property
+    def _has_stopped(self) -> bool:
+        return self._job.stops_on_error and self._failures[FILTER].count > 0
 
     def _start(self, input: Input) -> ConnectorFailed | None:
         keep = self._job.data is not None and not self._job.acts_at_the_end
@@ -155,6 +161,9 @@ class Execution:
                 self._sink.close(timeout=TICK)
         while self._look()["state"] != "finished":
             time.sleep(TICK)
+        if self._job.data is None and self._url.scheme == FILE and self._stdout is None:
+            with suppress(OSError):  # nothing can resume, so nothing needs the sink's state
+                hidden(Path(self._url.path).expanduser().resolve(), "sink").unlink()
 
     def _pause(self) -> None:
         """Read no more, and commit what is on its way."""
@@ -223,7 +232,8 @@ class Execution:
         """Returns whether any record is lost."""
         reporter, totals = self._reporter, self._totals()
         predicates = (each.status["predicate"] for each in self._readings)
-        if predicate := next(filter(None, predicates), ""):
+        # A source whose filter has stopped wants nothing any more.
+        if (predicate := next(filter(None, predicates), "")) and not self._has_stopped:
             reporter.inform(f"Predicate: {shortened(predicate, 1000)}")
         took = time.monotonic() - reporter.began
         reporter.inform(f"{str(totals).capitalize()} in {took:.1f} s.")

@@ -236,6 +236,7 @@ def test_the_output_is_replaced(run):
     for name in ("out.jsonl", "out.parquet"):
         Path(name).write_text("old\n")
         assert run("f.py:Large", "--from", "in.jsonl", "--to", name)[0] == ""
+    assert not list(Path().glob(".*"))  # nothing is kept for a run that cannot resume
     assert parsed(Path("out.jsonl").read_text()) == ORDERS[3:]
     assert pq.read_table("out.parquet").to_pylist() == ORDERS[3:]
     out, _ = run("f.py:annotated", "--from", "out.parquet", "-O", "format=csv")
@@ -284,7 +285,7 @@ def test_a_source_that_fails_leaves_what_came_before(run):
 def test_a_filter_that_stops_ends_the_run(run):
     for data in ([], ["--data", "state"]):
         out, said = run("f.py:Halting", "--from", "in.jsonl", *data, code=2)
-        assert ids(out) == [1, 2] and 'on_error = "stop"' in said
+        assert ids(out) == [1, 2] and 'on_error = "stop"' in said and "FALSE" not in said
     assert "begin again" in run("f.py:Large", "--from", "in.jsonl", *data, code=2)[1]
 
 
