@@ -34,6 +34,7 @@ from activebroker.node.effects import (
     Deliver,
     Depart,
     DrainSupplier,
+    DriveSource,
     DropBlocks,
     Effect,
     EndSubscription,
@@ -61,7 +62,7 @@ from activebroker.node.effects import (
     Transmit,
     UnloadStage,
 )
-from activebroker.node.inputs import FrameArrived, InletClosed
+from activebroker.node.inputs import FrameArrived, InletClosed, SourceDriven
 from activebroker.protocol.portions import EndHelp
 from activebroker.protocol.requests import ReportStatus
 from activebroker.runtime import Runtime
@@ -338,7 +339,9 @@ def test_for_each_effect_it_is_settled_what_its_failure_costs() -> None:
         StoreBlock, ReadBlock, DropBlocks, ReadAhead, TakeBacklog, StoreData, Advance,
     }  # fmt: skip
     assert instead(SwitchSubscription(1, 2), {}, Planted()) == [InletClosed(2)]
-    assert {*stage, LoadStage, Deliver, SwitchSubscription, *node} == set(Effect.__args__)
+    assert instead(DriveSource(3, None), {}, Planted()) == [SourceDriven(3)]
+    others = LoadStage, Deliver, SwitchSubscription, DriveSource
+    assert {*stage, *others, *node} == set(Effect.__args__)
     assert instead(CancelTimer("x"), {}, Planted()) is None
 
 
