@@ -33,6 +33,9 @@ USES = {
     "demo": "from activebroker.cli.demo import flights, show; flights.data_file()",
     "simulation": "from activebroker.cli import app; app('simulate 3pd --seed 1'.split())",
     "sql": "from predicate_extract.backends.sql import to_sql",
+    "kafka": "import activebroker.io.kafka.avro",
+    "mqtt": "import activebroker.io.mqtt, paho.mqtt.client",
+    "nats": "import activebroker.io.nats, nats",
 }
 
 
@@ -68,7 +71,8 @@ assert activebroker.__version__ == importlib.metadata.version("activebroker")
 with activebroker.Fabric() as fabric:
     quotes = fabric.channel("quotes", Quote)
     on_spark = lambda: quotes.derive(lambda quote: True, at="spark")
-    for attempt in (ray_deploy.RayFabric, on_spark):
+    sinks = [lambda s=s: quotes.add_sink(f"{s}://127.0.0.1:1/a") for s in ("kafka", "mqtt", "nats")]
+    for attempt in (ray_deploy.RayFabric, on_spark, *sinks):
         try:
             attempt()
         except ActiveBrokerError as error:
