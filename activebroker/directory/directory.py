@@ -139,7 +139,7 @@ class Directory:
         self._sources = Sources(context)
         self._connectors = Connectors(context, self._sources)
         self._checkpoints = CheckpointStore(context, wiring, queue)
-        self._scheduler = RecoveryScheduler(context, wiring, self._checkpoints, budget)
+        self._scheduler = RecoveryScheduler(context, wiring, queue, self._checkpoints, budget)
         self._teardown = teardown = Teardown(
             context, wiring, queue, self._checkpoints, self._scheduler
         )

@@ -16,6 +16,7 @@ from functools import reduce
 from activebroker.core.errors import Cause, PayloadRefused, Unreachable
 from activebroker.core.timeouts import CANDIDATE_PROBE_TIMEOUT
 from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.engine.steps import Attempt, Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Derived, Made, Relay, inputs_of
@@ -60,6 +61,7 @@ class RecoveryScheduler:
         self,
         context: Context,
         wiring: Wiring,
+        queue: RequestQueue,
         checkpoints: CheckpointStore,
         budget: Budget,
     ) -> None:
@@ -67,6 +69,7 @@ class RecoveryScheduler:
         self._graph = context.graph
         self._members = context.members
         self._wiring = wiring
+        self._queue = queue
         self._checkpoints = checkpoints
         self._restart = Restart(context, wiring)
         self._budget = budget
@@ -182,6 +185,10 @@ class RecoveryScheduler:
         search = self._waiting.pop(name, None) or Search(now)
         search.left = (*search.left, *also)
         self.parked.pop(name, None)
+        if self._awaits_hand_over(made) and not self._impossible(made):
+            search.none = now + LOOK_UP
+            yield from self._later(made, search, LOOK_UP)
+            return None
         if prefers in self._members and (
             yield from self._restart.recover(made, [prefers], search.refusals)
         ):
@@ -200,6 +207,17 @@ class RecoveryScheduler:
             return None
         self._checkpoints.forget(name)
         return (yield from self._find_place(made, search, record, now))
+
+    def _awaits_hand_over(self, made: Made) -> bool:
+        """Whether a filter has to wait for the overdue move of one below it. Until the hand-over
+        the new place cannot say how far it has come; and it can drop the repeated part of a batch
+        only if offsets are sequence numbers."""
+        below = (each.makes.name for each in made.wanting if each.makes is not None)
+        return (
+            isinstance(made, Derived)
+            and not made.sequenced
+            and any(map(self._queue.move_of, below))
+        )
 
     def _find_place(
         self, made: Made, search: Search, record: Record, now: float

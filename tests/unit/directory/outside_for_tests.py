@@ -175,7 +175,9 @@ class Fabric:
 
     @cached_property
     def scheduler(self) -> RecoveryScheduler:
-        return RecoveryScheduler(self.context, self.wiring, self.checkpoints, self.budget)
+        return RecoveryScheduler(
+            self.context, self.wiring, self.queue, self.checkpoints, self.budget
+        )
 
     @cached_property
     def teardown(self) -> Teardown:
