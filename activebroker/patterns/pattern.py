@@ -12,6 +12,7 @@ from activebroker.core.errors import InvalidFilter, suggestion
 from activebroker.events import EventType
 from activebroker.filters.event_time.operator import Context, Evaluation, Inputs, Key, Operator
 from activebroker.filters.event_time.settings import Span, Watermark, length
+from activebroker.filters.event_time.timescale import Time
 from activebroker.patterns.analysis import Tests, check_reached, tests_of, united
 from activebroker.patterns.drawing import drawn
 from activebroker.patterns.matcher import Matcher, Plan
@@ -264,6 +265,12 @@ class Pattern(Operator):
     def extraction(self, parent: str, type_: EventType, header: bool) -> Extraction:
         self._check_steps()
         return united(self.operator_name, self.steps, parent, type_, header)
+
+    def due(self, inputs: Inputs, watermark: Time, newest: Time) -> Time | None:
+        waits = self.within is not None and watermark <= newest + self.scale(inputs).span(
+            self.within
+        )
+        return watermark if waits else None
 
     def layout(self) -> Any:
         shapes = [

@@ -8,10 +8,13 @@ from dataclasses import astuple
 from fractions import Fraction
 from typing import Any, ClassVar
 
+import numpy as np
+
 from activebroker.core.errors import InvalidFilter, suggestion
 from activebroker.events import EventType
 from activebroker.filters.event_time.operator import Context, Evaluation, Inputs, Operator
 from activebroker.filters.event_time.settings import Watermark
+from activebroker.filters.event_time.timescale import Time
 from activebroker.filters.shipping.filter_spec import event_type_of
 from activebroker.windows.condition import Condition, as_part_of, extraction_of, stored
 from activebroker.windows.evaluation import Aggregation, Binding
@@ -19,7 +22,7 @@ from activebroker.windows.fields import Field
 from activebroker.windows.functions import Collect, Fold, Function
 from activebroker.windows.output import result_class
 from activebroker.windows.partial import Merging, Panes, has_plain_keys, partial_columns
-from activebroker.windows.shapes import Shape
+from activebroker.windows.shapes import Session, Shape
 from predicate_extract import Extraction
 
 MAX_OPEN = 5_000_000
@@ -97,6 +100,15 @@ class Aggregate(Operator):
         if self.where is None:
             return super().extraction(parent, type_, header)
         return as_part_of(self.operator_name, extraction_of(self.where, type_, header))
+
+    def due(self, inputs: Inputs, watermark: Time, newest: Time) -> Time | None:
+        binding = self._bind(inputs)
+        if isinstance(self.window, Session):
+            return watermark if watermark <= newest + binding.scale.span(self.window.gap) else None
+        grid = binding.grid
+        times = np.clip(np.array([watermark, newest], binding.scale.dtype), *grid.reach)
+        first, last = grid.first(times)[0], grid.last(times)[1]
+        return grid.end(first).item() if first <= last else None
 
     def layout(self) -> Any:
         window = type(self.window).__name__, *map(Fraction, astuple(self.window))

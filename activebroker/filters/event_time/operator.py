@@ -138,6 +138,11 @@ class Operator(FIFOFilter[Any]):
         """Two operators to derive in its place: one at the suppliers, and one below that."""
         return None
 
+    def due(self, inputs: Inputs, watermark: Time, newest: Time) -> Time | None:
+        """The next watermark at which events up to the time `newest` may have a result, or an
+        earlier one; None if they have no more. It is for a partitioner, which has no state."""
+        return watermark
+
     def layout(self) -> Any:
         """Plain data that two versions have in common if one can continue the other's state."""
         raise NotImplementedError

@@ -71,6 +71,8 @@ class Partitioning:
         self._groups = Groups(runner.part.groups)
         self._rounds = self._published = 0
         self._watermark: Time | None = None
+        self._newest: Time | None = None  # of the events that were sent
+        self._due: tuple[object, Time | None] = None, None  # cached, by those two
         self._events: Ordered | None = None  # until the `advance` that follows
 
     def take(self, released: Released, result: RunResult) -> None:
@@ -81,7 +83,8 @@ class Partitioning:
         shares: list[list[tuple[Batch, Ints]]] = [[] for _ in range(count)]  # with their indices
         first = least = start = 0
         if events is not None:
-            first = int(events.numbers[0])
+            first, newest = int(events.numbers[0]), events.times[-1].item()
+            self._newest = newest if self._newest is None else max(newest, self._newest)
             least = sum(each.nbytes for each in events.batches) // (SKEW * count)
             indices = np.arange(len(events)) if events.order is None else np.argsort(events.order)
             for batch in events.batches:
@@ -133,20 +136,29 @@ class Partitioning:
         self._runner.refuse(batch, result)
 
     def due(self) -> tuple[Time, Time] | None:
-        """Only the key groups know: so they are sent the time once a second."""
-        if self._watermark is None:
+        """Only the key groups know: so they are sent the time while they may need it, once a second
+        at most."""
+        if self._watermark is None or self._newest is None:
             return None
-        time = self._watermark + self._runner.timing.scale.span(1)
+        payload = self._runner.payload
+        if self._due[0] != (now := (self._watermark, self._newest)):
+            self._due = now, operator_of(payload).due(inputs_of(payload), *now)
+        if (time := self._due[1]) is None:
+            return None
+        time = max(time, self._watermark + self._runner.timing.scale.span(1))
         return time, time
 
     def keys(self) -> int:
         return 0
 
     def snapshot(self) -> bytes:
-        return msgspec.msgpack.encode((self._rounds, self._published, self._watermark))
+        return msgspec.msgpack.encode(
+            (self._rounds, self._published, self._watermark, self._newest)
+        )
 
     def restore(self, state: bytes) -> None:
-        self._rounds, self._published, self._watermark = msgspec.msgpack.decode(state)
+        self._rounds, self._published, self._watermark, *newest = msgspec.msgpack.decode(state)
+        self._newest = newest[0] if newest else self._watermark
 
     def succeed(self, old: Partitioning, migration: Migration) -> None:
         check_successor(old._runner.payload, self._runner.payload)

@@ -24,6 +24,7 @@ from activebroker.simulation.checks.allowance import Allowance
 from activebroker.simulation.model import timed_filters as timed
 from activebroker.simulation.model.expected_contents import Content
 from activebroker.simulation.model.filters import ITEM, Item, envelope_of
+from activebroker.simulation.model.machines import waits_for_a_place
 from activebroker.simulation.model.scenario import HEAVY, HUB, Step
 from activebroker.simulation.model.timed_filters import LATENESS, UNIT, Below, Result, Settings
 from activebroker.simulation.world.host import Host
@@ -35,6 +36,7 @@ STEPS = ("derive timed", "publish timed", "move timed")
 # the suppliers of each root that it declares.
 SELECTS, ABOVE, BELOW, IDLES, CLOSES, TIGHT = (1 << bit for bit in range(6))
 IDLE_TIMEOUT, NAME = 0.5, "timed"
+LONGEST_RECOVERY = 60.0  # seconds
 
 
 @dataclass
@@ -198,8 +200,11 @@ class Timed:
     def finish(self, calm: Callable[[], None]) -> None:
         """Note what has come without the channel's end."""
         if self._consumer is not None:
+            # After several deaths, the parts of a filter are tried one after the other.
+            world = self._world
+            world.run_until(lambda: not waits_for_a_place(world.directory), LONGEST_RECOVERY)
             for seconds in (PROGRESS_INTERVAL, 3.0, 4 * IDLE_TIMEOUT):
-                self._world.run_for(seconds)
+                world.run_for(seconds)
                 calm()
             self._early = self._results()
 

@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 from planting_for_tests import Plants, found
 
+from activebroker.directory.recovery.scheduler import RecoveryScheduler
 from activebroker.filters.aligned.aligner import Aligner
 from activebroker.filters.aligned.waiting import Waiting
 from activebroker.node.backlogs import Backlogs
@@ -57,7 +58,13 @@ def _(original):
     return lambda self, order, done: original(self, replace(order, resent=False), done)
 
 
+@PLANTS.add("a filter recovers during a hand-over below it", RecoveryScheduler, "_awaits_hand_over")
+def _(original):
+    return lambda self, made: False
+
+
 FOUND = {
+    "a filter recovers during a hand-over below it": 7_451_368,
     "a recovered filter decides before its suppliers have resent": 7_425_589,
     "output gets the stream with which a supplier returns": 7_421_619,
     "the fastest supplier sets the watermark": 3,
@@ -84,4 +91,10 @@ def test_scenarios_about_event_time_are_clean():
 
 @pytest.mark.slow
 def test_a_supplier_whose_progress_takes_its_last_credit_is_resumed():
-    assert run(draw(FIRST + 7_431_441), record=False).violations == []
+    assert run(draw(FIRST + 7_431_441), record=False).violations == ()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [7_450_479, 7_451_288, 7_451_368])
+def test_rare_scenarios_with_key_groups_and_overdue_moves_are_clean(seed):
+    assert run(draw(FIRST + seed), record=False).violations == ()

@@ -15,7 +15,7 @@ from activebroker.events import ANY, EventType
 from activebroker.filters import Envelope, FilterSpec, analyse, pack, verify
 from activebroker.patterns import Pattern
 from activebroker.testing import Publish, run_filter
-from activebroker.windows import Aggregate, Count, Max, Sum, Tumbling
+from activebroker.windows import Aggregate, Count, Hopping, Max, Session, Sum, Tumbling
 
 
 @dataclass(frozen=True)
@@ -254,6 +254,31 @@ def test_on_several_brokers_and_across_moves_the_results_are_those_of_one(channe
     assert len(got) > 20 and [(e.supplier, e.seq, repr(e.content)) for e in got] == [
         (e.supplier, e.seq, repr(e.content)) for e in expected
     ]
+
+
+@pytest.mark.parametrize(
+    ("operator", "due"),
+    [
+        (counted(10), {20: 30, 29: 30, 30: None}),
+        (Aggregate(Hopping(10, 5), time="at", n=Count()), {20: 25, 25: 30, 30: 35, 35: None}),
+        (Aggregate(Session(10), time="at", n=Count()), {20: 20, 35: 35, 36: None}),
+        (probe(), {34: 34, 35: None}),
+        (Pattern(time="at").begin("any"), {20: None}),
+    ],
+)
+def test_key_groups_are_sent_the_time_only_while_an_event_may_have_a_result(operator, due):
+    inputs = {"": EventType.of(Hit)}
+    assert {watermark: operator.due(inputs, watermark, 25) for watermark in due} == due
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("window", [Tumbling(2), Session(1)])
+def test_key_groups_close_their_windows_on_a_quiet_stream(channel, window):
+    counts = Aggregate(window, key="page", time="at", idle_timeout=0.1, n=Count())
+    made = channel.derive(counts, at=["atlanta", "dallas"], groups=3)
+    with made.subscribe(timeout=30) as events, channel.supplier("a") as a:
+        a.publish_batch([Hit(1, 0), Hit(2, 1), Hit(2, 1)])
+        assert sorted((each.page, each.n) for each in take(events, 2)) == [(1, 1), (2, 2)]
 
 
 def test_windows_are_derived_from_windows_while_the_stream_lasts(channel):
