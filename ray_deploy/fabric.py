@@ -31,7 +31,8 @@ class RayFabric(Fabric):
     it is not `replicated`, the first has the only copy, and the fabric ends with that. `routing`:
     as of `Fabric`. With `data`, each broker has a data directory of its name in that one, on its
     machine: the fabric outlives all its brokers, and a new one with the same names resumes it.
-    `limits` is what the brokers grant filters.
+    `limits` is what the brokers grant filters: a `Policy`, or the path of a TOML file with a table
+    `[limits]`, which this process reads.
 
     Raises Unreachable, AccessDenied, UnknownPlace, MissingExtra.
     """
@@ -46,7 +47,7 @@ class RayFabric(Fabric):
         routing: str = DIRECT,
         replicated: bool = True,
         data: str | os.PathLike[str] | None = None,
-        limits: Policy | None = None,
+        limits: Policy | str | os.PathLike[str] | None = None,
     ) -> None:
         try:
             from ray_deploy.host import RayHost

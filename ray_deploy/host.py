@@ -41,7 +41,8 @@ from activebroker.routing.policies import check_policy
 from activebroker.runtime import Runtime, Succession
 from activebroker.transport import generate_key
 from activebroker.transport.addresses import address_of
-from activebroker.workers.policy import Policy, check_limits
+from activebroker.workers.policy import Policy
+from activebroker.workers.policy_file import check_limits
 from ray_deploy import session
 from ray_deploy.autoscaler import autoscaler_runs
 from ray_deploy.placement import Node, Placement
@@ -176,7 +177,7 @@ class RayHost:
         routing: str = DIRECT,
         replicated: bool = True,
         data: str | os.PathLike[str] | None = None,
-        limits: Policy | None = None,
+        limits: Policy | str | os.PathLike[str] | None = None,
     ) -> None:
         check_policy(routing)
         self._options = {

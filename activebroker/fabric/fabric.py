@@ -405,7 +405,7 @@ def connect(
     lease: float = DEFAULT_LEASE,
     reconnect: bool = True,
     zone: str = "",
-    limits: grants.Policy | None = None,
+    limits: grants.Policy | str | PathLike[str] | None = None,
 ) -> Fabric:
     """Join a running fabric.
 
@@ -416,7 +416,8 @@ def connect(
     default is the user's key file. `name` is this process's name in the fabric; with a token it
     follows "~MEMBER:". `lease` is how many seconds a channel derived here lives without this
     process and without consumers. On routed channels, this process is the client of a broker in its
-    `zone`. `limits` is what it grants the filters that other processes place at its suppliers.
+    `zone`. `limits` is what it grants the filters that other processes place at its suppliers: a
+    `Policy`, or the path of a TOML file with a table `[limits]`.
 
     By default this process listens at any free port of the interface by which it reaches the
     fabric. `listen` may be an address instead, as "tcp://0.0.0.0:7500" for a firewall that needs a

@@ -9,7 +9,7 @@ from pathlib import PurePosixPath
 import msgspec
 from msgspec.structs import replace
 
-from activebroker.core.errors import AccessDenied, Cause, InvalidOption
+from activebroker.core.errors import AccessDenied, Cause
 from activebroker.filters import Envelope
 from activebroker.filters.needs import AMOUNTS, Needs
 
@@ -71,16 +71,6 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
                 grants=_shown(refused[0][2]),
             )
         return Grant(_filled(_filled(needs, most), DEFAULT), confined)
-
-
-def check_limits(limits: object) -> Policy:
-    """The argument `limits`, or its default. Raises InvalidOption."""
-    if not isinstance(limits, Policy | None):
-        raise InvalidOption(
-            f"limits is a Policy, as in Policy(key_holders=Needs(cpu=0.5)); got {limits!r}.",
-            option="limits",
-        )
-    return limits or Policy()
 
 
 def _filled(own: Needs, other: Needs) -> Needs:

@@ -125,6 +125,18 @@ def test_harm_at_a_supplier(broker):
 
 
 @pytest.mark.slow
+def test_a_supplier_has_its_policy_from_a_file(broker, tmp_path):
+    (file := tmp_path / "limits.toml").write_text("[limits]\nevent_seconds = 0.5")
+    with (
+        ab.connect(broker[1], KEY, name="shop", limits=file) as producer,
+        producer.channel("orders", Order).supplier("shop"),
+        ab.connect(broker[1], KEY) as consumer,
+        pytest.raises(ab.ActiveBrokerError, match=r"event_seconds = 1, and 'shop' grants 0\.5"),
+    ):
+        consumer.channel("orders", Order).derive(Sum, at="supplier")
+
+
+@pytest.mark.slow
 def test_on_error_decides(broker):
     with ab.connect(broker[1], KEY) as fabric:
         orders = fabric.channel("orders", Order)

@@ -19,11 +19,11 @@ from activebroker.cli.commands.broker_connectors import (
     has_secrets,
     take_declared,
 )
-from activebroker.cli.support.config import options_in, read_document
-from activebroker.cli.support.limits import take_limits
+from activebroker.cli.support.config import options_in
 from activebroker.cli.support.log_lines import log_to_stderr
 from activebroker.core.errors import Closed, DeadlineExceeded, InvalidOption, Unreachable
 from activebroker.core.timeouts import BROKER_LEAVE_TIMEOUT
+from activebroker.core.toml_file import read_document
 from activebroker.directory.recovery.quarantine import Budget
 from activebroker.fabric import find_key
 from activebroker.fabric.broker.endpoints import check_listening, outermost
@@ -32,6 +32,7 @@ from activebroker.fabric.broker.supervisor import LOOK_UP, Keeper
 from activebroker.protocol.specs import DIRECT
 from activebroker.routing.policies import ROUTERS
 from activebroker.runtime import Runtime
+from activebroker.workers.policy_file import take_limits
 
 log = logging.getLogger(__name__)
 BUDGET = Budget()

@@ -7,6 +7,7 @@ import secrets
 import signal
 from collections.abc import Iterator
 from contextlib import closing
+from pathlib import Path
 from typing import Annotated
 
 import pyarrow as pa
@@ -59,12 +60,19 @@ def pub(
     options: FromOptions = None,
     quiet: Quiet = False,
     key: Key = None,
+    limits: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE",
+            help="A TOML file whose table of limits says what filters at this supplier may use.",
+        ),
+    ] = None,
 ) -> None:
     """Publish records as events of a channel. The exit code is 1 if some are bad."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     settings = options_of(options, "--from-option")
     bad = 0
-    with take_part("pub", address, key) as fabric:
+    with take_part("pub", address, key, limits) as fabric:
         opened = open_channel(fabric, channel, event_type)
         type = JSON if opened.type.untyped else opened.type
         with opened.supplier(name, keep=name is not None) as supplier:

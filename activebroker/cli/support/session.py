@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 import sys
 from contextlib import redirect_stdout
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
@@ -54,9 +55,9 @@ def visit(command: str, address: str, key: str | None) -> Fabric:
     return connect(address, key, name=name, listen=False, reconnect=False)
 
 
-def take_part(command: str, address: str, key: str | None) -> Fabric:
+def take_part(command: str, address: str, key: str | None, limits: Path | None = None) -> Fabric:
     """Join a fabric as a program does: to exchange events with any other, also across restarts."""
-    return connect(address, key, name=f"{command}-{secrets.token_hex(4)}")
+    return connect(address, key, name=f"{command}-{secrets.token_hex(4)}", limits=limits)
 
 
 def open_channel(fabric: Fabric, name: str, event_type: str | None) -> Channel:

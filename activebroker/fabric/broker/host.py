@@ -47,7 +47,8 @@ from activebroker.transport import (
     host_of,
 )
 from activebroker.transport.token import token_in
-from activebroker.workers.policy import Policy, check_limits
+from activebroker.workers.policy import Policy
+from activebroker.workers.policy_file import check_limits
 
 LOCAL = "local"  # the node of an embedded fabric
 
@@ -182,7 +183,7 @@ class JoinedHost:
         listen: bool | str = True,
         advertise: str | None = None,
         zone: str = "",
-        limits: Policy | None = None,
+        limits: Policy | str | PathLike[str] | None = None,
     ) -> None:
         host_of(first_of(address))  # raises for what is no address
         listen = bool(listen) if listen in (0, 1) else listen

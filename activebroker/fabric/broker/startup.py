@@ -7,6 +7,7 @@ import logging
 import secrets
 import time
 from collections.abc import Callable, Iterator, Sequence
+from os import PathLike
 
 from msgspec import structs
 
@@ -56,7 +57,8 @@ from activebroker.transport import (
     host_of,
     probe,
 )
-from activebroker.workers.policy import Policy, check_limits
+from activebroker.workers.policy import Policy
+from activebroker.workers.policy_file import check_limits
 
 log = logging.getLogger(__name__)
 OnFailures = Callable[[FailuresReported], None]
@@ -79,7 +81,7 @@ def serve(
     helpers: Sequence[str] = (),
     data: DataDirectory | None = None,
     head: Head | None = None,
-    limits: Policy | None = None,
+    limits: Policy | str | PathLike[str] | None = None,
 ) -> Runtime:
     """Start a broker in this process, and return its runtime.
 
@@ -100,7 +102,8 @@ def serve(
     that is not `replicated` gets none; if the first is not, it has the only one. `zone` says where
     the broker is, for routing. Brokers that name each other as `helpers` share the work of their
     filters. `data` and `head`: see `Runtime`, and `broker/quorum.py` for who founds a fabric then.
-    `limits` is what it grants filters; see docs/operate/resources.md.
+    `limits` is what it grants filters: a `Policy`, or the path of a TOML file with a table
+    `[limits]`; see docs/operate/resources.md.
 
     Raises Unreachable, AccessDenied, NameTaken, InvalidOption, ProtocolError.
     """
@@ -178,7 +181,7 @@ def join_fabric(
     helpers: Sequence[str] = (),
     data: DataDirectory | None = None,
     fabric: str = "",
-    limits: Policy | None = None,
+    limits: Policy | str | PathLike[str] | None = None,
 ) -> Runtime:
     """Start a node and join the fabric of the broker at `address`. `listen`: see `connect`;
     `advertise`, `replace`, `again`, `helpers`, `data`, `limits`: see `serve`. With the id of a

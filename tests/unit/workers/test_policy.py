@@ -7,13 +7,13 @@ import msgspec
 import pytest
 
 import activebroker as ab
-from activebroker.cli.support.limits import take_limits
 from activebroker.core.errors import AccessDenied, InvalidFilter, InvalidOption, PayloadRefused
 from activebroker.events import ANY
 from activebroker.filters import FilterSpec, analyse, pack
 from activebroker.filters.shipping.each import pack_each
 from activebroker.filters.shipping.signed_envelope import Envelope, verify
 from activebroker.workers.policy import Policy
+from activebroker.workers.policy_file import check_limits, take_limits
 
 KEY, FILE = b"key", Path("/etc/activebroker/broker.toml")
 
@@ -138,3 +138,22 @@ def test_a_file_has_the_policy():
 def test_a_wrong_policy_is_refused_with_the_remedy(text, message):
     with pytest.raises(InvalidOption, match=message):
         policy(text)
+
+
+def test_limits_may_name_a_file_such_as_a_broker_s(tmp_path):
+    file = tmp_path / "broker.toml"
+    file.write_text('name = "atlanta"\n[limits]\ncpu = 0.5\n[limits.members]\nread = ["models"]')
+    expected = Policy(key_holders=ab.Needs(cpu=0.5), members=ab.Needs(read=[tmp_path / "models"]))
+    assert check_limits(file) == check_limits(str(file)) == check_limits(expected) == expected
+
+
+def test_limits_that_name_no_policy_are_refused(tmp_path):
+    (misspelt := tmp_path / "misspelt.toml").write_text("[limit]\ncpu = 0.5")
+    for limits, why in (
+        (misspelt, "has no table"),
+        (tmp_path / "missing.toml", "cannot be read"),
+        ("", "is a Policy"),
+        ({"cpu": 1}, "is a Policy"),
+    ):
+        with pytest.raises(InvalidOption, match=why):
+            check_limits(limits)

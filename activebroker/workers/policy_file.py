@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import re
 from pathlib import Path
 from typing import Any
 
 from activebroker.core.errors import InvalidFilter, InvalidOption, shortened, suggestion
+from activebroker.core.toml_file import read_document
 from activebroker.filters.needs import AMOUNTS, Needs
 from activebroker.workers.policy import Policy
 
@@ -16,6 +18,22 @@ _UNITS = {"": 1} | {
     for mark, base in (("", 1000), ("i", 1024))
 }
 _OF_MEMBERS = ("read", "write", "network")
+
+
+def check_limits(limits: object) -> Policy:
+    """The policy that the argument `limits` is or names, or the default. Raises InvalidOption."""
+    if isinstance(limits, Policy | None):
+        return limits or Policy()
+    if not (limits and isinstance(limits, str | os.PathLike)):
+        raise InvalidOption(
+            "limits is a Policy, as in Policy(key_holders=Needs(cpu=0.5)), or the path of a TOML "
+            f"file with a table [limits]; got {limits!r}.",
+            option="limits",
+        )
+    document = read_document(path := Path(limits))
+    if "limits" not in document:  # a misspelt table must not grant the defaults
+        raise InvalidOption(f"{path} has no table [limits]: add that line.", option="limits")
+    return take_limits(path, document)
 
 
 def take_limits(path: Path, document: dict[str, Any]) -> Policy:

@@ -1,0 +1,47 @@
+"""Reads a configuration file, as editors save it."""
+
+from __future__ import annotations
+
+import codecs
+import re
+import tomllib
+from pathlib import Path
+from typing import Any
+
+from activebroker.core.errors import InvalidOption
+
+LARGEST = 1 << 20  # bytes; more is the wrong file
+
+
+def read_document(path: Path) -> dict[str, Any]:
+    """The content of a TOML file. Raises InvalidOption."""
+    # Editors on Windows append Ctrl-Z, and web pages have no-break spaces.
+    text = re.sub("\r\n?", "\n", _text(path)).removesuffix("\x1a")
+    text = re.sub(r"(?m)^[\w\- \t\xa0=]+", lambda found: found[0].replace("\xa0", " "), text)
+    try:
+        return tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        # The line is not quoted: it may have the key.
+        hint = 'Each line is like name = "atlanta", with strings in straight quotes.'
+        raise InvalidOption(f"{path} is not TOML: {error}. {hint}") from None
+
+
+def _text(path: Path) -> str:
+    try:
+        with path.open("rb") as file:
+            data = file.read(LARGEST + 1)
+    except OSError as error:
+        raise InvalidOption(f"The configuration {path} cannot be read: {error.strerror}.") from None
+    if len(data) > LARGEST:
+        raise InvalidOption(
+            f"{path} has more than {LARGEST:,} bytes: it is not a configuration file."
+        )
+    is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))  # as PowerShell writes
+    try:
+        text = data.decode("utf-16" if is_wide else "utf-8-sig")
+    except UnicodeDecodeError as error:
+        line = data[: error.start].count(b"\n") + 1
+        raise InvalidOption(f"{path}, line {line}: this is not UTF-8. Save it as UTF-8.") from None
+    if "\0" in text:
+        raise InvalidOption(f"{path} is not UTF-8. Save it as UTF-8.")
+    return text
