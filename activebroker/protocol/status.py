@@ -35,6 +35,8 @@ class Usage(msgspec.Struct, frozen=True):
     memory: int  # of the worker, which other filters of the owner may share
     output: int  # for one event: the highest mean of a piece of work
     granted: Needs
+    # Seconds since it was in a call that took long: 0 while it is, None after a few.
+    since_slow: float | None = None
 
 
 class StageStatus(msgspec.Struct, frozen=True):

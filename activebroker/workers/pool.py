@@ -18,6 +18,7 @@ from typing import Protocol
 
 from activebroker.core.errors import Closed, Unreachable
 from activebroker.node.execution.jobs import MARK, TURN, UNTIMED
+from activebroker.workers.allowance import Allowance
 from activebroker.workers.policy import Grant
 from activebroker.workers.process import Lane, Process, Verdict
 from activebroker.workers.template import Template
@@ -25,6 +26,7 @@ from activebroker.workers.template import Template
 log = logging.getLogger(__name__)
 TICK = 0.05  # seconds between two looks
 REPORT = 10  # ticks between two reports of use
+SLOW = 0.25  # seconds at one mark, from which on a filter counts as held up
 BURST = 0.2  # seconds for which a worker may save up its share
 GRACE = 1.0  # seconds for a job to end after its stage has
 CORES = max(2, os.cpu_count() or 1)
@@ -37,6 +39,8 @@ class Call:
 
     lane: Lane
     seconds: float  # for one mark
+    allowance: Allowance
+    spent: float = 0.0  # of its seconds
     trace: tuple[int, ...] = ()
     waited: float = 0.0  # at that trace
     overdue: float = 0.0  # since its stage has ended
@@ -49,6 +53,7 @@ class Tenant(Protocol):
     now: Call | None
     ended: bool
     longest: float  # seconds at one mark
+    slow_at: float  # when it was last seen to be held up
 
     def report(self, worker: Worker, seconds: float) -> None: ...
 
@@ -206,6 +211,12 @@ def _look(worker: Worker, seconds: float) -> None:
 
 def _time(process: Process, tenant: Tenant, call: Call, seconds: float) -> None:
     cells = call.lane.trace()
+    alone = call.lane if len(process.busy) == 1 else None
+    call.spent += 0.0 if cells[UNTIMED] and call.allowance.starts else seconds
+    if call.spent > (most := call.allowance.seconds):
+        text = f"took more than {most:g} s for one piece of work, the sum of its event_seconds"
+        process.kill(Verdict(text, True, alone, marked=False))
+        return
     if (trace := (cells[MARK], cells[TURN])) != call.trace:
         call.trace, call.waited = trace, 0.0
         return
@@ -213,8 +224,9 @@ def _time(process: Process, tenant: Tenant, call: Call, seconds: float) -> None:
     if cells[UNTIMED] or call.seconds == math.inf:
         return
     tenant.longest = max(tenant.longest, call.waited)
+    if call.waited >= SLOW:
+        tenant.slow_at = time.monotonic()
     if call.waited > call.seconds:
-        alone = call.lane if len(process.busy) == 1 else None
         process.kill(Verdict(f"took more than event_seconds = {call.seconds:g}", True, alone))
 
 

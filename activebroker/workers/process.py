@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 from activebroker.core.timeouts import WORKER_START_TIMEOUT
 from activebroker.node.execution.jobs import CELLS
+from activebroker.workers import pidfd
 from activebroker.workers.messages import DISCONNECTED, Connection, Reply, Setup
 from activebroker.workers.policy import Grant
 from activebroker.workers.template import Template, environment, import_path
@@ -34,6 +35,7 @@ class Verdict(NamedTuple):
     text: str
     is_limit: bool = False
     lane: Lane | None = None  # whose job is certain to be the cause
+    marked: bool = True  # False: the trace is not to be believed
 
 
 @dataclass(eq=False)
@@ -81,7 +83,10 @@ class Process:
             except OSError:
                 self._control.close()
                 raise
+        self._pidfd = pidfd.open_for(self.pid)
         try:
+            if not template.alive:  # else it has not reaped the worker, and the pidfd is of that
+                raise OSError("the template of worker processes has ended")
             self._set_up(block_bytes)
         except (OSError, EOFError) as error:
             ended = self.end().text
@@ -159,7 +164,9 @@ class Process:
 
     def signal(self, number: signal.Signals) -> None:
         with self.lock, suppress(OSError):
-            if not self._reaped and self._template.alive:  # else the id may be another's
+            if self._pidfd is not None:
+                pidfd.send(self._pidfd, number)
+            elif not self._reaped and self._template.alive:  # else the id may be another's
                 os.kill(self.pid, number)
 
     def kill(self, verdict: Verdict) -> None:
@@ -194,6 +201,9 @@ class Process:
                 for lane in set(self._lanes.values()) - self.busy:
                     lane.close()
                 self._control.close()
+                if self._pidfd is not None:
+                    os.close(self._pidfd)
+                    self._pidfd = None
             assert self.verdict is not None
             return self.verdict
 

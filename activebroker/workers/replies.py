@@ -11,7 +11,7 @@ import math
 import numpy as np
 from msgspec.structs import replace
 
-from activebroker.core.errors import TEXT, ProtocolError, shortened
+from activebroker.core.errors import TEXT, LimitExceeded, ProtocolError, shortened
 from activebroker.core.limits import MAX_BATCH_BYTES
 from activebroker.events import ANY, Batch, TypeRegistry, load
 from activebroker.filters import Envelope, Failure, RunResult
@@ -45,9 +45,11 @@ class Replies:
         self._spec, self._registry = spec, registry
         self._confined = bool(spec.envelope.author)
         self._types = 0
+        self._allowed, self._made = math.inf, 0  # bytes of events in the reply at hand
 
-    def answers(self, job: Job, reply: Reply) -> list[Answer]:
-        """Raises ProtocolError."""
+    def answers(self, job: Job, reply: Reply, output: float = math.inf) -> list[Answer]:
+        """Raises ProtocolError, and LimitExceeded for more than `output` bytes of events."""
+        self._allowed, self._made = output, 0
         work, stage = job.work, self._spec.id
         for each in reply.types:
             self._types += self._confined and self._registry.get(each.fingerprint) is None
@@ -125,6 +127,17 @@ class Replies:
         return self._batch(work, piece), 0
 
     def _batch(self, work: RunStage, piece: Piece) -> Batch:
+        batch = self._read(work, piece)
+        if self._confined:  # one by one: a few bytes of a reply can stand for a whole batch
+            self._made += batch.nbytes
+            if self._made > self._allowed:
+                raise LimitExceeded(
+                    f"forwarded more than {self._allowed:_.0f} bytes for one piece of work, the "
+                    "sum of its output"
+                )
+        return batch
+
+    def _read(self, work: RunStage, piece: Piece) -> Batch:
         if piece.item is not None:
             whole = work.items[piece.item] if piece.item < len(work.items) else ""
             if isinstance(whole, str) or len(piece.data) % 8:

@@ -30,20 +30,23 @@ from activebroker.events.small_batch import SmallBatch
 from activebroker.filters import Envelope
 from activebroker.filters.shipping.signed_envelope import verify
 from activebroker.node.effects import ChangeFilter, ReadAhead, RunStage, SnapshotStage, UnloadStage
-from activebroker.node.execution.jobs import MARK, Job, Outcome
+from activebroker.node.execution.jobs import MARK, NOWHERE, Job, Outcome
 from activebroker.node.execution.supervisor import Died
 from activebroker.node.inputs import StageMeasured, WorkDone
 from activebroker.protocol.specs import StageSpec
 from activebroker.protocol.status import Usage
 from activebroker.workers import confinement
+from activebroker.workers.allowance import Account, Allowance
 from activebroker.workers.messages import MAIN, Check, Fetch, Logged, Reply
 from activebroker.workers.policy import DEFAULT, Grant, Policy
-from activebroker.workers.pool import Call, Pool, Worker
+from activebroker.workers.pool import SLOW, Call, Pool, Worker
 from activebroker.workers.process import Lane, Process, Verdict
 from activebroker.workers.replies import Replies
 
 log = logging.getLogger(__name__)
 MOST_RECORDS = 100  # that a confined filter may log in one job
+_ANY = Allowance()
+LATELY = 5.0  # seconds for which its use tells that a filter was held up
 SHORT = 0.002  # seconds of a job in which it cannot have taken much memory
 
 
@@ -67,9 +70,11 @@ class ProcessSeat:
         self.now: Call | None = None
         self.ended = False
         self.longest = 0.0
+        self.slow_at = -math.inf
         self.cpu_seconds = 0.0
         self._place, self._spec, self._wanted = place, spec, wanted
         self._replies = Replies(spec, place.registry)
+        self._account = Account()
         self._deaths = self._largest = 0
         self._reported: Usage | None = None
         self._reported_cpu = 0.0
@@ -125,22 +130,28 @@ class ProcessSeat:
         if lane is None:
             raise Died(self._error(process.end()), idle=True)
         begin = time.monotonic()
-        self.now = call = Call(lane, _seconds(job, process.grant))
+        grant = process.grant
+        seconds = _seconds(job, grant)
+        allowance = self._account.allow(job, seconds, grant.limits) if grant.confined else _ANY
+        self.now = call = Call(lane, seconds, allowance)
         if isinstance(job.work, UnloadStage):  # a large state takes a while to free
             call.overdue = -math.inf
         worker.calling.add(self)
         try:
             reply = self._exchange(process, lane, job, fetch)
             took = time.monotonic() - begin
-            most = process.grant.limits.memory
+            most = grant.limits.memory
             if took > SHORT and most and process.check_memory().peak > most:
                 raise EOFError
-            outcome = Outcome(self._replies.answers(job, reply), reply.shared)
+            outcome = Outcome(self._replies.answers(job, reply, allowance.output), reply.shared)
             call.cpu_seconds = min(reply.cpu_seconds, took)
             self._measure(job, outcome)
             return outcome
         except (OSError, EOFError):
             process.await_exit()
+            raise self._death(process, lane) from None
+        except LimitExceeded as error:
+            process.kill(Verdict(str(error), True, lane, marked=False))
             raise self._death(process, lane) from None
         except Exception as error:  # noqa: BLE001 - whatever it has sent, the lane is out of step
             process.kill(Verdict(f"sent its broker nonsense ({shortened(str(error), 200)})"))
@@ -190,7 +201,8 @@ class ProcessSeat:
         self._deaths += 1
         about = process.pid, self._spec.channel, verdict.text
         log.warning("worker process %d has ended at work for channel %r: a filter %s", *about)
-        return Died(self._error(verdict), lane.trace()[MARK], certain=verdict.lane is lane)
+        mark = lane.trace()[MARK] if verdict.marked else NOWHERE
+        return Died(self._error(verdict), mark, certain=verdict.lane is lane)
 
     def _error(self, verdict: Verdict) -> ActiveBrokerError:
         text = f"Filter {self._replies.envelope.name} {verdict.text}."
@@ -205,6 +217,8 @@ class ProcessSeat:
             events = sum(len(each) for each in job.work.items if not isinstance(each, str))
             nbytes = sum(each.nbytes for each in done.result.batches)
             self._largest = max(self._largest, nbytes // max(events, 1))
+            if done.result.standing is not None:
+                self._account.waits(done.result.standing.waiting)
 
     def report(self, worker: Worker, seconds: float) -> None:
         """In the monitor's thread: tell the node of what has changed in the last `seconds`."""
@@ -212,6 +226,7 @@ class ProcessSeat:
             (0.0, 0.0) if (call := self.now) is None else (call.cpu_seconds, call.waited)
         )
         used, self._reported_cpu = self._reported_cpu, self.cpu_seconds + running
+        since_slow = time.monotonic() - self.slow_at
         usage = Usage(
             worker.process.pid,
             worker.process.grant.confined,
@@ -221,6 +236,7 @@ class ProcessSeat:
             worker.memory >> 20 << 20,
             self._largest,
             worker.process.grant.limits,
+            None if since_slow > LATELY else round(since_slow, 1) * (since_slow > SLOW),
         )
         if usage != self._reported or running or stuck:
             self._reported = usage

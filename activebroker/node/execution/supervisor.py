@@ -48,6 +48,7 @@ HISTORY_BYTES = 8 << 20  # of events, more than the state has, after which it ta
 JOB_BYTES = 4 << 10  # that a job counts for besides its events
 SMALL = 64 << 10  # bytes of a state that can be saved after each job
 DEATHS = 8  # in one job, without a mark to blame
+HOOK_DEATHS = 8  # marks that a member may have barred in one job, beyond one for each event
 GENERATION = 1 << 32  # block numbers of each worker of a stage
 
 
@@ -326,13 +327,19 @@ class Supervisor:
         if not (death.certain or job.suspect):
             job.suspect = True
             return False
-        if death.mark != NOWHERE and death.mark not in job.barred:
+        if death.mark != NOWHERE and death.mark not in job.barred and self._may_bar(job):
             job.barred[death.mark] = death.error
             return True
         if job.singly or not (isinstance(job.work, RunStage) and job.work.items):
             raise death.error from None
         job.singly, job.barred = True, {}
         return False
+
+    def _may_bar(self, job: Job) -> bool:
+        """A member's filter can forge a new mark for each attempt."""
+        items = job.work.items if isinstance(job.work, RunStage) else ()
+        events = sum(len(each) for each in items if not isinstance(each, str))
+        return not self._envelope.author or len(job.barred) < events + HOOK_DEATHS
 
     def _rebuild(self, envelope: Envelope) -> None:
         """Bring a new worker to where the last one was. Raises Died."""

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
-from activebroker.core.errors import ProtocolError
+from activebroker.core.errors import LimitExceeded, ProtocolError
 from activebroker.events import ANY, EventType, TypeRegistry, describe, dump, encode
 from activebroker.filters import Failure, FilterSpec, analyse, pack
 from activebroker.filters.event_time.alignment import Standing
@@ -38,11 +38,13 @@ NOTHING = Result([], [], [], [], [], False, 0, None, 0, False, None, None)
 FAILURE = Failure("another's channel", "F", "A", 0, "x" * 1_000_000, "")
 
 
-def answers(work, **told):
+def answers(work, output=1 << 30, **told):
     spec = FilterSpec.of(lambda tick: hash(tick))
     envelope = pack(spec, TICK, analyse(spec, TICK), key=member_key(bytes(32), "alice"))
     replies = Replies(StageSpec(7, "ticks", "python", envelope, "owner"), TypeRegistry())
-    return replies.answers(Job(work), Reply(types=[describe(TICK), describe(OTHER)], **told))
+    return replies.answers(
+        Job(work), Reply(types=[describe(TICK), describe(OTHER)], **told), output
+    )
 
 
 def result(**told):
@@ -99,3 +101,10 @@ def test_a_state_has_only_the_stage_s_own_blocks():
     for told in ({"state": state("8.0")}, {"blocks": {"8.0": b""}}, {"blocks": {"7.x": b""}}):
         with pytest.raises(ProtocolError, match="foreign block"):
             answers(work, **told)
+
+
+def test_rows_that_come_back_many_times_count_as_output():
+    told = {"work": RunStage(7, (BATCH,)), "output": 3 * BATCH.nbytes}
+    assert answers(**told, result=replace(NOTHING, batches=[rows()] * 3))
+    with pytest.raises(LimitExceeded):
+        answers(**told, result=replace(NOTHING, batches=[rows()] * 4))

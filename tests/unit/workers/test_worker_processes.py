@@ -33,7 +33,7 @@ from activebroker.node.effects import (
     SnapshotStage,
     StoreBlock,
 )
-from activebroker.node.execution import supervisor
+from activebroker.node.execution import jobs, supervisor
 from activebroker.node.execution.executor import python_runner
 from activebroker.node.inputs import (
     BlockStored,
@@ -44,7 +44,7 @@ from activebroker.node.inputs import (
 )
 from activebroker.protocol.specs import StageSpec
 from activebroker.runtime.workers.stage_workers import Workers
-from activebroker.workers import confinement
+from activebroker.workers import allowance, confinement, pidfd
 from activebroker.workers.pool import CORES
 
 pytestmark = [
@@ -437,6 +437,20 @@ def test_a_template_that_is_killed_is_replaced(bench):
     assert stage.run(1) == [2] and not stage.lost
 
 
+@pytest.mark.parametrize("has_pidfd", [True, False])
+def test_a_worker_is_signalled_with_or_without_a_pidfd(bench, monkeypatch, has_pidfd):
+    if not has_pidfd:
+        monkeypatch.setattr(pidfd, "open_for", lambda pid: None)
+    process = bench.workers._stages[bench.load(Sum).id].seat.worker.process
+    if has_pidfd and process._pidfd is None:
+        pytest.skip("this system has no pidfds")
+    worker = psutil.Process(process.pid)
+    process.signal(signal.SIGSTOP)
+    until(lambda: worker.status() == psutil.STATUS_STOPPED, "it is paused")
+    process.signal(signal.SIGCONT)
+    until(lambda: worker.status() != psutil.STATUS_STOPPED, "it continues")
+
+
 # --- invited members ------------------------------------------------------------------------------
 
 
@@ -515,3 +529,63 @@ def test_nonsense_from_a_worker_costs_its_event(bench, sent):
     stage = bench.load(Looks, author="alice")
     stage.run(Tick(0, f"{lane}._connection.socket.send({sent!r})"), Tick(0, "1"))
     assert stage.lost == [(0, "FilterCrashed")] and "nonsense" in stage.result.failures[0].error
+
+
+class Tampers(ab.FIFOFilter):
+    """Forges what its own worker tells of it. Each loop ends by itself."""
+
+    needs = ab.Needs(event_seconds=0.2, output=10_000)
+
+    def enqueue(self, event):
+        marks = sys.modules["activebroker.filters.runners.watch"].WATCH.get()
+        how, end = event.content.text, time.monotonic() + 20
+        if how == "output":
+            marks.output = float("inf")
+            self.forward(Tick(0, "x" * 100_000))
+        if how == "new marks":
+            marks._cells[jobs.MARK] = 1000 + len(marks._job.barred)
+            os._exit(1)
+        while how in ("TURN", "UNTIMED") and time.monotonic() < end:
+            marks._cells[getattr(jobs, how)] += 1
+            time.sleep(0.01)
+        super().enqueue(event)
+
+
+@confined
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("how", "error"),
+    [
+        ("TURN", "LimitExceeded: Filter Tampers took more than 1 s for one piece"),
+        ("UNTIMED", "LimitExceeded: Filter Tampers took more than 1 s for one piece"),
+        ("output", "LimitExceeded: Filter Tampers forwarded more than 50_0"),
+        ("new marks", "FilterCrashed: Filter Tampers ended its worker"),
+    ],
+)
+def test_a_member_s_filter_that_tampers_with_its_worker_is_stopped(bench, monkeypatch, how, error):
+    monkeypatch.setattr(allowance, "LEAST", ab.Needs())
+    neighbour = bench.load(Sum, author="alice")
+    stage = bench.load(Tampers, author="alice")
+    assert stage.run(1) == neighbour.run(1) == [1]
+    assert stage.run(Tick(0, how)) == [] and stage.result.stopped
+    assert stage.result.failures[0].error.startswith(error)
+    assert neighbour.run(1) == [2]
+
+
+class Unhurried(ab.FIFOFilter):
+    needs = ab.Needs(event_seconds=0.3, output=10_000)
+
+    def on_start(self):
+        time.sleep(4.5)
+
+    def enqueue(self, event):
+        time.sleep(0.15)
+        self.forward(Tick(event.content.n, "x" * 9_000))
+
+
+@confined
+@pytest.mark.slow
+def test_a_member_s_filter_within_its_limits_is_within_their_sum(bench, monkeypatch):
+    monkeypatch.setattr(allowance, "LEAST", ab.Needs())
+    stage = bench.load(Unhurried, author="alice")
+    assert stage.run(*range(10)) == list(range(10)) and not stage.lost
