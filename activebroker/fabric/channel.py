@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from os import PathLike, fspath
 from typing import Any, Generic, Unpack, overload
 
@@ -26,6 +27,7 @@ from activebroker.fabric.connectors import SinkHandle, SourceHandle, add_sink, a
 from activebroker.fabric.dead_letters import DeadLetters
 from activebroker.fabric.requests import consumer_groups, parameters
 from activebroker.fabric.requests.halves import first_half, halves_of, name_above, successors
+from activebroker.fabric.requests.long_events import outlasting
 from activebroker.fabric.requests.partitioning import brokers_in, partitioning_of
 from activebroker.fabric.requests.publish_once import NumberedBatch
 from activebroker.fabric.requests.since import Since, place, starts, wanted
@@ -562,7 +564,7 @@ class Channel(Bound, Generic[T]):
         self.extraction = parameters.reconfigure(self._membership, self.name, values, timeout)
 
     def upgrade(
-        self, filter: object, *, migrate: Migrate | None = None, timeout: float = 30.0
+        self, filter: object, *, migrate: Migrate | None = None, timeout: float | None = None
     ) -> bool:
         """Replace this channel's filter while events flow, and keep its state. From any process.
 
@@ -577,6 +579,8 @@ class Channel(Bound, Generic[T]):
         Returns False, and changes nothing, if the channel has this filter already; or had it, after
         the one with which `derive` has found the channel.
 
+        `timeout` is as for `move`.
+
         Raises as `derive` does, ChannelTypeConflict, and UpgradeFailed: then the old filter
         continues with its state, unless the cause is "under_way".
         """
@@ -584,14 +588,20 @@ class Channel(Bound, Generic[T]):
             return self._upgrade(filter, migrate, timeout)
         above, below = successors(self._membership, first, filter)
         own = self._partial._upgrades if self._partial else Upgrades(self._membership, first, None)
-        _, changed = own.upgrade(above, None, None, timeout)
+        _, changed = outlasting(
+            self._membership,
+            first,
+            timeout,
+            lambda seconds: own.upgrade(above, None, None, seconds),
+        )
         return self._upgrade(below, migrate, timeout) or changed
 
     def _upgrade(
-        self, filter: object, migrate: Migrate | None = None, timeout: float = 30.0
+        self, filter: object, migrate: Migrate | None = None, timeout: float | None = None
     ) -> bool:
         input_type = None if self._derived is None else self._derived[1]
-        new, changed = self._upgrades.upgrade(filter, migrate, input_type, timeout)
+        attempt = partial(self._upgrades.upgrade, filter, migrate, input_type)
+        new, changed = outlasting(self._membership, self.name, timeout, attempt)
         if new is not None:
             self.type, self.extraction = new.output, new.extraction
             self._derived = new.spec, new.input
@@ -618,7 +628,7 @@ class Channel(Bound, Generic[T]):
         """
         return parameters.read_shared(self._membership, self.name, name)
 
-    def move(self, to: str | SparkPlace | Sequence[str], *, timeout: float = 30.0) -> None:
+    def move(self, to: str | SparkPlace | Sequence[str], *, timeout: float | None = None) -> None:
         """Move this channel's filter, or its sequencer, to another place while events flow.
 
         Returns when the filter runs at the new place. Consumers see every event once and in order.
@@ -627,10 +637,16 @@ class Channel(Bound, Generic[T]):
         key groups that change their broker move, one at a time; if one fails, the earlier ones
         stay moved.
 
+        `timeout` is for each phase. By default it is 30 s, and the call also waits for the events
+        that the filter is slow at or loops in, up to ten of them, each up to its `event_seconds`.
+
         Raises UnknownPlace, or a subclass of MoveFailed: MoveRefused or MoveRolledBack if the
         filter stays where it was, MovePending if the move is still in progress after `timeout`
         seconds, MoveInterrupted if a process failed during it.
         """
+        outlasting(self._membership, self.name, timeout, partial(self._move, to))
+
+    def _move(self, to: str | SparkPlace | Sequence[str], timeout: float) -> None:
         membership = self._membership
         if isinstance(to, str | SparkPlace) or not isinstance(to, Sequence):
             membership.at_place(to, lambda place: membership.move(self.name, place, timeout))

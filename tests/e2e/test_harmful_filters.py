@@ -11,11 +11,23 @@ from itertools import accumulate, islice
 import psutil
 import pytest
 from brokers_for_tests import OnRay, until
-from harms_for_tests import HARMS, LONGEST, Harmful, Order, Patient, Stopping, Sum, Untyped
+from harms_for_tests import (
+    HARMS,
+    LONGEST,
+    Harmful,
+    Lingers,
+    Mended,
+    Order,
+    Patient,
+    Stopping,
+    Sum,
+    Untyped,
+)
 from processes_for_tests import PATIENCE, Programs
 
 import activebroker as ab
-from activebroker.core.errors import FilterStopped
+from activebroker.core.errors import FilterStopped, UpgradeFailed
+from activebroker.fabric.requests import long_events
 from activebroker.windows import Aggregate, Count, Tumbling
 from activebroker.workers.confinement import unavailable
 from activebroker.workers.pool import CORES
@@ -126,14 +138,18 @@ def test_harm_at_a_supplier(broker):
 
 @pytest.mark.slow
 def test_a_supplier_has_its_policy_from_a_file(broker, tmp_path):
-    (file := tmp_path / "limits.toml").write_text("[limits]\nevent_seconds = 0.5")
+    (file := tmp_path / "limits.toml").write_text("[limits]\nevent_seconds = 7")
     with (
         ab.connect(broker[1], KEY, name="shop", limits=file) as producer,
         producer.channel("orders", Order).supplier("shop"),
         ab.connect(broker[1], KEY) as consumer,
-        pytest.raises(ab.ActiveBrokerError, match=r"event_seconds = 1, and 'shop' grants 0\.5"),
     ):
-        consumer.channel("orders", Order).derive(Sum, at="supplier")
+        consumer.channel("orders", Order).derive(deadly, at="supplier")
+        (stage,) = until(
+            lambda: [e for e in consumer.status()["nodes"]["shop"]["stages"] if e["usage"]],
+            "its use is reported",
+        )
+        assert stage["usage"]["granted"]["event_seconds"] == 7
 
 
 @pytest.mark.slow
@@ -182,6 +198,43 @@ def test_a_looping_filter_is_shown_moved_upgraded_and_closed(tmp_path):
                 looping.close()
                 subscription.close()
                 until(lambda: not worker.is_running(), "the loop is ended", LONGEST / 2)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("invited", [False, pytest.param(True, marks=confined)])
+def test_a_move_and_an_upgrade_outlast_long_events_by_default(tmp_path, monkeypatch, invited):
+    monkeypatch.setattr(long_events, "CHANGE_TIMEOUT", Lingers.needs.event_seconds / 3)
+    with Programs(tmp_path, KEY) as programs, ExitStack() as stack:
+        _, address = programs.broker("atlanta")
+        programs.broker("dallas", address)
+        fabric = owner = stack.enter_context(ab.connect(address, KEY))
+        shop = stack.enter_context(owner.channel("orders", Order).supplier("shop"))
+        if invited:
+            token = owner.invite("alice", role="consumer", channels="orders*")
+            fabric = stack.enter_context(ab.connect(address, token))
+        orders = fabric.channel("orders", Order)
+        orders.derive(Sum, at="dallas")  # its template takes longer to start than the timeout
+        looping = orders.derive(Lingers, at="atlanta")
+        events = iter(looping.subscribe(timeout=PATIENCE))
+
+        def publish(*harms):
+            shop.publish_batch([Order(1, each) for each in harms])
+            shop.flush()
+
+        publish("", "loop", "slow", "")
+        looping.move(to="dallas")
+        assert [next(events).content.number for _ in range(3)] == [1, 2, 3]
+        publish("loop", "loop", "")
+        with pytest.raises(UpgradeFailed):  # a timeout that is given is kept
+            looping.upgrade(Mended, timeout=0.5)
+        assert looping.upgrade(Mended)
+        publish("loop")
+        assert [next(events).content.number for _ in range(2)] == [4, 5]
+        until(lambda: len(looping.errors) == 3, "the letters are there")
+        assert [each.seq for each in looping.errors] == [1, 4, 5]
+        (status,) = (e for e in owner.status()["channels"] if e["name"] == looping.name)
+        assert [each["node"] for each in status["stages"]] == ["dallas"]
 
 
 def deadly(order):

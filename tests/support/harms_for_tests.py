@@ -115,6 +115,21 @@ class Patient(Harmful):
     needs = ab.Needs(event_seconds=3600)
 
 
+class Mended(ab.FIFOFilter):
+    needs = ab.Needs(event_seconds=3)
+    count = 0
+
+    def enqueue(self, event: ab.Event) -> None:
+        self.count += 1
+        super().enqueue(event.replace(Order(self.count)))
+
+
+class Lingers(Mended):
+    def enqueue(self, event: ab.Event) -> None:
+        time.sleep({"loop": LONGEST, "slow": 2}.get(event.content.harm, 0))
+        super().enqueue(event)
+
+
 class Stopping(Harmful):
     on_error = "stop"
 

@@ -17,6 +17,7 @@ from activebroker.core.errors import (
     UnknownPlace,
     suggestion,
 )
+from activebroker.core.timeouts import CHANGE_TIMEOUT
 from activebroker.directory.model.parts import CONSUMER, SPARK
 from activebroker.fabric import Fabric
 from activebroker.observe.catalogue import Entry, Topology, catalogue
@@ -55,17 +56,24 @@ def move(
     channel: Annotated[str, typer.Argument(help="A derived channel, a source or a sink.")],
     to: Annotated[str, typer.Option(metavar="PLACE", help="A broker's name, or 'supplier'.")],
     timeout: Annotated[
-        float,
-        typer.Option(metavar="SECONDS", min=0.1, help="The timeout for each phase of the move."),
-    ] = 30.0,
+        float | None,
+        typer.Option(
+            metavar="SECONDS",
+            min=0.1,
+            help="The timeout for each phase of the move. By default 30, and the time of the "
+            "events that the filter is slow at.",
+        ),
+    ] = None,
     key: Key = None,
     as_json: AsJson = False,
 ) -> None:
     """Move a channel's filter with its state, a source or a sink, while events flow."""
     check_lasting(to)
     with visit("move", address, key) as fabric:
-        is_connector = any(each["name"] == channel for each in fabric.status()["connectors"])
-        (fabric.connector if is_connector else fabric.channel)(channel).move(to, timeout=timeout)
+        if any(each["name"] == channel for each in fabric.status()["connectors"]):
+            fabric.connector(channel).move(to, timeout=timeout or CHANGE_TIMEOUT)
+        else:
+            fabric.channel(channel).move(to, timeout=timeout)
     report_outcome(f"{channel} runs at {to}.", {"channel": channel, "at": to}, as_json)
 
 

@@ -122,9 +122,14 @@ def upgrade(
         ),
     ] = None,
     timeout: Annotated[
-        float,
-        typer.Option(metavar="SECONDS", min=0.1, help="The timeout for each phase of the upgrade."),
-    ] = 30.0,
+        float | None,
+        typer.Option(
+            metavar="SECONDS",
+            min=0.1,
+            help="The timeout for each phase of the upgrade. By default 30, and the time of the "
+            "events that the filter is slow at.",
+        ),
+    ] = None,
     key: Key = None,
     as_json: AsJson = False,
 ) -> None:

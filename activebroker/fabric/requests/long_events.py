@@ -1,0 +1,76 @@
+"""Lets a move or an upgrade outlast the events that its filter is slow at, or loops in.
+
+Such an event ends as it would have anyway: with its result, or as a dead letter at its limit. The
+caller waits for that and asks again, since the directory serves no other change while it waits.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+from activebroker.core.errors import Cause, DeadlineExceeded, MoveFailed, MovePending, UpgradeFailed
+from activebroker.core.timeouts import CHANGE_TIMEOUT
+from activebroker.fabric.session.membership import Membership
+from activebroker.filters.shipping.signed_envelope import signer
+from activebroker.protocol.status import Status, Usage
+from activebroker.workers.policy import FOR_MEMBERS
+
+log = logging.getLogger(__name__)
+T = TypeVar("T")
+MOST_EVENTS = 10  # that a call waits for: the filter may loop in each one
+LOOK = 0.5  # seconds; use is reported no more often
+_LATE = Cause.TIMEOUT, Cause.HELD_UP, Cause.PARTLY_DONE
+
+
+def outlasting(
+    membership: Membership, channel: str, timeout: float | None, attempt: Callable[[float], T]
+) -> T:
+    """Make an attempt with this timeout; without one, as many as the filter's events take."""
+    if timeout is not None:
+        return attempt(timeout)
+    # An invited member sees no use. An event in a shared worker may run to its limit twice.
+    unseen = 2 * (FOR_MEMBERS.event_seconds or 0) if signer(membership.signing_key) else 0
+    until, events = time.monotonic() + unseen, 0
+    pending: MovePending | None = None
+    while True:
+        try:
+            return attempt(CHANGE_TIMEOUT)
+        except (MoveFailed, UpgradeFailed, DeadlineExceeded) as error:
+            if isinstance(error, MovePending):
+                pending = error
+            elif error.cause not in _LATE:
+                raise
+            if time.monotonic() < until and error.cause != Cause.PARTLY_DONE:
+                continue
+            if (events := events + 1) <= MOST_EVENTS and _await_event(membership, channel):
+                continue
+            if pending is not None and error.cause == Cause.HELD_UP:  # by its own first attempt
+                raise pending from None
+            raise
+
+
+def _await_event(membership: Membership, channel: str) -> bool:
+    """Wait until the event in hand has ended. Returns whether a long one has held the filter up."""
+    if not (slow := _slow(membership.status(), channel)):
+        return False
+    limit = max(each.granted.event_seconds or 0 for each in slow)
+    log.warning("channel %r waits for an event that its filter may take %g s for", channel, limit)
+    until = time.monotonic() + limit
+    while any(each.since_slow == 0 for each in slow) and time.monotonic() < until:
+        time.sleep(LOOK)
+        slow = _slow(membership.status(), channel)
+    return True
+
+
+def _slow(status: Status, channel: str) -> list[Usage]:
+    """Of its filter, its parts and the filters above it: those that a long event holds up, or
+    has just held up."""
+    above = {each.name: {each.parent or "", *each.branches} for each in status.channels}
+    names, found = {channel}, {channel}
+    while found := {name for each in found for name in above.get(each, ())} - names:
+        names |= found
+    stages = (e for node in status.nodes.values() for e in node.stages if e.channel in names)
+    return [e.usage for e in stages if e.usage is not None and e.usage.since_slow is not None]
