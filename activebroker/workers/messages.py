@@ -31,6 +31,7 @@ DISCONNECTED = 86  # the exit code of a worker that cannot reach its broker
 MAIN = "__main__."  # before a name that is fetched from the broker's program, not from its blocks
 # A template is asked 0 to fork, or to end the worker of this id. It answers the id, or the status.
 NUMBER = struct.Struct("q")
+_NO_SIGNAL = int(getattr(socket, "MSG_NOSIGNAL", 0))
 Number = Annotated[int, Meta(ge=0, lt=1 << 62)]
 
 
@@ -87,6 +88,14 @@ class Reply(Struct, tag=True, omit_defaults=True):
     shared: bytes | None = None
 
 
+class Forwarded(Struct, tag=True):
+    """Stands for a reply with no more than batches, as nearly all are."""
+
+    cpu_seconds: Annotated[float, Meta(ge=0)]
+    batches: list[Piece]
+    keys: Number
+
+
 class Fetch(Struct, tag=True):
     """Answer with the bytes of this name, or None."""
 
@@ -103,7 +112,7 @@ class Logged(Struct, tag=True):
     text: str
 
 
-FromWorker = Reply | Fetch | Check | Logged
+FromWorker = Reply | Forwarded | Fetch | Check | Logged
 _decoder: msgspec.msgpack.Decoder[FromWorker] = msgspec.msgpack.Decoder(FromWorker)
 
 
@@ -121,8 +130,19 @@ class Connection:
         pickler.dump(message)
         self._send(file.getbuffer())
 
+    def plain_to_worker(self, message: object) -> None:
+        """For one without classes."""
+        self._send(pickle.dumps(message, pickle.HIGHEST_PROTOCOL))
+
+    def data_to_worker(self, data: memoryview) -> None:
+        """Unlike a part of a message, it is not copied on either side."""
+        self._send(data)
+
     def from_broker(self) -> Any:
         return pickle.loads(self._receive(None))
+
+    def data_from_broker(self) -> bytes:
+        return self._receive(None)
 
     def to_broker(self, message: FromWorker) -> None:
         self._send(encoded(message))
@@ -139,8 +159,10 @@ class Connection:
 
     def _send(self, data: bytes | memoryview) -> None:
         head = len(data).to_bytes(HEAD)
-        for part in (head + data,) if len(data) < 1 << 17 else (head, data):
-            self.socket.sendall(part, socket.MSG_NOSIGNAL)
+        if len(data) < 1 << 17:
+            return self.socket.sendall(head + data, _NO_SIGNAL)
+        self.socket.sendall(head, _NO_SIGNAL)
+        return self.socket.sendall(data, _NO_SIGNAL)
 
     def _receive(self, most: int | None) -> bytes:
         size = int.from_bytes(head := self._reader.read(HEAD))

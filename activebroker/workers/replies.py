@@ -18,7 +18,7 @@ from activebroker.filters import Envelope, Failure, RunResult
 from activebroker.filters.event_time.alignment import Standing
 from activebroker.node.effects import ChangeFilter, LoadStage, RestoreStage, RunStage, SnapshotStage
 from activebroker.node.execution.executor import Answer
-from activebroker.node.execution.jobs import Job
+from activebroker.node.execution.jobs import Job, Outcome
 from activebroker.node.inputs import (
     StageChanged,
     StageLoaded,
@@ -29,7 +29,7 @@ from activebroker.node.inputs import (
 )
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.specs import StageSpec
-from activebroker.workers.messages import Piece, Reply, Result
+from activebroker.workers.messages import Forwarded, Piece, Reply, Result
 
 MOST_TYPES = 256  # that a confined filter may tell of
 LONGEST_NAME = 4096  # of a stream
@@ -47,9 +47,19 @@ class Replies:
         self._types = 0
         self._allowed, self._made = math.inf, 0  # bytes of events in the reply at hand
 
-    def answers(self, job: Job, reply: Reply, output: float = math.inf) -> list[Answer]:
+    def outcome(self, job: Job, reply: Reply | Forwarded, output: float = math.inf) -> Outcome:
         """Raises ProtocolError, and LimitExceeded for more than `output` bytes of events."""
         self._allowed, self._made = output, 0
+        if isinstance(reply, Reply):
+            return Outcome(self._answers(job, reply), reply.shared)
+        if not isinstance(work := job.work, RunStage):
+            raise ProtocolError("events that were not asked for")
+        result = RunResult(keys=reply.keys)
+        for each in reply.batches:
+            result.batches.append(self._output(work, each))
+        return Outcome([WorkDone(work.stage, result)])
+
+    def _answers(self, job: Job, reply: Reply) -> list[Answer]:
         work, stage = job.work, self._spec.id
         for each in reply.types:
             self._types += self._confined and self._registry.get(each.fingerprint) is None

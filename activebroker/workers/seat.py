@@ -26,7 +26,7 @@ from activebroker.core.errors import (
     shortened,
 )
 from activebroker.events import ANY, Batch, TypeDescription, TypeRegistry, describe, dump
-from activebroker.events.small_batch import SmallBatch
+from activebroker.events.small_batch import SmallBatch, dump_lists
 from activebroker.filters import Envelope
 from activebroker.filters.shipping.signed_envelope import verify
 from activebroker.node.effects import ChangeFilter, ReadAhead, RunStage, SnapshotStage, UnloadStage
@@ -37,7 +37,7 @@ from activebroker.protocol.specs import StageSpec
 from activebroker.protocol.status import Usage
 from activebroker.workers import confinement
 from activebroker.workers.allowance import Account, Allowance
-from activebroker.workers.messages import MAIN, Check, Fetch, Logged, Reply
+from activebroker.workers.messages import MAIN, Check, Fetch, Forwarded, Logged, Reply
 from activebroker.workers.policy import DEFAULT, Grant, Policy
 from activebroker.workers.pool import SLOW, Call, Pool, Worker
 from activebroker.workers.process import Lane, Process, Verdict
@@ -46,6 +46,7 @@ from activebroker.workers.replies import Replies
 log = logging.getLogger(__name__)
 MOST_RECORDS = 100  # that a confined filter may log in one job
 _ANY = Allowance()
+LARGE = 1 << 16  # bytes of a batch
 LATELY = 5.0  # seconds for which its use tells that a filter was held up
 SHORT = 0.002  # seconds of a job in which it cannot have taken much memory
 
@@ -143,7 +144,7 @@ class ProcessSeat:
             most = grant.limits.memory
             if took > SHORT and most and process.check_memory().peak > most:
                 raise EOFError
-            outcome = Outcome(self._replies.answers(job, reply, allowance.output), reply.shared)
+            outcome = self._replies.outcome(job, reply, allowance.output)
             call.cpu_seconds = min(reply.cpu_seconds, took)
             self._measure(job, outcome)
             return outcome
@@ -165,19 +166,29 @@ class ProcessSeat:
 
     def _exchange(
         self, process: Process, lane: Lane, job: Job, fetch: Callable[[str], bytes]
-    ) -> Reply:
+    ) -> Reply | Forwarded:
         grant, connection, work = process.grant, lane.connection, job.work
         types: list[TypeDescription] = []
+        large: list[memoryview] = []
+        items = None
         if isinstance(work, RunStage):
-            work = replace(work, items=tuple(_plain(each, lane, types) for each in work.items))
+            items = [_plain(each, lane, types, large) for each in work.items]
             for each in types:  # it will not tell of these
                 self._place.registry.resolve(each)
-        connection.to_worker((replace(job, work=work, output=grant.limits.output), types))
+        if items and not types and _is_usual(job):
+            # To pickle its classes would take longer than to filter an event.
+            connection.plain_to_worker((self._spec.id, grant.limits.output, items))
+        else:
+            work = work if items is None else replace(work, items=tuple(items))
+            connection.to_worker((replace(job, work=work, output=grant.limits.output), types))
+        for data in large:
+            connection.data_to_worker(data)
         records = 0
         while True:
-            match connection.from_worker(grant.limits.memory):
-                case Reply() as reply:
-                    return reply
+            told = connection.from_worker(grant.limits.memory)
+            if isinstance(told, (Forwarded, Reply)):
+                return told
+            match told:
                 case Fetch(name) if name.startswith(MAIN) and not grant.confined:
                     connection.to_worker(_of_main(name.removeprefix(MAIN)))
                 case Fetch(name):
@@ -214,9 +225,13 @@ class ProcessSeat:
 
     def _measure(self, job: Job, outcome: Outcome) -> None:
         if isinstance(job.work, RunStage) and isinstance(done := outcome.answers[0], WorkDone):
-            events = sum(len(each) for each in job.work.items if not isinstance(each, str))
-            nbytes = sum(each.nbytes for each in done.result.batches)
-            self._largest = max(self._largest, nbytes // max(events, 1))
+            events = nbytes = 0
+            for item in job.work.items:
+                events += 0 if isinstance(item, str) else item.num_rows
+            for batch in done.result.batches:
+                nbytes += batch.nbytes
+            if nbytes > self._largest * events:
+                self._largest = max(self._largest, nbytes // (events or 1))
             if done.result.standing is not None:
                 self._account.waits(done.result.standing.waiting)
 
@@ -246,19 +261,34 @@ class ProcessSeat:
 def _seconds(job: Job, grant: Grant) -> float:
     """The time for one mark. Loading and restoring may run `on_start`, or imports like it."""
     seconds = grant.limits.event_seconds or math.inf
+    if isinstance(job.work, (RunStage, SnapshotStage, UnloadStage)):
+        return seconds
     if isinstance(job.work, ChangeFilter | ReadAhead):
         return max(seconds, DEFAULT.event_seconds or 0)
-    return seconds if isinstance(job.work, RunStage | SnapshotStage | UnloadStage) else math.inf
+    return math.inf
 
 
-def _plain(item: Batch | str, lane: Lane, types: list[TypeDescription]) -> Any:
-    """An item without classes. Adds its type to `types`, if the worker lacks that."""
+def _is_usual(job: Job) -> bool:
+    """Whether it is no more than items to run."""
+    return isinstance(work := job.work, RunStage) and job == Job(RunStage(work.stage, work.items))
+
+
+def _plain(
+    item: Batch | str, lane: Lane, types: list[TypeDescription], large: list[memoryview]
+) -> Any:
+    """An item without classes. Adds its type to `types`, if the worker lacks that, and its data to
+    `large`, if those are to follow the message."""
     if isinstance(item, str):
         return item
     if (fingerprint := item.type.fingerprint) not in lane.types:
         lane.types.add(fingerprint)
         types.append(describe(item.type))
-    return item.supplier, fingerprint, isinstance(item, SmallBatch), bytes(*dump(item))
+    if isinstance(item, SmallBatch):
+        return item.supplier, fingerprint, True, dump_lists(item)
+    if len(data := memoryview(*dump(item))) < LARGE:
+        return item.supplier, fingerprint, False, bytes(data)
+    large.append(data)
+    return item.supplier, fingerprint, False, None
 
 
 def _of_main(name: str) -> bytes | None:

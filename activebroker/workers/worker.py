@@ -19,13 +19,14 @@ import traceback
 from collections.abc import Sequence
 from contextlib import suppress
 from contextvars import ContextVar
+from itertools import count
 from typing import Any, NoReturn
 
 import numpy as np
 import pyarrow as pa
 from msgspec.structs import replace
 
-from activebroker.events import Batch, EventType, TypeRegistry, describe, dump
+from activebroker.events import Batch, EventType, TypeDescription, TypeRegistry, describe, dump
 from activebroker.events.columns import untyped
 from activebroker.events.small_batch import Ints, load_lists
 from activebroker.filters import Envelope, Payload, RunResult, load
@@ -33,7 +34,7 @@ from activebroker.filters.shipping.signed_envelope import member_key, signed
 from activebroker.node.effects import RunStage
 from activebroker.node.execution.block_store import Store
 from activebroker.node.execution.executor import python_runner
-from activebroker.node.execution.jobs import Outcome, Residents
+from activebroker.node.execution.jobs import Job, Outcome, Residents
 from activebroker.node.inputs import (
     StageChanged,
     StageLoaded,
@@ -48,6 +49,7 @@ from activebroker.workers.messages import (
     Check,
     Connection,
     Fetch,
+    Forwarded,
     FromWorker,
     Logged,
     Piece,
@@ -227,33 +229,65 @@ class _Lane:
 
     def _answer(self) -> bool:
         try:
-            job, types = self._connection.from_broker()
+            asked = self._connection.from_broker()
         except EOFError:  # the broker's thread has ended
             return False
         except OSError:
             os._exit(DISCONNECTED)
         begin = time.thread_time()
-        for each in types:
-            self._told.add(self._registry.resolve(each).fingerprint)
-        if isinstance(job.work, RunStage):
-            self._given = [self._item(*each) for each in enumerate(job.work.items)]  # type: ignore[arg-type]
-            job.work = replace(job.work, items=tuple(self._given))
-        outcome = self._residents.carry_out(job, self._cells, lambda: self.ask(Check()))
-        reply, self._given = self._reply(outcome), []
+        if isinstance(asked[0], int):
+            stage, output, items = asked
+            self._given = list(map(self._item, count(), items))
+            job = Job(RunStage(stage, tuple(self._given)), output=output)
+        else:
+            job = self._job(*asked)
+        outcome = self._residents.carry_out(job, self._cells, self._check)
+        reply, self._given = self._forwarded(outcome) or self._reply(outcome), []
         reply.cpu_seconds = time.thread_time() - begin
         self.tell(reply)
         return True
 
-    def _item(self, number: int, item: tuple[str, str, bool, bytes] | str) -> Batch | str:
+    def _job(self, job: Job, types: list[TypeDescription]) -> Job:
+        for each in types:
+            self._told.add(self._registry.resolve(each).fingerprint)
+        if isinstance(job.work, RunStage):
+            self._given = list(map(self._item, count(), job.work.items))  # type: ignore[arg-type]
+            job.work = replace(job.work, items=tuple(self._given))
+        return job
+
+    def _check(self) -> None:
+        self.ask(Check())
+
+    def _item(self, number: int, item: tuple[str, str, bool, bytes | None] | str) -> Batch | str:
         if isinstance(item, str):
             return item
         supplier, fingerprint, is_small, data = item
+        if data is None:
+            try:
+                data = self._connection.data_from_broker()
+            except (OSError, EOFError):
+                os._exit(DISCONNECTED)
         type_ = self._registry.get(fingerprint)
         assert type_ is not None
         if is_small:
             return load_lists(type_, supplier, memoryview(data))
         columns = pa.ipc.read_record_batch(pa.py_buffer(data), type_.batch_schema)
         return _Rows(Batch(supplier, type_, columns), number)
+
+    def _forwarded(self, outcome: Outcome) -> Forwarded | None:
+        """The short form of the reply, if that says all."""
+        if len(outcome.answers) != 1 or not isinstance(done := outcome.answers[0], WorkDone):
+            return None
+        result, pieces = done.result, []
+        if result != RunResult(result.batches, keys=result.keys):
+            return None
+        for batch in result.batches:
+            if batch.type.fingerprint not in self._told:
+                return None
+        for batch in result.batches:
+            if batch.num_rows:
+                pieces.append(self._piece(batch))
+        return Forwarded(0.0, pieces, result.keys)
 
     def _reply(self, outcome: Outcome) -> Reply:
         reply = Reply(shared=outcome.shared)
@@ -276,14 +310,10 @@ class _Lane:
         def piece(batch: Batch | str) -> Piece:
             if isinstance(batch, str):
                 return Piece(batch)
-            fingerprint = batch.type.fingerprint
-            if isinstance(batch, _Rows) and self._is_given(batch):
-                rows = b"" if batch.rows is None else batch.rows.tobytes()
-                return Piece("", fingerprint, rows, batch.item)
-            if fingerprint not in self._told:
-                self._told.add(fingerprint)
+            if batch.type.fingerprint not in self._told:
+                self._told.add(batch.type.fingerprint)
                 reply.types.append(describe(batch.type))
-            return Piece(batch.supplier, fingerprint, memoryview(*dump(batch)))  # type: ignore[arg-type]
+            return self._piece(batch)
 
         return Result(
             [piece(each) for each in result.batches if len(each)],
@@ -299,6 +329,16 @@ class _Lane:
             result.update,
             result.base,
         )
+
+    def _piece(self, batch: Batch) -> Piece:
+        fingerprint = batch.type.fingerprint
+        if isinstance(batch, _Rows) and self._is_given(batch):
+            rows = b"" if batch.rows is None else batch.rows.tobytes()
+            return Piece("", fingerprint, rows, batch.item)
+        for number, given in enumerate(self._given):
+            if given is batch:  # a small one
+                return Piece("", fingerprint, b"", number)
+        return Piece(batch.supplier, fingerprint, memoryview(*dump(batch)))  # type: ignore[arg-type]
 
     def _is_given(self, batch: _Rows) -> bool:
         """Whether it is of this job: a filter may have kept it from an earlier one."""

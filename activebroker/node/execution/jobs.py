@@ -21,8 +21,7 @@ from activebroker.core.errors import ActiveBrokerError, error_line
 from activebroker.events import Batch
 from activebroker.filters import Failure
 from activebroker.filters.runners.watch import WATCH, Lose, Watch
-from activebroker.filters.state.blocks import set_to
-from activebroker.node.effects import LoadStage, ReadAhead, SnapshotStage, UnloadStage
+from activebroker.node.effects import LoadStage, ReadAhead, RunStage, SnapshotStage, UnloadStage
 from activebroker.node.execution.block_store import Store
 from activebroker.node.execution.executor import Answer, Executor, MakeRunner, Unpack, Work
 from activebroker.node.inputs import WorkDone
@@ -58,7 +57,12 @@ class Marks(Watch):
         self._job, self._cells, self._check = job, cells, check
         self._ahead = dict(job.barred)
         self._row = NOWHERE
-        self._events, self._hooks, self._rows = (count(kind, len(KINDS)) for kind in KINDS[1:])
+        step = len(KINDS)
+        self._events, self._hooks, self._rows = (
+            count(EVENT, step),
+            count(HOOK, step),
+            count(ROW, step),
+        )
 
     def events(self) -> Iterator[BaseException | None]:
         if self._job.suspect or self._job.barred:
@@ -114,8 +118,14 @@ class Residents:
         self._unpack, self._engines, self._store = unpack, engines, store
 
     def carry_out(self, job: Job, cells: memoryview, check: Callable[[], None]) -> Outcome:
-        with set_to(WATCH, marks := Marks(job, cells, check)):
-            outcome = self._carry_out(job)
+        token = WATCH.set(marks := Marks(job, cells, check))
+        try:
+            if isinstance(work := job.work, RunStage):
+                outcome = Outcome(self.executors[work.stage].carry_out(work))
+            else:
+                outcome = self._carry_out(job)
+        finally:
+            WATCH.reset(token)
         marks.rest()
         for answer in outcome.answers if job.barred else ():
             if isinstance(answer, WorkDone):

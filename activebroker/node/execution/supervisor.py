@@ -133,6 +133,8 @@ class Supervisor:
     def carry_out(self, work: Work) -> list[Answer]:
         envelope = work.envelope if isinstance(work, ChangeFilter) else self._envelope
         try:
+            if isinstance(work, RunStage) and self._seated is envelope:
+                return self._run(work)
             if isinstance(work, ChangeFilter):
                 self._admit(envelope)
             if (answers := self._without_worker(work, envelope)) is not None:
@@ -141,6 +143,8 @@ class Supervisor:
                 self._save()  # so that the next worker repeats nothing
                 self._leave()
             self._seated = self._seated and envelope
+            if isinstance(work, RunStage):
+                return self._run(work)
             if isinstance(work, SnapshotStage):
                 return self._snapshot(work)
             if isinstance(work, RestoreStage):
@@ -195,31 +199,42 @@ class Supervisor:
     def _changed(self, envelope: Envelope) -> None:
         self._envelope, self.spec = envelope, replace(self.spec, envelope=envelope, successor=None)
 
+    def _run(self, work: RunStage) -> list[Answer]:
+        commits = self._envelope.commits
+        outcome = self._insist(job := Job(work), self._envelope)
+        self._history.append((job, outcome if commits else None))
+        self._age()
+        if not outcome.answers or not isinstance(done := outcome.answers[-1], WorkDone):
+            return outcome.answers
+        for item in work.items:
+            self._bytes += 0 if isinstance(item, str) else item.nbytes
+        # A repetition would not make the same again, or would not be short.
+        urgent = commits and self._state_bytes + self._shared_bytes <= SMALL
+        if not done.result.stopped and (urgent or job.barred or self._is_long):
+            self._save()
+        return [self._with_notes(done) if self._notes else done]
+
     def _do(self, work: Work, envelope: Envelope) -> list[Answer]:
         if isinstance(work, ChangeFilter):
             work = replace(work, known=self._usable(work.known))
         outcome = self._insist(job := Job(work), envelope)
-        repeats = isinstance(work, RunStage) and envelope.commits
         if not _error(outcome):  # a change that has failed might succeed another time
-            self._history.append((job, outcome if repeats else None))
-        self._bytes += JOB_BYTES
-        if self._saved is not None:
-            self._saved.fresh = False
+            self._history.append((job, None))
+        self._age()
         answers = outcome.answers
         match answers[-1:]:
-            case [WorkDone(_, result) as done] if isinstance(work, RunStage):
-                self._bytes += sum(each.nbytes for each in work.items if not isinstance(each, str))
-                # A repetition would not make the same again, or would not be short.
-                urgent = envelope.commits and self._state_bytes + self._shared_bytes <= SMALL
-                if not result.stopped and (urgent or job.barred or self._is_long):
-                    self._save()
-                return [self._with_notes(done)]
             case [StageChanged(error=None) as changed] if isinstance(work, ChangeFilter):
                 if not work.prepares:
                     self._changed(envelope)
                     blocks = self._keep(changed.state, changed.blocks)
                     return [*answers[:-1], replace(changed, blocks=self._send(blocks))]
         return answers
+
+    def _age(self) -> None:
+        """A job has come after the latest snapshot."""
+        self._bytes += JOB_BYTES
+        if self._saved is not None:
+            self._saved.fresh = False
 
     def _with_notes(self, done: WorkDone) -> WorkDone:
         notes, self._notes = self._notes, []

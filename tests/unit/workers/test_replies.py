@@ -42,9 +42,9 @@ def answers(work, output=1 << 30, **told):
     spec = FilterSpec.of(lambda tick: hash(tick))
     envelope = pack(spec, TICK, analyse(spec, TICK), key=member_key(bytes(32), "alice"))
     replies = Replies(StageSpec(7, "ticks", "python", envelope, "owner"), TypeRegistry())
-    return replies.answers(
+    return replies.outcome(
         Job(work), Reply(types=[describe(TICK), describe(OTHER)], **told), output
-    )
+    ).answers
 
 
 def result(**told):

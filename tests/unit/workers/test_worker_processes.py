@@ -203,6 +203,19 @@ def test_a_function_loses_its_deadly_event(bench):
     assert stage.lost == [(30, "FilterCrashed")]
 
 
+def test_large_and_small_batches_of_one_job_keep_their_order(bench):
+    stage, seq, batches = bench.load(lambda tick: hash(tick.n) % 2 == 0), 0, []
+    for rows, text in ((20, "x" * 50_000), (2, ""), (20, ""), (30, "y" * 5_000)):
+        batches.append(encode(TICK, [Tick(seq + n, text) for n in range(rows)], "A", seq, 0))
+        seq += rows
+    expected = [
+        (each.n, each.text) for batch in batches for each in batch.contents() if each.n % 2 == 0
+    ]
+    for _ in range(2):  # the first job also tells of the type
+        made = stage.do(RunStage, tuple(batches)).result.batches
+        assert [(each.n, each.text) for batch in made for each in batch.contents()] == expected
+
+
 def test_neighbours_share_workers_and_lose_nothing(bench):
     stages = [bench.load(Sum) for _ in range(2 * CORES)]
     assert len({each.pid for each in stages}) == CORES
