@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from activebroker.fabric import Channel, Fabric, Subscription, Supplier, connect, serve
     from activebroker.fabric.connectors import SinkHandle, SourceHandle
     from activebroker.fabric.dead_letters import DeadLetter
+    from activebroker.fabric.http_port import Http
     from activebroker.filters import Failure, FIFOFilter, KeyedFilter, predicate_of
     from activebroker.filters.event_time.settings import Watermark
     from activebroker.filters.intercepts import Flow, Load, Subscribers
@@ -57,6 +58,7 @@ __all__ = [
     "Failure",
     "Flow",
     "Gap",
+    "Http",
     "Json",
     "KeyedFilter",
     "Load",
@@ -93,6 +95,7 @@ _MODULES = {
     "activebroker.fabric": "Channel Fabric Subscription Supplier connect serve",
     "activebroker.fabric.connectors": "SinkHandle SourceHandle",
     "activebroker.fabric.dead_letters": "DeadLetter",
+    "activebroker.fabric.http_port": "Http",
     "activebroker.filters": "Failure FIFOFilter KeyedFilter predicate_of",
     "activebroker.filters.event_time.settings": "Watermark",
     "activebroker.filters.needs": "Needs",

@@ -9,6 +9,7 @@ from functools import partial
 
 from activebroker.core.errors import InvalidArgument, MissingExtra, UnknownPlace, with_extra
 from activebroker.fabric import Fabric
+from activebroker.fabric.http_port import Http, options_of
 from activebroker.protocol.specs import DIRECT
 from activebroker.workers.policy import Policy
 from ray_deploy.placement import Placement, host_of
@@ -32,7 +33,7 @@ class RayFabric(Fabric):
     as of `Fabric`. With `data`, each broker has a data directory of its name in that one, on its
     machine: the fabric outlives all its brokers, and a new one with the same names resumes it.
     `limits` is what the brokers grant filters: a `Policy`, or the path of a TOML file with a table
-    `[limits]`, which this process reads.
+    `[limits]`, which this process reads. `http`: as of `Fabric`, in this process.
 
     Raises Unreachable, AccessDenied, UnknownPlace, MissingExtra.
     """
@@ -48,7 +49,9 @@ class RayFabric(Fabric):
         replicated: bool = True,
         data: str | os.PathLike[str] | None = None,
         limits: Policy | str | os.PathLike[str] | None = None,
+        http: Http | str | None = None,
     ) -> None:
+        http = options_of(http)
         try:
             from ray_deploy.host import RayHost
         except ImportError as error:
@@ -66,7 +69,7 @@ class RayFabric(Fabric):
         if not places:
             raise InvalidArgument("A RayFabric needs the name of at least one broker.")
         self._ray = RayHost(places, address, key, routing, replicated, data, limits)
-        super().__init__(host=self._ray, reconnect=reconnect)
+        super().__init__(host=self._ray, reconnect=reconnect, http=http)
 
     def start_broker(self, name: str, placement: Placement | None = None) -> None:
         """Start one more broker, `Placement(near="JFK")` say for one beside a supplier.

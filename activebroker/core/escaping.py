@@ -15,6 +15,11 @@ def visible(text: str, keep: str = "") -> str:
     return CONTROL.sub(lambda found: found[0] if found[0] in keep else ascii(found[0])[1:-1], text)
 
 
+def encodable(text: str) -> str:
+    """Return the string with its lone surrogates, which UTF-8 lacks, as Python writes them."""
+    return text.encode(errors="backslashreplace").decode()
+
+
 def indented(text: str) -> str:
     """Return a message of several lines `visible`, so that none of them looks like a new one."""
     return visible(text, keep="\n\t").replace("\n", "\n  ")

@@ -9,6 +9,7 @@ LONGEST_NAME = 1024
 LONGEST_NODE_NAME = 255  # of a broker or another process: ZeroMQ routes by it
 PARTIAL = "PartialAggregate"  # ends the name of a channel of partial results, before a number
 MEMBER_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}")
+_PORT = "/http"
 _OF_MEMBER = re.compile(f"~({MEMBER_NAME.pattern}):")
 
 
@@ -24,6 +25,15 @@ def member_of(node: str) -> str:
 def owned_by(member: str, name: str) -> str:
     """The name of a process or a consumer group, in the name space of an invited member."""
     return name if member_of(name) == member else f"~{member}:{name}"
+
+
+def port_of(node: str) -> str:
+    """The name of a process that acts for the clients of a process's HTTP port."""
+    return fitted(node.removesuffix(_PORT), LONGEST_NODE_NAME - 80) + _PORT
+
+
+def is_port(node: str) -> bool:
+    return node.endswith(_PORT)
 
 
 def fitted(name: str, most: int = LONGEST_NAME) -> str:

@@ -60,7 +60,7 @@ from activebroker.directory.relays.router_change import RouterChange
 from activebroker.directory.relays.trees import Trees
 from activebroker.directory.status.connectors import Connectors
 from activebroker.directory.status.move_stories import Stories
-from activebroker.directory.status.report import report, view_of
+from activebroker.directory.status.report import listing, report, view_of
 from activebroker.protocol.copies import CopyFailed, CopyOpened, CopyWritten, Stored
 from activebroker.protocol.flows import FlowDropped
 from activebroker.protocol.groups import AwaitGroup, OpenGroup, ResetGroup, SyncGroup
@@ -91,6 +91,7 @@ from activebroker.protocol.requests import (
     FindLog,
     Join,
     Leave,
+    ListChannels,
     Move,
     Offload,
     OpenChannel,
@@ -201,6 +202,8 @@ class Directory:
                 report(
                     self.context, self._stories, done, lacks, clients, data, self._scheduler.parked
                 )
+            case ListChannels():
+                done(listing(self.context, body, self._permissions.limited(caller)), None)
             case Attach():
                 self._router_change.attach(body, self._whole, done)
             case TellStory(channel):

@@ -30,6 +30,7 @@ from activebroker.fabric.balancer import Balancing
 from activebroker.fabric.broker.host import EmbeddedHost, Host, JoinedHost
 from activebroker.fabric.channel import Channel
 from activebroker.fabric.connectors import SinkHandle, SourceHandle, find
+from activebroker.fabric.http_port import Http, open_port, options_of
 from activebroker.fabric.requests import invitations
 from activebroker.fabric.requests.since import Since
 from activebroker.fabric.session.membership import Membership
@@ -66,6 +67,9 @@ class Fabric(Closing, Bound):
     `data` is a directory in which the fabric stores its channels, filters and their state, logs and
     named subscriptions. A fabric that is made with it again resumes from there, also after a crash.
     That raises DataInUse, DataDamaged and DataUnavailable; see docs/operate/deployment.md.
+
+    `http` is "HOST:PORT", or an `Http`: this process then serves clients in any language, metrics
+    and a live page at `url`. See docs/guide/http.md.
     """
 
     def __init__(
@@ -77,12 +81,28 @@ class Fabric(Closing, Bound):
         reconnect: bool = False,
         routing: str = DIRECT,
         data: str | PathLike[str] | None = None,
+        http: Http | str | None = None,
     ) -> None:
+        options = options_of(http)
         self._membership = Membership(
             host or EmbeddedHost(brokers, routing, data), lease, reconnect
         )
         self._policies: list[Closing] = []  # threads that change the fabric by themselves
+        self._url: str | None = None
         atexit.register(self.close)
+        if options is not None:
+            try:
+                self._policies.append(port := open_port(options, self._membership.key))
+            except BaseException:
+                Fabric.close(self)
+                raise
+            port.serves(self)
+            self._url = port.url
+
+    @property
+    def url(self) -> str | None:
+        """The URL of this process's HTTP port; None without `http`."""
+        return self._url
 
     @property
     def node(self) -> str:
@@ -406,6 +426,7 @@ def connect(
     reconnect: bool = True,
     zone: str = "",
     limits: grants.Policy | str | PathLike[str] | None = None,
+    http: Http | str | None = None,
 ) -> Fabric:
     """Join a running fabric.
 
@@ -417,7 +438,7 @@ def connect(
     follows "~MEMBER:". `lease` is how many seconds a channel derived here lives without this
     process and without consumers. On routed channels, this process is the client of a broker in its
     `zone`. `limits` is what it grants the filters that other processes place at its suppliers: a
-    `Policy`, or the path of a TOML file with a table `[limits]`.
+    `Policy`, or the path of a TOML file with a table `[limits]`. `http`: as of `Fabric`.
 
     By default this process listens at any free port of the interface by which it reaches the
     fabric. `listen` may be an address instead, as "tcp://0.0.0.0:7500" for a firewall that needs a
@@ -436,4 +457,4 @@ def connect(
     host = JoinedHost(
         address, key, name=name, listen=listen, advertise=advertise, zone=zone, limits=limits
     )
-    return Fabric(host=host, lease=lease, reconnect=reconnect)
+    return Fabric(host=host, lease=lease, reconnect=reconnect, http=http)

@@ -111,7 +111,7 @@ _KINDS: dict[Rule, tuple[type, ...]] = {
         letters.ReplayLetters,
         letters.DiscardLetters,
     ),
-    Rule.OWN_VIEW: (requests.ReportStatus,),
+    Rule.OWN_VIEW: (requests.ReportStatus, requests.ListChannels),
     Rule.NEVER: (
         # Only the directory says these.
         *get_args(Order),

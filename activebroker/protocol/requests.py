@@ -238,6 +238,15 @@ class ReportStatus(Request, frozen=True):
     answer = Status
 
 
+class ListChannels(Request, frozen=True):
+    """Answer with the first open channels whose names come after one."""
+
+    after: str
+    most: int
+
+    answer = list[ChannelInfo]
+
+
 class TellStory(Request, frozen=True):
     """Answer with how the last move of a channel went, or goes."""
 
@@ -268,6 +277,7 @@ Question = (
     | ClaimName
     | Dismiss
     | ReportStatus
+    | ListChannels
     | TellStory
     | ReadShared
     | ReadLetters

@@ -3,7 +3,7 @@
 from activebroker.records.block import BadRecord, Block, Decoded
 from activebroker.records.csv_rows import CsvRows
 from activebroker.records.csv_writer import CsvWriter
-from activebroker.records.encoders import json_lines, json_messages, plain_rows
+from activebroker.records.encoders import json_events, json_lines, json_messages, plain_rows
 from activebroker.records.inference import infer
 from activebroker.records.inferred import describe_type, shape_of, type_from
 from activebroker.records.json_blocks import JsonLines, JsonMessages
@@ -26,6 +26,7 @@ __all__ = [
     "column_names",
     "describe_type",
     "infer",
+    "json_events",
     "json_lines",
     "json_messages",
     "plain_rows",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -22,6 +23,7 @@ class BadRecord:
     data: bytes  # as it was read
     reason: str  # the cause and the remedy
     line: int | None = None  # in its file, from 1
+    field: str = dataclasses.field(default="", compare=False)  # its path, if one is the cause
 
 
 @dataclass(frozen=True, slots=True)

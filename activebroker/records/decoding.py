@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -100,7 +101,7 @@ class Parsed(Block):
                 contents.append(self._content(target, place))
                 good.append(place)
             except Unfit as unfit:
-                bad.append(self._bad(place, str(unfit)))
+                bad.append(replace(self._bad(place, str(unfit)), field=unfit.field))
         if target.is_json:
             columns = [pa.array(contents, pa.large_binary())]
         else:

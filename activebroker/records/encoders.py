@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import lru_cache
+from itertools import repeat
 from typing import Any
 
 import msgspec
@@ -12,6 +13,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from activebroker.core.errors import EventRefused, error_line
+from activebroker.core.streams import supplier_in
 from activebroker.events import Batch
 from activebroker.events.columns.json_text import dumps
 from activebroker.events.columns.scalars import Bool, Float, Int, Str
@@ -49,6 +51,20 @@ def json_messages(batch: Batch) -> list[bytes | Exception]:
     if (objects := _objects(batch, target)) is not None:
         return list(map(dumps, objects))
     return _each(batch, json_text)
+
+
+def json_events(batch: Batch) -> list[bytes | Exception]:
+    """As `json_messages`, each in one line and with its header."""
+    supplier = dumps(supplier_in(batch.supplier)).replace(b"%", b"%%")
+    form = b'{"content":%b,"supplier":' + supplier + b',"seq":%d,"time":%d,"position":'
+    form += b"null%b}" if batch.positions is None else b"%d}"
+    positions = repeat(b"") if batch.positions is None else batch.positions.tolist()
+    rows = zip(json_messages(batch), batch.seqs.tolist(), batch.times.tolist(), positions)  # noqa: B905
+    # In JSON a line break is white space, never a part of a string.
+    return [
+        (form % row).translate(None, b"\r\n") if isinstance(row[0], bytes) else row[0]
+        for row in rows
+    ]
 
 
 def plain_rows(batch: Batch) -> list[dict[str, Any]]:

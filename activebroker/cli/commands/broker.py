@@ -7,7 +7,9 @@ import logging
 import os
 import platform
 import signal
+import sys
 import time
+from functools import partial
 from pathlib import Path
 from typing import Annotated, get_type_hints
 
@@ -22,13 +24,15 @@ from activebroker.cli.commands.broker_connectors import (
 from activebroker.cli.support.config import options_in
 from activebroker.cli.support.log_lines import log_to_stderr
 from activebroker.core.errors import Closed, DeadlineExceeded, InvalidOption, Unreachable
+from activebroker.core.names import port_of
 from activebroker.core.timeouts import BROKER_LEAVE_TIMEOUT
 from activebroker.core.toml_file import read_document
 from activebroker.directory.recovery.quarantine import Budget
-from activebroker.fabric import find_key
+from activebroker.fabric import connect, find_key
 from activebroker.fabric.broker.endpoints import check_listening, outermost
 from activebroker.fabric.broker.startup import step_down
 from activebroker.fabric.broker.supervisor import LOOK_UP, Keeper
+from activebroker.fabric.http_port import Http, open_port
 from activebroker.protocol.specs import DIRECT
 from activebroker.routing.policies import ROUTERS
 from activebroker.runtime import Runtime
@@ -155,6 +159,47 @@ def broker(
             "the same --join, whose first broker founds the fabric.",
         ),
     ] = None,
+    http: Annotated[
+        str | None,
+        typer.Option(
+            metavar="HOST:PORT",
+            help="Serve clients in any language, metrics and a live page there.",
+        ),
+    ] = None,
+    http_certificate: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="A PEM file, for TLS at the HTTP port."),
+    ] = None,
+    http_private_key: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="Its private key, if that is in another PEM file."),
+    ] = None,
+    http_plain: Annotated[
+        bool,
+        typer.Option(help="Allow --http beyond loopback without TLS."),
+    ] = False,
+    http_hosts: Annotated[
+        str,
+        typer.Option(metavar="NAMES", help="Further DNS names of the HTTP port, with commas."),
+    ] = "",
+    http_origins: Annotated[
+        str,
+        typer.Option(
+            metavar="URLS", help="Other sites whose pages may use the HTTP port, with commas."
+        ),
+    ] = "",
+    http_max_body: Annotated[
+        int,
+        typer.Option(min=1, help="Bytes of one request."),
+    ] = Http.max_body,
+    http_max_rate: Annotated[
+        int,
+        typer.Option(min=1, help="Requests a second, of each token and of the key."),
+    ] = Http.max_rate,
+    http_max_streams: Annotated[
+        int,
+        typer.Option(min=1, help="Open streams, of each token and of the key."),
+    ] = Http.max_streams,
     config: Annotated[
         Path | None,
         typer.Option(
@@ -174,6 +219,21 @@ def broker(
     key = find_key(key, address=outermost(listen, advertise))
     name = platform.node() if name is None else name
     budget = Budget(deaths_by_one_event, deaths_in_a_minute)
+    port = None
+    if http is not None:  # first, so that it answers while the broker waits for the others
+        options = Http(
+            http,
+            certificate=http_certificate,
+            private_key=http_private_key,
+            plain=http_plain,
+            hosts=http_hosts,
+            origins=http_origins,
+            max_body=http_max_body,
+            max_rate=http_max_rate,
+            max_streams=http_max_streams,
+        )
+        _allow_all_descriptors()
+        port = context.with_resource(open_port(options, key))
     try:
         broker = Keeper(
             name,
@@ -195,7 +255,12 @@ def broker(
     declaring, node = None, None
     try:
         with contextlib.suppress(KeyboardInterrupt):
-            typer.echo(_welcome(name, broker.node.transport.address or listen, data))
+            address = broker.node.transport.address or listen
+            if port is not None:
+                listens = advertise is None  # else only the broker's own port may be reachable
+                join_as = partial(connect, address, key, name=port_of(name), listen=listens)
+                port.joins(partial(join_as, zone=zone, limits=context.meta.get("limits")), listens)
+            typer.echo(_welcome(name, address, data, None if port is None else port.url))
             while not broker.node.dismissed:
                 if declared and node is not broker.node:  # its fabric may be a new one
                     node = broker.node
@@ -210,6 +275,8 @@ def broker(
                 broker.look()
         if declaring is not None:
             declaring.stop()
+        if port is not None:
+            port.close()
         _leave(broker.node)
     finally:
         broker.close()
@@ -222,11 +289,21 @@ def _leave(node: Runtime) -> None:
         log.warning("left without an answer: %s", error)
 
 
-def _welcome(name: str, address: str, data: Path | None) -> str:
+def _allow_all_descriptors() -> None:
+    """Each HTTP client takes one, and the usual soft limit is 1,024."""
+    if sys.platform == "linux":
+        import resource
+
+        _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+
+
+def _welcome(name: str, address: str, data: Path | None, url: str | None) -> str:
+    page = "" if url is None else f"\n  page and HTTP {url}"
     durable = "" if data is None else " --data DIR"
     return f"""\
 Broker {name!r} listens at {address}
   programs      activebroker.connect({address!r})
   more brokers  activebroker broker --listen tcp://HOST:PORT --name NAME --join {address}{durable}
-  look inside   activebroker status {address}
+  look inside   activebroker status {address}{page}
 They need the same key. Ctrl-C ends the broker."""

@@ -13,7 +13,6 @@ import typer
 
 from activebroker.cli.commands.channels import check_lasting
 from activebroker.cli.support.session import Address, AsJson, Key, report_outcome, visit
-from activebroker.cli.support.since import HELP, since_of
 from activebroker.cli.support.targets import load, load_filter, load_type
 from activebroker.core.errors import (
     InvalidOption,
@@ -25,6 +24,7 @@ from activebroker.core.errors import (
 from activebroker.core.names import fitted
 from activebroker.directory.model.parts import SUPPLIER
 from activebroker.fabric import Channel, Fabric
+from activebroker.fabric.requests.since import HELP, since_of
 from activebroker.filters import FilterSpec
 from activebroker.observe.catalogue import Topology
 

@@ -9,8 +9,8 @@ import typer
 
 from activebroker.cli.support.console import console, print_json
 from activebroker.cli.support.session import Address, AsJson, Key, report_outcome, visit
-from activebroker.cli.support.since import HELP, since_of
 from activebroker.core.errors import InvalidOption
+from activebroker.fabric.requests.since import HELP, since_of
 from activebroker.observe.tables import _groups
 from activebroker.protocol.status import GroupStatus
 

@@ -9,10 +9,10 @@ from typing import Annotated, Literal
 
 import typer
 
-from activebroker.cli.support import conditions
 from activebroker.cli.support.session import Quiet
 from activebroker.cli.support.urls import FromOptions, options_of
 from activebroker.core.errors import InvalidOption
+from activebroker.fabric.requests import conditions
 from activebroker.io import Url
 
 

@@ -7,10 +7,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Annotated
 
-import msgspec
 import typer
 
-from activebroker.cli.support import conditions, since
 from activebroker.cli.support.console import print_lines
 from activebroker.cli.support.pipes import BROKEN_PIPE, LOST, counted, has_hung_up, note
 from activebroker.cli.support.session import (
@@ -25,8 +23,9 @@ from activebroker.core.errors import DeadlineExceeded, InvalidOption
 from activebroker.core.streams import supplier_in
 from activebroker.events import Batch
 from activebroker.fabric import Subscription
+from activebroker.fabric.requests import conditions, since
 from activebroker.matching.operands import Objects
-from activebroker.records import json_messages
+from activebroker.records import json_events, json_messages
 from predicate_extract import Predicate
 
 LOOK_UP = 0.2  # seconds between two looks at the reader, while no event comes
@@ -102,7 +101,7 @@ class _Printer:
         # A subscription also gets the events on which its predicate raises.
         answers = None if wanted is None else Objects(batch).answers(wanted)
         lines: list[bytes] = []
-        for row, text in enumerate(json_messages(batch)):
+        for row, text in enumerate((json_events if self._headers else json_messages)(batch)):
             if len(lines) == self.left:
                 break
             if answers is not None and row not in answers:
@@ -112,7 +111,7 @@ class _Printer:
             elif isinstance(text, Exception):
                 self._lose(batch, row, str(text))
             else:
-                lines.append(_with_headers(text, batch, row) if self._headers else text)
+                lines.append(text)
         if self.left is not None:
             self.left -= len(lines)
         print_lines(lines)
@@ -121,15 +120,3 @@ class _Printer:
         self.lost += 1
         if self.lost <= SHOWN:
             note(f"Event {batch.seqs[row]} of {supplier_in(batch.supplier)}: {reason}")
-
-
-def _with_headers(content: bytes, batch: Batch, row: int) -> bytes:
-    positions = batch.positions
-    event = {
-        "content": msgspec.Raw(content),
-        "supplier": supplier_in(batch.supplier),
-        "seq": int(batch.seqs[row]),
-        "time": int(batch.times[row]),
-        "position": None if positions is None else int(positions[row]),
-    }
-    return msgspec.json.encode(event)

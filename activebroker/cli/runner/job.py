@@ -16,10 +16,10 @@ from activebroker.cli.runner.inputs import Input
 from activebroker.cli.runner.progress import Reporter
 from activebroker.cli.runner.saved import Saved
 from activebroker.cli.runner.type_sample import Sample
-from activebroker.cli.support.conditions import has_fitting_constants, parsed, where_of
 from activebroker.core.errors import ChannelTypeConflict, InvalidOption, UpgradeFailed, shortened
 from activebroker.events import JSON, EventType
 from activebroker.fabric import Channel, Fabric
+from activebroker.fabric.requests.conditions import has_fitting_constants, parsed, where_of
 from activebroker.filters import FIFOFilter, FilterSpec, KeyedFilter
 from activebroker.filters.keyed import watermark_of
 from activebroker.filters.shipping.analysis import extraction_of

@@ -10,10 +10,10 @@ from contextlib import suppress
 
 from activebroker.cli.runner.access import Access, longest
 from activebroker.cli.runner.inputs import Input
-from activebroker.cli.support.conditions import ISO_DATE, compared_with_dates
 from activebroker.core.errors import InvalidOption, UnknownField, shortened, suggestion
 from activebroker.events import EventType
 from activebroker.events.columns.temporal import timestamp_of_text
+from activebroker.fabric.requests.conditions import ISO_DATE, compared_with_dates
 from activebroker.records import Block, Columns, CsvRows, infer, shape_of
 from activebroker.records.decoding import Parsed
 from activebroker.records.inferred import Shape

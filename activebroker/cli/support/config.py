@@ -8,7 +8,7 @@ from typing import Any, get_args
 
 from activebroker.core.errors import InvalidOption, shortened, suggestion
 
-LISTS = ("join",)  # options with commas between their values
+LISTS = ("join", "http_hosts", "http_origins")  # options with commas between their values
 _EXPECTED = {
     str: "a string in quotes",
     Path: "a path in quotes",
@@ -41,7 +41,8 @@ def options_in(path: Path, document: Mapping[str, Any], types: Mapping[str, Any]
 
 
 def _value(path: Path, key: str, value: Any, kind: type) -> Any:
-    if key in LISTS and isinstance(value, list) and all(type(each) is str for each in value):
+    is_list = key.replace("-", "_") in LISTS
+    if is_list and isinstance(value, list) and all(type(each) is str for each in value):
         return ",".join(value) or None
     if kind is Path and type(value) is str and value:
         if not value.isprintable():
@@ -53,6 +54,6 @@ def _value(path: Path, key: str, value: Any, kind: type) -> Any:
         return path.parent / Path(value).expanduser()
     if type(value) is kind and not (type(value) is int and value < 1):
         return value
-    expected = _EXPECTED[kind] + (", or a list of them" if key in LISTS else "")
+    expected = _EXPECTED[kind] + (", or a list of them" if is_list else "")
     got = "something else" if key == "key" else shortened(repr(value), 200)
     raise InvalidOption(f"{path}: {key} is {expected}; got {got}.", option=key)

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 
 from activebroker.core.errors import ActiveBrokerError, Cause, PayloadRefused
-from activebroker.core.names import member_of
+from activebroker.core.names import is_port, member_of
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.model.channels import Root
 from activebroker.filters import Envelope
@@ -65,6 +65,8 @@ class Dispatch:
         author = "" if envelope is None else envelope.author
         if (invited := self._context.invited.get(author)) is not None and invited.ended:
             return f"the token of member {author!r} is {invited.ended}"
+        if member_of(node) and is_port(node):  # it is in a key holder's process, unconfined
+            return "an HTTP port runs no filters for an invited member"
         return "" if member_of(node) in ("", author) else NOT_OWN
 
     def _permit(self, node: str, flows: Iterable[FlowSpec]) -> None:

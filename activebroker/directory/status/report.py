@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -11,14 +12,16 @@ from activebroker.core.names import member_of
 from activebroker.core.timeouts import REPORT_TIMEOUT
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.logs.replays import WAITS, waits_for_consumer
-from activebroker.directory.model.channels import Channel, Relay, Root
+from activebroker.directory.model.channels import Channel, JoinBranch, Relay, Root, Sequencer, Sink
 from activebroker.directory.model.demand import wants, why_no_less
 from activebroker.directory.model.graph import Graph
+from activebroker.directory.model.partitioned import Partitioner
 from activebroker.directory.model.tree_shapes import Branch
 from activebroker.directory.status.move_stories import Stories
 from activebroker.protocol.members import ADMIN, ROLES, Invited
 from activebroker.protocol.orders import ReportNode
-from activebroker.protocol.specs import REGISTRAR
+from activebroker.protocol.requests import ListChannels
+from activebroker.protocol.specs import REGISTRAR, ChannelInfo
 from activebroker.protocol.status import (
     ChannelStatus,
     ClientStatus,
@@ -90,13 +93,33 @@ def view_of(context: Context, invited: Invited) -> Status:
     ]
     channels = []
     for name, each in context.graph.channels.items():
-        is_own = not isinstance(each, Root) and each.envelope.author == invited.name
+        is_own = _is_own(each, invited)
         if is_own or any(invited.may(role, name) for role in ROLES):
             told = _channel(each, context.graph, context.now)
             shown = {field: getattr(told, field) for field in SHOWN}
             is_whole = is_own or invited.may(ADMIN, name)
             channels.append(told if is_whole else ChannelStatus(**shown))
     return Status(members, channels, [], [], {each.name: NodeStatus() for each in members})
+
+
+def listing(context: Context, body: ListChannels, invited: Invited | None) -> list[ChannelInfo]:
+    """Without the hidden parts of filters; for a member, those that it has a role on."""
+    channels = context.graph.channels
+    names = (
+        name
+        for name, each in channels.items()
+        if name > body.after and not each.closed and not _is_hidden(each)
+        if invited is None or _is_own(each, invited) or any(invited.may(r, name) for r in ROLES)
+    )
+    return [channels[name].info for name in heapq.nsmallest(body.most, names)]
+
+
+def _is_hidden(channel: Channel) -> bool:
+    return isinstance(channel, JoinBranch | Partitioner | Sequencer | Sink)
+
+
+def _is_own(channel: Channel, invited: Invited) -> bool:
+    return not isinstance(channel, Root) and channel.envelope.author == invited.name
 
 
 def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:

@@ -13,7 +13,7 @@ from activebroker.events import EventType
 from activebroker.fabric.requests.since import Since, place
 from activebroker.fabric.session.membership import Membership
 from activebroker.node.group_member import GroupMember, Options
-from activebroker.protocol.groups import OpenGroup, ResetGroup
+from activebroker.protocol.groups import Committed, OpenGroup, ResetGroup
 from activebroker.protocol.requests import Subscribe, Unsubscribe
 from activebroker.protocol.specs import KEY_FIELDS
 from activebroker.runtime import EventQueue, SlowPolicy
@@ -47,10 +47,7 @@ def join(
             f"commit_every is in seconds, above 0, or None to commit by commit() alone; got "
             f"{every!r}."
         )
-    log, record = membership.request(OpenGroup(channel.name, name, fields))
-    if record is None:
-        start = _position(channel, since)
-        log, record = membership.request(OpenGroup(channel.name, name, fields, start))
+    log, record = _opened(channel, name, fields, since)
     member = GroupMember(log, name, record, options, membership.new_inlet)
     events = GroupQueue(member, channel.type, policy, options.interest)
     try:
@@ -60,6 +57,22 @@ def join(
         membership.leave_group(events, 0.0)
         raise
     return events
+
+
+def committed(channel: Logged, name: str, since: Since | None) -> int:
+    """The position before which a group has finished with all; a new one begins at `since`."""
+    _, record = _opened(channel, name, (), since)
+    return min(record.positions)
+
+
+def _opened(
+    channel: Logged, name: str, key: tuple[str, ...], since: Since | None
+) -> tuple[str, Committed]:
+    log, record = channel._membership.request(OpenGroup(channel.name, name, key))
+    if record is None:
+        start = _position(channel, since)
+        log, record = channel._membership.request(OpenGroup(channel.name, name, key, start))
+    return log, record
 
 
 def reset(channel: Logged, name: str, since: Since | None) -> None:

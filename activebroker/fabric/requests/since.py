@@ -5,7 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 
-from activebroker.core.errors import InvalidSubscription, UnknownField, shortened, suggestion
+from activebroker.core.errors import (
+    InvalidOption,
+    InvalidSubscription,
+    UnknownField,
+    shortened,
+    suggestion,
+)
 from activebroker.events import EventType
 from activebroker.matching import Interest
 from activebroker.matching.assumptions import assumed
@@ -15,6 +21,17 @@ from predicate_extract import Predicate, PredicateFormatError, PredicateTooLarge
 from predicate_extract.algebra.wire import to_limited_json
 
 Since = int | datetime | Mapping[str, int]
+HELP = "A position in the log (0: all that is left), or a timestamp such as 2026-11-30T08:00Z"
+
+
+def since_of(text: str, option: str) -> int | datetime:
+    """A place as people type it. Raises InvalidOption."""
+    if text.isdecimal() and len(text) < 19:
+        return int(text)
+    try:
+        return datetime.fromisoformat(text)
+    except ValueError:
+        raise InvalidOption(f"{option} {text!r} is not understood. {HELP}.") from None
 
 
 def place(since: Since, until: int | None) -> Place:

@@ -53,6 +53,7 @@ from activebroker.filters.shipping.lineage import Version
 from activebroker.filters.shipping.next_version import placed
 from activebroker.filters.shipping.system_envelopes import pack_sequencer
 from activebroker.node.program import LOOK_UP, Program
+from activebroker.protocol.members import Invited
 from activebroker.protocol.messages import CallBody, FailuresReported
 from activebroker.protocol.requests import (
     Attach,
@@ -151,6 +152,9 @@ class Membership:
     def key(self) -> str | None:
         """The key or token with which this process has joined; None in an embedded fabric."""
         return self._host.key
+
+    def invited(self, member: str) -> Invited | None:
+        return self._runtime.invited(member)
 
     def processes_of(self, member: str) -> list[str]:
         return self._runtime.processes_of(member)

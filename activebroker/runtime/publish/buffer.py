@@ -112,6 +112,10 @@ class PublishBuffer:
         return self._taken
 
     @property
+    def is_closed(self) -> bool:
+        return self._closed is not None
+
+    @property
     def empty(self) -> bool:
         """Whether the node has taken everything."""
         return not self._parts

@@ -10,9 +10,9 @@ import pytest
 
 import activebroker as ab
 from activebroker.cli.runner.access import Access, longest
-from activebroker.cli.support.conditions import where_of
 from activebroker.core.errors import InvalidOption
 from activebroker.events import JSON, EventType
+from activebroker.fabric.requests.conditions import where_of
 
 ID = UUID(int=10)
 

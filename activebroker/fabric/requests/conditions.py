@@ -1,6 +1,6 @@
-"""`--where`: a condition as people type it.
+"""A condition as people type it: `--where`, and `where=` in a URL.
 
-A filter raises where it asks `None > 60`. On the command line that is no error: as in SQL, such a
+A filter raises where it asks `None > 60`. Here that is no error: as in SQL, such a
 comparison does not hold, nor does its opposite. A key that a JSON object lacks counts as null.
 """
 
@@ -30,9 +30,13 @@ NULL = Const(None)
 ISO_DATE = re.compile(r"\d{4}-\d\d-\d\d")
 
 
-def where_of(text: str, type: EventType) -> Predicate:
-    """The predicate of `--where`. Raises InvalidSubscription, UnknownField and InvalidOption."""
-    return _guarded(parsed(text, type), type, negated=False)
+def where_of(text: str, type: EventType, option: str = "--where") -> Predicate:
+    """The predicate of an option. Raises InvalidSubscription, UnknownField and InvalidOption."""
+    predicate = parsed(text, type)
+    try:
+        return _guarded(predicate, type, negated=False)
+    except InvalidOption as error:
+        raise InvalidOption(f"{option}: {error}") from None
 
 
 def parsed(text: str, type: EventType = ANY) -> Predicate:
@@ -46,7 +50,10 @@ def parsed(text: str, type: EventType = ANY) -> Predicate:
 
 def has_fitting_constants(predicate: Predicate, type: EventType) -> bool:
     """Whether they are of their fields' types as they are. Raises InvalidOption."""
-    return all(_with_fitting_constants(each, type) == each for each in _atoms(predicate))
+    try:
+        return all(_with_fitting_constants(each, type) == each for each in _atoms(predicate))
+    except InvalidOption as error:
+        raise InvalidOption(f"--where: {error}") from None
 
 
 def compared_with_dates(predicate: Predicate) -> Iterator[Field]:
@@ -156,7 +163,7 @@ def _fitting(const: Const, field: Field, type: EventType) -> Any:
     if pa.types.is_decimal(column.type) and isinstance(value, float):
         return Decimal(repr(value))
     if pa.types.is_string(column.type) and not column.metadata and isinstance(value, int | float):
-        raise InvalidOption(f"--where: {field} is a string. Put {const} in single quotes.")
+        raise InvalidOption(f"{field} is a string. Put {const} in single quotes.")
     if not isinstance(value, str) or len(field.path) > 1 or column.name not in type.raw_fields:
         return value
     try:
@@ -165,7 +172,7 @@ def _fitting(const: Const, field: Field, type: EventType) -> Any:
         except Misfit:
             fitting = type.convert_field(column.name, value, text=True)
     except Misfit as misfit:
-        raise InvalidOption(f"--where: {field} is compared with {const}: {misfit.text}") from None
+        raise InvalidOption(f"{field} is compared with {const}: {misfit.text}") from None
     if isinstance(fitting, Enum):
         return Member(fitting.__class__.__name__, fitting.name)
     is_scalar = is_plain(fitting) or isinstance(fitting, UUID | IPv4Address | IPv6Address)

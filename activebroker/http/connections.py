@@ -1,0 +1,92 @@
+"""The listening socket, and the limits on a connection that has not said who it is."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import sys
+from typing import Any
+
+from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
+
+from activebroker.core.errors import Cause, Unreachable
+from activebroker.fabric.http_port import Http
+
+MAX_HEAD = 64 << 10  # bytes of a request's line and headers
+HEAD_SECONDS = 10.0
+STALL_SECONDS = 60  # for which a client may take nothing
+BACKLOG = 2048
+
+
+def listening(options: Http) -> socket.socket:
+    """Raises Unreachable."""
+    try:
+        family, *_, place = socket.getaddrinfo(*options._endpoint(), type=socket.SOCK_STREAM)[0]
+        listener = socket.create_server(place, family=family, backlog=BACKLOG)
+    except (OSError, UnicodeError) as error:
+        raise Unreachable(
+            f"The HTTP port cannot listen at {options.address}: {error}. Choose another address.",
+            cause=Cause.CANNOT_LISTEN,
+            address=options.address,
+        ) from error
+    if sys.platform == "linux":  # connections inherit it
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, STALL_SECONDS * 1000)
+    return listener
+
+
+def most_connections() -> int:
+    """Half of the descriptors stay for the fabric's links and logs."""
+    if sys.platform == "win32":
+        return 500
+    import resource
+
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return 1 << 20 if limit == resource.RLIM_INFINITY else limit // 2
+
+
+class Connection(HttpToolsProtocol):
+    """uvicorn bounds neither the size of a request's head nor the time that it takes."""
+
+    _timer: asyncio.TimerHandle | None = None
+    _head: int | None = 0  # its bytes so far; None while a body is read
+
+    def connection_made(self, transport: Any) -> None:
+        super().connection_made(transport)
+        self.access_log = False
+        if len(self.connections) > most_connections():
+            transport.abort()
+        self._await_head()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._has_head()
+        super().connection_lost(exc)
+
+    def data_received(self, data: bytes) -> None:
+        before = self._head
+        super().data_received(data)
+        if before is not None and self._head is not None and self._timer is not None:
+            self._head += len(data)
+            if self._head > MAX_HEAD and not self.transport.is_closing():
+                self._refuse()
+
+    def on_message_begin(self) -> None:
+        super().on_message_begin()
+        self._await_head()
+
+    def on_headers_complete(self) -> None:
+        self._has_head()
+        if len(self.url) + sum(len(a) + len(b) for a, b in self.headers) > MAX_HEAD:
+            raise ValueError("too long")  # the parser makes a response of it
+        super().on_headers_complete()
+
+    def _await_head(self) -> None:
+        self._head = 0
+        self._timer = self._timer or self.loop.call_later(HEAD_SECONDS, self.transport.abort)
+
+    def _has_head(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._head = None
+
+    def _refuse(self) -> None:
+        self.send_400_response(f"The request line and headers have more than {MAX_HEAD:,} bytes.")

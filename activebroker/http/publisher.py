@@ -1,0 +1,121 @@
+"""Publishes the JSON of a request or of a WebSocket message: all of its records, or none."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+import pyarrow as pa
+from pydantic import BaseModel, Field
+
+from activebroker.core.errors import (
+    Closed,
+    ConnectorFailed,
+    DeadlineExceeded,
+    InvalidOption,
+    Unreachable,
+)
+from activebroker.core.escaping import encodable
+from activebroker.core.timeouts import PUBLISH_TIMEOUT
+from activebroker.events import JSON, EventType
+from activebroker.fabric import Supplier
+from activebroker.http.errors import BadRecord, Refusal
+from activebroker.http.sessions import Session
+from activebroker.http.suppliers import Slot
+from activebroker.http.typed import typed_channel
+from activebroker.records import ReadOptions, splitter_for
+from predicate_extract import TRUE
+
+SHOWN = 100  # bad records
+IN_LOOP = 256 << 10  # bytes; more are parsed in a thread, so that streams do not wait
+
+
+class Published(BaseModel):
+    published: int = Field(description="Events; 0 for a numbered batch that was there already.")
+    supplier: str
+    acknowledged: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Publication:
+    channel: str
+    body: bytes
+    lines: bool  # NDJSON, so that a bad record ends with its line
+    supplier: str | None
+    ack: bool
+    batch: int | None
+
+
+async def publish(session: Session, asked: Publication) -> Published:
+    if asked.batch is not None and asked.supplier is None:
+        raise InvalidOption("Batches are numbered by their supplier: give its name, too.")
+    suppliers, name = session.suppliers, asked.supplier or session.fabric.node
+    async with suppliers.slot(asked.channel, name) as slot:
+        async with slot.turn:
+            if asked.batch is not None:
+                count = await suppliers.calls.run(partial(_once, session, name, asked))
+                return Published(published=count, supplier=name, acknowledged=True)
+            was_open = slot.supplier is not None
+            try:
+                supplier, count = await _put(session, slot, name, asked)
+            except (Closed, Unreachable, Refusal):
+                if not was_open or not (slot.supplier and slot.supplier._buffer.is_closed):
+                    raise
+                await suppliers.close(slot)  # there may be a new channel of this name
+                supplier, count = await _put(session, slot, name, asked)
+        if asked.ack:
+            await suppliers.calls.run(partial(supplier.flush, acknowledged=True))
+    return Published(published=count, supplier=name, acknowledged=asked.ack)
+
+
+def _once(session: Session, name: str, asked: Publication) -> int:
+    assert asked.batch is not None
+    channel = typed_channel(session.fabric, asked.channel)
+    rows = _rows(asked, channel.type)
+    return channel.publish_once(rows, supplier=name, number=asked.batch, keep=True)
+
+
+async def _put(session: Session, slot: Slot, name: str, asked: Publication) -> tuple[Supplier, int]:
+    if slot.supplier is None or slot.channel is None:
+        channel = slot.channel = await session.run(
+            partial(typed_channel, session.fabric, asked.channel)
+        )
+        # Kept, so that filters have their state when the name is used again.
+        slot.supplier = await session.run(
+            partial(channel.supplier, name, keep=True), Supplier.close
+        )
+    buffer, type_ = slot.supplier._buffer, slot.channel.type
+
+    def parsed() -> Any:
+        return buffer.batches_of(_rows(asked, type_))
+
+    batches = parsed() if len(asked.body) <= IN_LOOP else await session.run(parsed)
+    while True:
+        try:
+            return slot.supplier, buffer.put_batches(batches, 0.0)
+        except DeadlineExceeded:
+            await buffer.room(PUBLISH_TIMEOUT)
+
+
+def _rows(asked: Publication, type_: EventType) -> Any:
+    """What `publish_batch` takes. Raises a Refusal."""
+    try:
+        splitter = splitter_for("jsonl" if asked.lines else "json", ReadOptions())
+        block = splitter.feed(asked.body, final=True)
+    except ConnectorFailed:
+        text = "The body is not a JSON object, an array of objects or lines of them, up to 16 MiB."
+        raise Refusal(400, "EventRefused", text) from None
+    if block is None:
+        return []
+    decoded = block.decode(type_, TRUE)
+    if decoded.bad:
+        bad = [
+            BadRecord(line=each.line or 1, field=each.field, message=encodable(each.reason))
+            for each in decoded.bad[:SHOWN]
+        ]
+        text = f"Nothing was published, since {len(decoded.bad):,} of the records are bad."
+        raise Refusal(422, "EventRefused", f"{text} Line {bad[0].line}: {bad[0].message}", bad)
+    if type_ is JSON:
+        return type_.codec.decode(decoded.columns, len(decoded.rows))
+    return pa.RecordBatch.from_arrays(decoded.columns, schema=type_.schema)

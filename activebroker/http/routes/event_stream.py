@@ -1,0 +1,119 @@
+"""GET: a channel's events as server-sent events; and the commits of named subscriptions."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from contextlib import ExitStack
+from functools import partial
+from typing import Annotated
+from urllib.parse import unquote
+
+from fastapi import APIRouter, Header, Path, Query, Request, Response
+from pydantic import AfterValidator, BaseModel, Field
+from starlette.types import Receive, Scope, Send
+
+from activebroker.http.routes.channels import Name
+from activebroker.http.sessions import Client, Session
+from activebroker.http.subscriber import Events, Subscriber, Wanted, commit
+
+router = APIRouter(tags=["events"])
+HEARTBEAT = 15.0  # seconds; proxies end a silent response
+LAST = 2**62
+
+
+class Commit(BaseModel):
+    position: int = Field(ge=0, lt=LAST, description="Of the last event that is finished.")
+
+
+class EventStream(Response):
+    media_type = "text/event-stream"
+
+    def __init__(self, session: Session, subscriber: Subscriber, ends: ExitStack) -> None:
+        self.status_code, self.background = 200, None
+        self.init_headers({"Cache-Control": "no-store", "X-Accel-Buffering": "no"})
+        self._session, self._subscriber, self._ends = session, subscriber, ends
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        async def write(data: bytes, more: bool = True) -> None:
+            await send({"type": "http.response.body", "body": data, "more_body": more})
+
+        async def events() -> None:
+            async for each in self._subscriber.messages():
+                if not isinstance(each, Events):
+                    await write(b"event: %b\ndata: %b\n\n" % (each.kind.encode(), each.text()))
+                elif each.positions is None:
+                    await write(b"data: %b\n\n" % b"\n\ndata: ".join(each.texts))
+                else:
+                    pairs = zip(each.positions, each.texts, strict=True)
+                    await write(b"".join([b"id: %d\ndata: %b\n\n" % pair for pair in pairs]))
+
+        async def heartbeats() -> None:
+            while True:
+                await asyncio.sleep(HEARTBEAT)
+                await write(b":\n\n")
+
+        async def hang_up() -> None:
+            while (await receive())["type"] != "http.disconnect":
+                pass
+
+        try:
+            await send({"type": "http.response.start", "status": 200, "headers": self.raw_headers})
+            # With this id, a client that reconnects before its first event misses none.
+            start = self._subscriber.start
+            await write(b"id: %d\n\n" % (start - 1) if isinstance(start, int) else b":\n\n")
+            await first_of(events(), heartbeats(), hang_up(), scope["app"].state.ending.wait())
+            await write(b"", more=False)
+        finally:
+            self._ends.close()
+            await self._session.run(self._subscriber.close)
+
+
+async def first_of(*steps: Awaitable[object]) -> None:
+    """Run all until one ends, and raise what that raises."""
+    tasks = list(map(asyncio.ensure_future, steps))
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for each in done:
+            each.result()
+    finally:
+        for each in tasks:
+            each.cancel()
+
+
+@router.get(
+    "/channels/{name}/events",
+    summary="Receive events",
+    response_class=Response,
+    responses={200: {"description": "Server-sent events.", "content": {"text/event-stream": {}}}},
+)
+async def stream_events(
+    request: Request,
+    channel: Annotated[Name, Path(alias="name")],
+    session: Client,
+    wanted: Annotated[Wanted, Query()],
+    last_event_id: Annotated[
+        int | None, Header(ge=-1, lt=LAST, description="Resume after this position in the log.")
+    ] = None,
+) -> Response:
+    """Each message is `{"content", "supplier", "seq", "time", "position"}`, and its id is its
+    position. Those of the kinds `gap`, `skipped`, `end` and `failure` are about the stream."""
+    with ExitStack() as ends:
+        ends.enter_context(session.stream())
+        opening = partial(Subscriber, session.fabric, channel, wanted, last_event_id)
+        return EventStream(session, await session.run(opening, Subscriber.close), ends.pop_all())
+
+
+@router.put(
+    "/channels/{name}/subscriptions/{subscription}",
+    summary="Commit a named subscription",
+    status_code=204,
+)
+async def commit_subscription(
+    name: Name,
+    subscription: Annotated[str, AfterValidator(unquote)],
+    session: Client,
+    body: Commit,
+) -> None:
+    """It returns when the position is stored."""
+    await session.run(partial(commit, session.fabric, name, subscription, body.position))

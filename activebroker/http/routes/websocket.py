@@ -1,0 +1,142 @@
+"""A WebSocket: a channel's events one way; events to publish, and commits, the other."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import Annotated, Any
+from urllib.parse import unquote
+
+import msgspec
+from fastapi import APIRouter, WebSocket, WebSocketDisconnect
+from pydantic import Field, ValidationError
+
+from activebroker.core.errors import ActiveBrokerError, InvalidOption
+from activebroker.http.errors import response_of
+from activebroker.http.publisher import Publication, publish
+from activebroker.http.routes.event_stream import LAST, first_of
+from activebroker.http.sessions import Session, session_of
+from activebroker.http.subscriber import Events, Subscriber, Wanted, commit, failure
+from activebroker.http.typed import typed_channel
+from activebroker.protocol.numbered import BATCHES
+
+router = APIRouter()
+LOOK = 1.0  # seconds between looks at the token
+
+
+class Parameters(Wanted):
+    subscribe: bool = True
+    supplier: str | None = Field(None, min_length=1, max_length=200)
+    after: int | None = Field(None, ge=-1, lt=LAST)  # as Last-Event-ID
+
+
+class Asked(msgspec.Struct, forbid_unknown_fields=True):
+    """A client's message."""
+
+    publish: msgspec.Raw = msgspec.Raw()
+    ack: bool = False
+    batch: Annotated[int, msgspec.Meta(ge=0, lt=BATCHES)] | None = None
+    commit: Annotated[int, msgspec.Meta(ge=0, lt=LAST)] | None = None
+    id: int | str | None = None  # comes back with the answer
+
+
+_decode = msgspec.json.Decoder(Asked).decode
+
+
+@router.websocket("/channels/{name}/events")
+async def exchange_events(socket: WebSocket, name: str) -> None:
+    session, channel = session_of(socket), unquote(name)
+    subscriber = None
+    try:
+        with session.stream(), suppress(WebSocketDisconnect):
+            given = _parameters(socket)
+            if given.subscribe:
+                opening = partial(Subscriber, session.fabric, channel, given, given.after)
+                subscriber = await session.run(opening, Subscriber.close)
+            else:
+                await session.run(partial(typed_channel, session.fabric, channel))
+            await socket.accept()
+            await Exchange(socket, session, channel, given).run(subscriber)
+    except ActiveBrokerError as error:
+        await socket.send_denial_response(response_of(error))
+    finally:
+        if subscriber is not None:
+            await session.run(subscriber.close)
+
+
+def _parameters(socket: WebSocket) -> Parameters:
+    try:
+        return Parameters.model_validate(dict(socket.query_params))
+    except ValidationError as error:
+        raise InvalidOption(
+            " ".join(f"{e['loc'][0]}: {e['msg']}." for e in error.errors())
+        ) from None
+
+
+class Exchange:
+    def __init__(
+        self, socket: WebSocket, session: Session, channel: str, given: Parameters
+    ) -> None:
+        self._socket, self._session, self._channel, self._given = socket, session, channel, given
+        self._is_open = True
+
+    async def run(self, subscriber: Subscriber | None) -> None:
+        steps = [self._answer(), self._watch(), self._socket.app.state.ending.wait()]
+        await first_of(*steps, *([] if subscriber is None else [self._forward(subscriber)]))
+        if self._is_open:
+            with suppress(RuntimeError):  # the server has closed it at its end
+                await self._socket.close()
+
+    async def _forward(self, subscriber: Subscriber) -> None:
+        if isinstance(subscriber.start, int):
+            await self._send({"type": "start", "after": subscriber.start - 1})
+        async for each in subscriber.messages():
+            for text in each.texts if isinstance(each, Events) else [each.text()]:
+                await self._socket.send_text(text.decode())
+
+    async def _watch(self) -> None:
+        try:
+            while True:
+                await asyncio.sleep(LOOK)
+                self._socket.app.state.sessions.check(self._session)
+        except ActiveBrokerError as error:
+            await self._socket.send_text(failure(error).text().decode())
+
+    async def _answer(self) -> None:
+        while (message := await self._socket.receive())["type"] != "websocket.disconnect":
+            id = None
+            try:
+                asked = _asked(message.get("text") or message.get("bytes") or "")
+                id = asked.id
+                self._session.count()
+                answer = await self._carry_out(asked)
+            except ActiveBrokerError as error:
+                answer = {"type": "refused", **failure(error).fields}
+            await self._send(answer | {"id": id})
+        self._is_open = False
+
+    async def _carry_out(self, asked: Asked) -> dict[str, Any]:
+        session, given = self._session, self._given
+        if asked.commit is None:
+            body = bytes(asked.publish)
+            what = Publication(self._channel, body, False, given.supplier, asked.ack, asked.batch)
+            return {"type": "published", **(await publish(session, what)).model_dump()}
+        if given.name is None:
+            raise InvalidOption("Only a named subscription commits: connect with ?name=.")
+        await session.run(partial(commit, session.fabric, self._channel, given.name, asked.commit))
+        return {"type": "committed", "position": asked.commit}
+
+    async def _send(self, message: dict[str, Any]) -> None:
+        await self._socket.send_text(msgspec.json.encode(message).decode())
+
+
+def _asked(data: str | bytes) -> Asked:
+    form = 'A message is {"publish": CONTENTS} or {"commit": POSITION}'
+    try:
+        asked = _decode(data)
+    except (ValueError, RecursionError) as error:
+        raise InvalidOption(f"{form}: {error}.") from None
+    if bool(asked.publish) == (asked.commit is not None):
+        raise InvalidOption(f"{form}.")
+    return asked

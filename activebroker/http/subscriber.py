@@ -1,0 +1,178 @@
+"""A client's subscription, as messages for an event stream or a WebSocket.
+
+On a channel with a log it reads the log, where a slow client holds nobody up and loses nothing.
+A name is only a stored position, so that a client can commit at any broker.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from datetime import datetime
+from typing import Any, Literal, NamedTuple
+
+import msgspec
+from pydantic import BaseModel, Field
+
+from activebroker.core.errors import (
+    ActiveBrokerError,
+    Cause,
+    InvalidSubscription,
+    NotInLog,
+    SlowConsumer,
+)
+from activebroker.core.escaping import encodable
+from activebroker.core.streams import supplier_in
+from activebroker.events import Batch
+from activebroker.fabric import Channel, Fabric
+from activebroker.fabric.requests import consumer_groups
+from activebroker.fabric.requests.conditions import where_of
+from activebroker.fabric.requests.since import since_of
+from activebroker.http.errors import problem_of
+from activebroker.http.typed import typed_channel
+from activebroker.records import json_events
+from activebroker.runtime import Gap
+
+ROWS = 512  # events that are encoded before other clients have their turn
+
+
+class Wanted(BaseModel):
+    """The parameters of a subscription."""
+
+    where: str | None = Field(
+        None, description="A predicate, such as cents > 100. Other events stay at their supplier."
+    )
+    since: str | None = Field(
+        None,
+        description="A position in the log (0: all that is left), or an ISO 8601 timestamp.",
+        examples=["0"],
+    )
+    follow: bool = Field(True, description="False: end at the present end of the log.")
+    name: str | None = Field(
+        None,
+        min_length=1,
+        max_length=200,
+        description="Begin where this name has committed; `since` counts only the first time.",
+    )
+    when_slow: Literal["drop_oldest", "disconnect", "block"] = Field(
+        "drop_oldest",
+        description="Without a log, when `keep` events wait. Only block makes suppliers wait.",
+    )
+    keep: int = Field(10_000, ge=1, le=100_000)
+
+
+class Events(NamedTuple):
+    texts: list[bytes]  # JSON, each in one line
+    positions: list[int] | None
+
+
+class Notice(NamedTuple):
+    kind: Literal["gap", "skipped", "end", "failure"]
+    fields: dict[str, Any]
+
+    def text(self) -> bytes:
+        return msgspec.json.encode({"type": self.kind, **self.fields})
+
+
+class Subscriber:
+    """`after` is the position of the last event that the client has. Making and closing it
+    block."""
+
+    def __init__(self, fabric: Fabric, channel: str, wanted: Wanted, after: int | None) -> None:
+        self._wanted, self._gaps = wanted, list[Gap]()
+        opened = typed_channel(fabric, channel)
+        where = where_of(wanted.where, opened.type, "where") if wanted.where else None
+        self.start = _start(opened, wanted, after)
+        drops = self.start is None and wanted.when_slow != "block"
+        self._subscription = opened.subscribe(
+            where=where,
+            since=self.start,
+            follow=wanted.follow,
+            when_slow="drop_oldest" if drops else "block",
+            keep=wanted.keep,
+            on_gap=self._gaps.append if drops else None,
+        )
+
+    def close(self) -> None:
+        self._subscription.close()
+
+    async def messages(self) -> AsyncIterator[Events | Notice]:
+        """The last is the notice "end" or "failure"."""
+        try:
+            async for whole in self._subscription.batches():
+                while self._gaps:
+                    yield self._gap(self._gaps.pop(0))
+                for first in range(0, count := len(whole), ROWS):
+                    batch = whole if count <= ROWS else whole.slice(first, min(ROWS, count - first))
+                    for each in _encoded(batch):
+                        yield each
+        except ActiveBrokerError as error:
+            yield failure(error)
+        else:
+            yield Notice("end", {})
+
+    def _gap(self, gap: Gap) -> Notice:
+        if self._wanted.when_slow == "disconnect":
+            raise SlowConsumer(
+                f"More than {self._wanted.keep:,} events waited for this client. Read faster, "
+                "narrow the stream with where, or give the channel a log."
+            )
+        return Notice("gap", {"count": gap.count, "seqs": gap.seqs})
+
+
+def failure(error: ActiveBrokerError, **fields: Any) -> Notice:
+    return Notice("failure", problem_of(error).model_dump() | fields)
+
+
+def commit(fabric: Fabric, channel: str, name: str, position: int) -> None:
+    """The client has finished with all events up to this one. This blocks."""
+    opened = fabric.channel(channel)
+    opened.reset_group(name, since=max(position + 1, opened.positions().start))
+
+
+def _start(channel: Channel, wanted: Wanted, after: int | None) -> int | datetime | None:
+    """Where to begin in the log; None without one."""
+    since = None if wanted.since is None else since_of(wanted.since, "since")
+    try:
+        kept = channel.positions()
+    except InvalidSubscription as error:
+        needs_log = since is not None or after is not None or wanted.name or not wanted.follow
+        if needs_log or error.cause != Cause.NO_LOG:
+            raise
+        return None
+    if after is not None and not kept.start <= after + 1 <= kept.stop:
+        raise _not_kept(channel, after + 1, kept)
+    if wanted.name is not None:
+        since = consumer_groups.committed(channel, wanted.name, since)
+        if after is not None and after >= since:
+            channel.reset_group(wanted.name, since=after + 1)
+        elif since < kept.start:
+            raise _not_kept(channel, since, kept)
+    if after is not None:
+        return after + 1
+    if isinstance(since, int) and since and not kept.start <= since <= kept.stop:
+        raise _not_kept(channel, since, kept)
+    return kept.stop if since is None else since or kept.start
+
+
+def _not_kept(channel: Channel, position: int, kept: range) -> NotInLog:
+    return NotInLog(
+        f"The log of channel {channel.name!r} has no position {position:,}: begin from "
+        f"{kept.start:,} to {kept.stop:,}.",
+        kept.start,
+    )
+
+
+def _encoded(batch: Batch) -> list[Events | Notice]:
+    texts = json_events(batch)
+    positions = None if batch.positions is None else batch.positions.tolist()
+    found: list[Events | Notice] = []
+    first = 0
+    for row in [row for row, text in enumerate(texts) if type(text) is not bytes] + [len(texts)]:
+        if first < row:
+            some: Any = texts[first:row]
+            found.append(Events(some, positions and positions[first:row]))
+        if row < len(texts):
+            header = {"supplier": supplier_in(batch.supplier), "seq": int(batch.seqs[row])}
+            found.append(Notice("skipped", header | {"message": encodable(str(texts[row]))}))
+        first = row + 1
+    return found

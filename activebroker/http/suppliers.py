@@ -1,0 +1,66 @@
+"""The suppliers that stay open between the requests of a session."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+
+from activebroker.aio.calls import Calls
+from activebroker.core.errors import ActiveBrokerError
+from activebroker.fabric import Channel, Supplier
+from activebroker.http.errors import Refusal
+
+log = logging.getLogger(__name__)
+MAX_SUPPLIERS = 10_000
+
+
+@dataclass(slots=True)
+class Slot:
+    """A supplier's name on a channel. Its requests take turns, so that they keep their order."""
+
+    channel: Channel | None = None
+    supplier: Supplier | None = None
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    requests: int = 0
+    used: float = 0.0
+
+
+class Suppliers:
+    def __init__(self) -> None:
+        self.calls = Calls()  # apart from the session's, since acknowledgements may take long
+        self._slots: dict[tuple[str, str], Slot] = {}
+
+    @asynccontextmanager
+    async def slot(self, channel: str, name: str) -> AsyncIterator[Slot]:
+        if (slot := self._slots.get((channel, name))) is None:
+            if len(self._slots) >= MAX_SUPPLIERS:
+                text = f"The limit is {MAX_SUPPLIERS:,} suppliers in a minute. Use fewer names."
+                raise Refusal(429, "TooManyRequests", text)
+            slot = self._slots[channel, name] = Slot()
+        slot.requests += 1
+        try:
+            yield slot
+        finally:
+            slot.requests, slot.used = slot.requests - 1, time.monotonic()
+            if slot.supplier is None and not slot.requests:
+                del self._slots[channel, name]
+
+    async def close(self, slot: Slot) -> None:
+        """In the slot's turn."""
+        supplier, slot.supplier, slot.channel = slot.supplier, None, None
+        try:
+            if supplier is not None:
+                await self.calls.run_to_its_end(supplier.close)
+        except ActiveBrokerError as error:
+            log.warning("while supplier %r of the HTTP port was closed: %s", supplier, error)
+
+    async def close_idle(self, since: float) -> None:
+        """An open supplier holds watermarks back."""
+        for key, known in list(self._slots.items()):
+            if not known.requests and known.used < since:
+                async with self.slot(*key) as slot, slot.turn:
+                    await self.close(slot)
