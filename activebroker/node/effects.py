@@ -144,6 +144,7 @@ class Legacy(Struct, frozen=True):
     logs: Mapping[tuple[str, str], Mapping[str, RequiredLog]] = field(default_factory=dict)
     # By derived channel: how far a filter at its suppliers had counted its output.
     made: Mapping[str, Offsets] = field(default_factory=dict)
+    is_final: bool = False  # its token has ended, so there is no next node
 
     def then(self, later: Legacy) -> Legacy:
         """What this node has left together with a later one, which was lost before it had taken

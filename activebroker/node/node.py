@@ -343,7 +343,7 @@ class Node:
         if isinstance(frame.body, Expelled):  # it may give up itself, and no other
             return self.directory is not None
         if invited.ended:
-            self._context.effects.append(self.peers.answer(frame, Expelled()))
+            self._context.effects.append(self.peers.answer(frame, Expelled(invited.ended)))
         return not invited.ended
 
     def _admits(self, frame: Frame) -> bool:
@@ -644,7 +644,8 @@ class Node:
         self.detector.orphan()
         self.moves.abandon()
         if self.departing.departs:
-            self.departing.begin(replace(left, reason=self.orphaned))
+            is_final = self.detector.barred is not None
+            self.departing.begin(replace(left, reason=self.orphaned, is_final=is_final))
         else:
             self.departing.abandon(self.orphaned, acknowledged)
 

@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from activebroker.core.errors import AccessDenied
 from activebroker.protocol.specs import FlowSpec, Request
 from derivation.protocol import Message
 
@@ -17,7 +18,8 @@ PUBLISH: Final = "publish"
 SUBSCRIBE: Final = "subscribe"
 DERIVE: Final = "derive"
 ADMIN: Final = "admin"
-ROLES = (PUBLISH, SUBSCRIBE, DERIVE, ADMIN)
+BROKER: Final = "broker"
+ROLES = (PUBLISH, SUBSCRIBE, DERIVE, ADMIN, BROKER)
 REVOKED: Final = "revoked"
 EXPIRED: Final = "expired"
 
@@ -36,13 +38,20 @@ class Invited(msgspec.Struct, frozen=True):
     ended: str = ""  # `REVOKED` or `EXPIRED`
 
     def may(self, role: str, channel: str) -> bool:
-        """Whether it has a role on a channel. `ADMIN` includes the others."""
-        own = (pattern for each, pattern in self.roles if each in (role, ADMIN))
+        """Whether it has a role on a channel. `ADMIN` includes the others but `BROKER`."""
+        enough = (role,) if role == BROKER else (role, ADMIN)
+        own = (pattern for each, pattern in self.roles if each in enough)
         return not self.ended and any(fnmatchcase(channel, pattern) for pattern in own)
 
     def why_ended(self, now: float) -> str:
         """Empty while its token is valid. `now` is in seconds since 1970."""
         return self.ended or (EXPIRED if self.expires is not None and now >= self.expires else "")
+
+
+def ended(member: str, why: str) -> AccessDenied:
+    """The error for a member whose token is `REVOKED` or `EXPIRED`."""
+    text = f"The token of member {member!r} is {why}. Ask for a new invitation."
+    return AccessDenied(text, cause=why, member=member)
 
 
 class InvitedChanged(Message, frozen=True):
@@ -57,6 +66,7 @@ class FlowPermitted(Message, frozen=True):
     spec: FlowSpec
     incarnation: int
     type: str = ""  # of a supplier's flow: the name of its channel's type
+    relayed: bool = False  # it comes from a relay of the supplier
 
 
 class BreachSeen(Message, frozen=True):

@@ -264,6 +264,11 @@ class Runtime:
         return self._node.orphaned
 
     @property
+    def barred(self) -> ActiveBrokerError | None:
+        """Why it cannot join again, if it has heard that its token has ended."""
+        return self._node.detector.barred
+
+    @property
     def replicated(self) -> ReplicatedNode | None:
         """The node, to be looked at, if its fabric has a registrar."""
         return self._node if isinstance(self._node, ReplicatedNode) else None

@@ -226,7 +226,8 @@ class Membership:
     def lost(self, node: str) -> None:
         """A member fell silent: all that it had is gone."""
         self._joining.pop(node, None)
-        if node in self._members and not self._has_ended():
+        invited = self._context.invited.get(member_of(node))
+        if node in self._members and not self._has_ended() and not (invited and invited.ended):
             log.warning("process %r is lost: it does not answer; %s", node, self._graph.at(node))
         answers = node in self._members and self._members[node] is self._cut_off
         self._see_off(node)

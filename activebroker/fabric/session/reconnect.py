@@ -117,12 +117,18 @@ class Rejoining:
                 return  # during an attempt, which sees it
             self._reason = left.reason.removesuffix(" Connect again.")  # it does so by itself
             self._state.notify_all()
-        log.warning("%s This process joins again.", self._reason)
+        if left.is_final:
+            log.error("%s", self._reason)
+        else:
+            log.warning("%s This process joins again.", self._reason)
         threading.Thread(target=self._rejoin, name="activebroker rejoining", daemon=True).start()
 
     def _rejoin(self) -> None:
         with self._state:
             self._state.wait_for(lambda: not self._users, BUSY)
+        if self._left.is_final:
+            self._give_up(Unreachable(self._reason))
+            return
         wait = FIRST_WAIT
         while not self._closed.is_set():
             try:

@@ -8,11 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from activebroker.core.errors import AccessDenied
+from activebroker.core.names import member_of
 from activebroker.node.context import Context
 from activebroker.node.effects import Knock
 from activebroker.node.links.peers import Peers
 from activebroker.protocol.frame import Frame
-from activebroker.protocol.messages import PeerSuspected
+from activebroker.protocol.members import ended
+from activebroker.protocol.messages import Expelled, PeerSuspected
 
 
 class FailureDetector:
@@ -20,6 +23,7 @@ class FailureDetector:
 
     def __init__(self, context: Context, peers: Peers) -> None:
         self.orphaned = ""  # why there is no directory any more
+        self.barred: AccessDenied | None = None  # a peer has said that its token has ended
         self._context = context
         self._peers = peers
         self._has_directory = context.here == context.directory
@@ -49,12 +53,18 @@ class FailureDetector:
         if frame.to != self._peers.me.incarnation or frame.sender not in self._peers.links:
             return None
         self._expelled = True
+        member = member_of(self._context.here)
+        if member and isinstance(frame.body, Expelled) and frame.body.token:
+            self.barred = ended(member, frame.body.token)
         # The sender has heard it from the directory.
         return frame.sender if self._is_alone else self._context.directory
 
     def orphan(self) -> None:
         """The directory is lost: note why, for the user."""
         context = self._context
+        if self.barred is not None:
+            self.orphaned = str(self.barred)
+            return
         self.orphaned = (
             f"The fabric has declared this process, {context.here!r}, dead: it did not answer, or "
             f"another process has taken its name.{self._unreached()} Connect again."
