@@ -125,12 +125,12 @@ class Directory:
         self, me: Member, outside: Outside, budget: Budget, stored: Stored | None = None
     ) -> None:
         self.context = context = Context(me, outside, stored)
-        dispatch = Dispatch(context)
-        context.outside = replace(outside, call=dispatch.call, tell=dispatch.tell)
         self.graph = context.graph
         self.members = context.members
         self._queue = queue = RequestQueue(context)
         self.planned = queue.planned
+        dispatch = Dispatch(context, self.planned)
+        context.outside = replace(outside, call=dispatch.call, tell=dispatch.tell)
         self._stories = Stories(context, queue)
         self._wiring = wiring = Wiring(context)
         self._reviews: set[int] = set()  # stages whose `ReviewWanted` is in the queue

@@ -37,7 +37,7 @@ from activebroker.protocol.flows import (
     Upstream,
 )
 from activebroker.protocol.frame import Buffers
-from activebroker.protocol.members import BreachSeen, FlowPermitted, Invited
+from activebroker.protocol.members import BROKER, BreachSeen, FlowPermitted, Invited
 from activebroker.protocol.messages import Body, ChunkHead
 from activebroker.protocol.requests import ChangeRequest, Question
 from derivation.protocol import HandOver
@@ -215,7 +215,7 @@ class Guard:
         as_ordered = (body.outlet, body.supplier) == (spec.outlet, spec.supplier)
         if not as_ordered or body.subscriber not in ("", spec.subscriber):
             raise Breach("the begin of another flow than the directory has opened")
-        return body if spec.supplier is None else replace(body, recovers=False)
+        return body if spec.supplier is None or permit.relayed else replace(body, recovers=False)
 
     def _check_events(self, source: str, body: Events) -> None:
         if body.type == ANY.fingerprint or body.placement is not None:
@@ -238,7 +238,7 @@ class Guard:
         if (supplier := permit.spec.supplier) is not None:
             if isinstance(body, StreamEnded | Mark) and body.supplier not in (None, supplier):
                 raise Breach(f"a message in the name of supplier {body.supplier!r}")
-            if isinstance(body, FlowEnded) and body.error is not None:
+            if isinstance(body, FlowEnded) and body.error is not None and not permit.relayed:
                 raise Breach("a filter's error in the flow of a supplier")
         return True
 
@@ -251,19 +251,27 @@ class Guard:
         else:
             flow, served = outlet.flows.get(body.flow), outlet.subscribers.served_last_by(body.flow)
         is_foreign = flow is not None and flow.spec.target != source
-        if is_foreign or any(each.member != member_of(source) for each in served):
+        # Relays and filters acknowledge also to outlets that have served them at other places.
+        member = member_of(source)
+        if self.invited[member].may(BROKER, outlet.channel):
+            others = [each for each in served if each.stores or not each.retains]
+        else:
+            others = served
+        if is_foreign or any(each.member != member for each in others):
             raise Breach(f"{type(body).__name__} for another subscriber")
         return flow is not None or bool(served)
 
     def _handed_over(self, source: str, body: HandOver[ChunkHead]) -> Body | None:
         if body.origin != source:
             raise Breach(f"a hand-over in the name of {body.origin!r}")
-        if (channel := self._moves.coming_from(source, body.move)) is None:
+        if (stage := self._moves.coming_from(source, body.move)) is None:
             return None
         if any(has_pickles(each.type) for each in body.buffer):
             raise Breach("pickled events")
-        if any(subscriber != channel for _, subscriber in body.ties.outlets.values()):
+        if any(subscriber != stage.channel for _, subscriber in body.ties.outlets.values()):
             raise Breach("a hand-over for another subscriber")
+        if stage.is_foreign_to(source):
+            return replace(body, state={})
         return replace(body, state={}, error=LARGE_STATE) if blocks_of(body.state) else body
 
     def _deny_blocks(self, source: str, body: FetchBlock | HoldBlocks) -> None:

@@ -20,7 +20,7 @@ from activebroker.node.effects import LoadStage, UnloadStage
 from activebroker.node.handover import Item, pack, unpack
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.messages import Body, ChunkHead, PrepareMove, SwapFlows
-from activebroker.protocol.specs import FlowSpec, Offsets
+from activebroker.protocol.specs import FlowSpec, Offsets, StageSpec
 from activebroker.protocol.status import PartStatus
 from derivation import destination, origin, protocol
 from derivation.destination import Destination, DestinationState
@@ -110,10 +110,10 @@ class Moves:
                 return False
         return True
 
-    def coming_from(self, origin: str, move: int) -> str | None:
-        """The channel whose filter a move brings here from this node, if it does."""
+    def coming_from(self, origin: str, move: int) -> StageSpec | None:
+        """The stage of the filter that a move brings here from this node, if it does."""
         at = self._destinations.get(move)
-        return at.stage.spec.channel if at and origin in at.machine.plan.origins else None
+        return at.stage.spec if at and origin in at.machine.plan.origins else None
 
     def loaded(self, stage_id: int, error: str | None) -> bool:
         """A stage's payload was unpacked or refused; False if no move waits for it."""
@@ -326,6 +326,8 @@ class Moves:
                     self._outlets.end_flow(at.stage.outlet.id, flow)
                 case protocol.RemoveFilter():
                     self._stages.remove(at.stage.spec.id, unloads=not at.large)
+                case protocol.Send(to, HandOver() as handed) if at.stage.spec.is_foreign_to(to):
+                    self._tell(to, structs.replace(handed, state={}))
                 case protocol.Send(to, message):
                     self._tell(to, message)
 

@@ -35,11 +35,11 @@ class Rule(Enum):
     LINK = auto()  # it concerns only the sender's own link
     TYPE = auto()  # a type without pickles
     IN_FLOW = auto()  # in a flow that the directory has permitted, as the supplier of that flow
-    OF_FLOW = auto()  # about a flow to the sender, or a subscriber of its member
+    OF_FLOW = auto()  # about a flow to the sender, or a subscriber that it may have
     HAND_OVER = auto()  # as the origin of a move
     FAILURES = auto()  # to a process of the same member
     NO_BLOCKS = auto()  # it is answered as if the block were missing
-    REPORT = auto()  # to the directory, about the member's own filter, outlet or part in a move
+    REPORT = auto()  # to the directory, about the sender's own stage, outlet or part in a move
     ANSWER = auto()  # to a call to the sender
     CALL = auto()  # to the directory, with one of the following
     # Requests

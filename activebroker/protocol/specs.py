@@ -7,6 +7,7 @@ from typing import Annotated, Any, ClassVar, Final, Literal
 
 import msgspec
 
+from activebroker.core.names import member_of
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
 from activebroker.filters.partitioned.part import Part
@@ -54,6 +55,8 @@ class Member(msgspec.Struct, frozen=True):
     routing: str = DIRECT  # of the node with the directory: the policy of channels that name none
     replica: str = ""  # of a broker that may be given a copy of the directory: its release
     data: DataId | None = None
+    # An invited member's broker. It is not `is_broker`, so only users choose it as a place.
+    is_guest: bool = False
 
 
 class ChannelInfo(msgspec.Struct, frozen=True):
@@ -302,3 +305,11 @@ class StageSpec(msgspec.Struct, frozen=True):
     def makes(self) -> str:
         """The channel, or the relay, whose stage this is."""
         return self.relay or self.channel
+
+    def is_foreign_to(self, node: str) -> bool:
+        return is_foreign(node, self.envelope)
+
+
+def is_foreign(node: str, envelope: Envelope | None) -> bool:
+    """Whether a node is an invited member's, and a filter is not; a relay is nobody's."""
+    return member_of(node) not in ("", "" if envelope is None else envelope.author)

@@ -25,7 +25,7 @@ from activebroker.simulation.checks.reported_losses import losses
 from activebroker.simulation.durable.allowance import DurableAllowance
 from activebroker.simulation.durable.checkers import Durability
 from activebroker.simulation.durable.faults import DurableFaults
-from activebroker.simulation.durable.members import hosts_of_members, play_members
+from activebroker.simulation.durable.members import GUEST, hosts_of_members, play_members
 from activebroker.simulation.durable.pipelines import play_pipelines
 from activebroker.simulation.durable.replays import Replaying
 from activebroker.simulation.durable.world import DurableWorld
@@ -65,11 +65,13 @@ def run(scenario: Scenario, record: bool = True) -> Outcome:
         *SOURCE_NAMES[: options.sources],
         *SINK_NAMES[: options.sinks],
         *hosts_of_members(options.members),
+        *[GUEST] * options.guest,
     )
     world = (DurableWorld if options.data else World)(
         random.Random(scenario.seed),
         names,
         brokers=BROKER_NAMES,
+        guests=[GUEST],
         undialable=names[-1:] if options.undialable else (),
         options=options,
         record=record,

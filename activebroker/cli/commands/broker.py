@@ -24,7 +24,7 @@ from activebroker.cli.commands.broker_connectors import (
 from activebroker.cli.support.config import options_in
 from activebroker.cli.support.log_lines import log_to_stderr
 from activebroker.core.errors import Closed, DeadlineExceeded, InvalidOption, Unreachable
-from activebroker.core.names import port_of
+from activebroker.core.names import member_of, port_of
 from activebroker.core.timeouts import BROKER_LEAVE_TIMEOUT
 from activebroker.core.toml_file import read_document
 from activebroker.directory.recovery.quarantine import Budget
@@ -36,6 +36,7 @@ from activebroker.fabric.http_port import Http, open_port
 from activebroker.protocol.specs import DIRECT
 from activebroker.routing.policies import ROUTERS
 from activebroker.runtime import Runtime
+from activebroker.transport.token import token_in
 from activebroker.workers.policy_file import take_limits
 
 log = logging.getLogger(__name__)
@@ -144,7 +145,8 @@ def broker(
     key: Annotated[
         str | None,
         typer.Option(
-            help="The fabric's key. Other users can see it on the command line, so prefer the "
+            help="The fabric's key, or a token with the role broker. Other users can see it on the "
+            "command line, so prefer the "
             "variable ACTIVEBROKER_KEY. Without either, on a loopback address, the "
             "user's key file is used."
         ),
@@ -221,6 +223,8 @@ def broker(
     budget = Budget(deaths_by_one_event, deaths_in_a_minute)
     port = None
     if http is not None:  # first, so that it answers while the broker waits for the others
+        if token_in(key) is not None:
+            raise InvalidOption("A member's broker has no HTTP port: leave out --http.")
         options = Http(
             http,
             certificate=http_certificate,
@@ -260,7 +264,9 @@ def broker(
                 listens = advertise is None  # else only the broker's own port may be reachable
                 join_as = partial(connect, address, key, name=port_of(name), listen=listens)
                 port.joins(partial(join_as, zone=zone, limits=context.meta.get("limits")), listens)
-            typer.echo(_welcome(name, address, data, None if port is None else port.url))
+            typer.echo(
+                _welcome(broker.node.name, address, data, None if port is None else port.url)
+            )
             while not broker.node.dismissed:
                 if declared and node is not broker.node:  # its fabric may be a new one
                     node = broker.node
@@ -300,6 +306,8 @@ def _allow_all_descriptors() -> None:
 
 def _welcome(name: str, address: str, data: Path | None, url: str | None) -> str:
     page = "" if url is None else f"\n  page and HTTP {url}"
+    if member_of(name):
+        return f"Broker {name!r} listens at {address}\nIt is a place by that name. Ctrl-C ends it."
     durable = "" if data is None else " --data DIR"
     return f"""\
 Broker {name!r} listens at {address}

@@ -1,34 +1,38 @@
 """What the directory sends to the processes of invited members, and what it takes of their answers.
 
 Such a process runs only its own member's filters. Of any other it would see the code and the state,
-and it could forge its output and the checkpoints that others unpickle.
+and it could forge its output and the checkpoints that others unpickle. For the exception, see
+`guests.py`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Any
 
+from msgspec.structs import replace
+
 from activebroker.core.errors import ActiveBrokerError, Cause, PayloadRefused
 from activebroker.core.names import is_port, member_of
+from activebroker.directory.access import guests
 from activebroker.directory.engine.context import Context, Done
-from activebroker.directory.model.channels import Root
+from activebroker.directory.engine.move_plan import PlannedMove
+from activebroker.directory.model.channels import Derived, Relay, Root
 from activebroker.filters import Envelope
 from activebroker.protocol.members import FlowPermitted
 from activebroker.protocol.messages import Body, CallBody, PrepareMove, SwapFlows
-from activebroker.protocol.orders import CopyAhead, Deploy, OpenFlow
+from activebroker.protocol.orders import ChangeStage, CopyAhead, Deploy, OpenFlow
 from activebroker.protocol.sources import StartSource
-from activebroker.protocol.specs import FlowSpec
+from activebroker.protocol.specs import FlowSpec, is_foreign
 from derivation.protocol import Refused
-
-NOT_OWN = "the process of an invited member runs only that member's filters"
 
 
 class Dispatch:
-    """Stands between a context and its node."""
+    """Stands between a context and its node. `moves` are those under way."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, moves: Mapping[int, PlannedMove]) -> None:
+        self._moves = moves
         self._context = context
         self._outside = context.outside
 
@@ -43,6 +47,8 @@ class Dispatch:
                 outlet = self._context.outlet(getattr(getattr(body, "spec", body), "outlet", 0))
                 if outlet is not None and outlet.supplier is not None:
                     done = partial(_own_offsets, outlet.supplier, done)
+                if isinstance(body, Deploy):
+                    body = replace(body, stage=guests.stripped(node, body.stage))
         self._outside.call(node, body, patience, done)
 
     def tell(self, node: str, body: Body) -> None:
@@ -51,12 +57,16 @@ class Dispatch:
             return
         if isinstance(body, PrepareMove | SwapFlows) and member_of(node):
             self._permit(node, [body.spec] if isinstance(body, SwapFlows) else body.outputs)
+            if isinstance(body, PrepareMove) and body.stage is not None:
+                body = replace(body, stage=guests.stripped(node, body.stage))
         self._outside.tell(node, body)
 
     def _why_not(self, node: str, body: object) -> str:
         """Why a node is not given what this would place there; empty if it is."""
         envelope: Envelope | None = None
-        if isinstance(body, CopyAhead):
+        if isinstance(body, CopyAhead) or (isinstance(body, ChangeStage) and member_of(node)):
+            if body.envelope is None:
+                return ""
             envelope = body.envelope
         elif isinstance(body, Deploy | PrepareMove) and body.stage is not None:
             envelope = body.stage.envelope
@@ -67,16 +77,34 @@ class Dispatch:
             return f"the token of member {author!r} is {invited.ended}"
         if member_of(node) and is_port(node):  # it is in a key holder's process, unconfined
             return "an HTTP port runs no filters for an invited member"
-        return "" if member_of(node) in ("", author) else NOT_OWN
+        if not is_foreign(node, envelope):
+            return ""
+        if not isinstance(body, Deploy | PrepareMove) or body.stage is None:
+            return guests.NOT_OWN
+        return guests.why_not(self._context, node, body.stage, self._asked(body) == node)
+
+    def _asked(self, body: Deploy | PrepareMove) -> str:
+        """The place that a user has asked for. A relay is deployed only to recover it."""
+        if isinstance(body, PrepareMove):
+            return self._moves[body.prepare.plan.move].request.to
+        made = self._context.graph.made(body.stage.makes)
+        return made.asked if isinstance(made, Derived) else ""
 
     def _permit(self, node: str, flows: Iterable[FlowSpec]) -> None:
         members, graph = self._context.members, self._context.graph
         for spec in flows:
             if spec.target != node and node in members and spec.target in members:
-                roots = (each for each in graph.with_outlet(spec.outlet) if isinstance(each, Root))
-                type_ = next((each.type.name for each in roots), "")
-                permit = FlowPermitted(spec, members[node].incarnation, type_)
+                coming = (e.channel for e in self._moves.values() if _brings(e, spec.outlet))
+                owners = (*graph.with_outlet(spec.outlet), *coming)
+                own = next((each for each in owners if isinstance(each, Root | Relay)), None)
+                type_ = "" if own is None else own.root.type.name
+                relayed = isinstance(own, Relay)
+                permit = FlowPermitted(spec, members[node].incarnation, type_, relayed)
                 self._outside.tell(spec.target, permit)
+
+
+def _brings(move: PlannedMove, stage: int) -> bool:
+    return any(each.id == stage for each in move.stages.values())
 
 
 def _own_offsets(supplier: str, done: Done, result: Any, error: ActiveBrokerError | None) -> None:

@@ -33,6 +33,7 @@ from activebroker.directory.recovery.teardown import Teardown
 from activebroker.matching.rights import parsed_right
 from activebroker.protocol.members import (
     ADMIN,
+    BROKER,
     EXPIRED,
     REVOKED,
     ROLES,
@@ -44,6 +45,7 @@ from activebroker.protocol.members import (
     ReadAudit,
     Revoke,
     SetClock,
+    ended,
 )
 from activebroker.protocol.requests import ClaimName, CloseChannel
 
@@ -202,15 +204,12 @@ class Invitations:
             yield from self._teardown.abandon(channel, why, author.ended)
 
 
-def ended(member: str, why: str) -> AccessDenied:
-    text = f"The token of member {member!r} is {why}. Ask for a new invitation."
-    return AccessDenied(text, cause=why, member=member)
-
-
 def _check_where(invited: Invited) -> None:
     parsed_right(invited.where)
     if any(role == ADMIN for role, _ in invited.roles):
         raise InvalidOption("An admin cannot be restricted to rows: leave out where, or that role.")
+    if any(role == BROKER for role, _ in invited.roles):
+        raise InvalidOption("A broker sees all rows of a channel: leave out where, or that role.")
 
 
 def _ignore(result: object, error: ActiveBrokerError | None) -> None:

@@ -18,7 +18,6 @@ from activebroker.core.errors import (
 )
 from activebroker.core.names import member_of, owned_by
 from activebroker.directory.access.audit import Audit
-from activebroker.directory.access.invitations import ended
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.steps import Change
 from activebroker.directory.model.channels import Channel, Derived, Log, Sequencer
@@ -27,7 +26,7 @@ from activebroker.filters import Envelope
 from activebroker.protocol.allow_list import Rule, has_pickles, rule_of
 from activebroker.protocol.groups import GroupRequest
 from activebroker.protocol.letters import ReadLetters
-from activebroker.protocol.members import ADMIN, DERIVE, PUBLISH, SUBSCRIBE, Invited
+from activebroker.protocol.members import ADMIN, BROKER, DERIVE, PUBLISH, SUBSCRIBE, Invited, ended
 from activebroker.protocol.requests import (
     CloseSupplier,
     Derive,
@@ -40,7 +39,7 @@ from activebroker.protocol.requests import (
     SwitchChannel,
     channel_of,
 )
-from activebroker.protocol.specs import CAUSAL
+from activebroker.protocol.specs import CAUSAL, is_foreign
 
 T = TypeVar("T")
 FIRST_INLET = 1 << 32  # the ids of stages, which are those of their inlets, are below
@@ -66,6 +65,8 @@ class Permissions:
                 body = _Check(self._context, invited, caller).of(body)
             if isinstance(body, Derive | Reconfigure):
                 self._check_author(body)
+            if isinstance(body, Reconfigure):
+                self._check_host(body)
         except AccessDenied as error:
             self._audit.refused(caller, _subject(body), f"{type(body).__name__}: {error}")
             raise
@@ -101,6 +102,20 @@ class Permissions:
             cause=Cause.NOT_ALLOWED,
             channel=known.name,
         )
+
+    def _check_host(self, body: Reconfigure) -> None:
+        """An invited member's broker has only the predicate of another's filter."""
+        known = self._graph.channels.get(body.channel)
+        if not isinstance(known, Derived) or known.closed or known.stopped:
+            return
+        for node in (each.node for each in known.stages.values()):
+            if is_foreign(node, known.envelope):
+                raise AccessDenied(
+                    f"The filter of channel {known.name!r} runs at {node!r}, the broker of an "
+                    "invited member, which is given no code. Move it to another place first.",
+                    cause=Cause.NOT_ALLOWED,
+                    channel=known.name,
+                )
 
 
 class _Check:
@@ -203,7 +218,9 @@ class _Check:
             if (joining := body.member).name != self._caller:
                 raise self._no(f"act in the name of {joining.name!r}")
             if joining.is_broker or joining.replica or joining.data is not None:
-                raise self._no("be a broker", "That needs the fabric's key.")
+                raise self._no("be a broker of the fabric", "That needs the fabric's key.")
+            if joining.is_guest and all(role != BROKER for role, _ in self._invited.roles):
+                raise self._no("be a broker", "That needs the role broker, or the fabric's key.")
 
     def _own_inlet(self, id: int) -> None:
         inlets = (each.inlets[id] for each in self._channels.values() if id in each.inlets)

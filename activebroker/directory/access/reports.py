@@ -31,12 +31,22 @@ def counts(context: Context, moves: Mapping[int, PlannedMove], source: str, body
         channel = graph.channels.get(name)
         return isinstance(channel, Derived) and channel.envelope.author == member_of(source)
 
+    def hosts(name: str, stage: int) -> bool:
+        """Whether it has been given this stage of a relay or of another's filter."""
+        specs = (each.stages.get(source) for each in moves.values() if each.channel.name == name)
+        made = graph.made(name)
+        is_there = made is not None and (source, stage) in made.places
+        return is_there or any(each is not None and each.id == stage for each in specs)
+
     match body:
+        case CheckpointTaken(name, stage, checkpoint) if not is_own(name):
+            return hosts(name, stage) and not (checkpoint.state or checkpoint.saved)
         case CheckpointTaken(name, _, checkpoint):
             is_plain = not any(has_pickles(each.type) for each in checkpoint.saved)
-            return is_own(name) and is_plain and not blocks_of(checkpoint.state)
-        case LettersPosted(name):
-            return is_own(name) and not any(map(has_pickles, body.types.values()))
+            return is_plain and not blocks_of(checkpoint.state)
+        case LettersPosted(name, stage):
+            is_plain = not any(map(has_pickles, body.types.values()))
+            return is_plain and (is_own(name) or hosts(name, stage))
         case StateRefused(name) | ReviewWanted(name) | HoldWanted(name) | JoinHome(_, name):
             return is_own(name)
         case OutletDrained(id):

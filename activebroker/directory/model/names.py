@@ -100,6 +100,8 @@ def place_named(
         return [node], "python"
     if at == SPARK:
         return [node], "spark"
+    if at in members and members[at].is_guest:  # `access/guests.py` says what it takes
+        return [at], "python"
     return [broker_named(members, at, *FIXED_PLACES)], "python"
 
 
@@ -149,8 +151,16 @@ def _has_results(channel: Channel) -> bool:
 def broker_named(members: dict[str, Member], name: str, *others: str) -> str:
     """The name, if it is a broker's. Raises UnknownPlace, which may suggest one of `others`."""
     member = members.get(name)
+    if member is not None and member.is_guest:
+        raise UnknownPlace(
+            f"{name!r} is the broker of an invited member, which runs only relays and some "
+            "filters. Name a broker that has the fabric's key.",
+            cause=Cause.NO_BROKER,
+            node=name,
+        )
     if member is None or not member.is_broker:
-        known = [*brokers(members), *others]
+        guests = (each.name for each in members.values() if each.is_guest and others)
+        known = [*brokers(members), *guests, *others]
         raise UnknownPlace(
             f"There is no broker {name!r} in the fabric." + suggestion(name, known),
             cause=Cause.NO_BROKER,

@@ -131,6 +131,7 @@ class Restart:
             case Relay():  # its supplier comes last: the fan-out was to be taken off it
                 places = dict.fromkeys([*brokers, *reversed(consumers), made.owner])
         found = [name for name in places if name in self._members and name not in avoid]
+        found = [name for name in found if not self._members[name].is_guest]
         if died:
             last = [made.owner] if is_vital(made.owner) else []
             found = [name for name in found if not is_vital(name)] + last

@@ -89,7 +89,7 @@ def view_of(context: Context, invited: Invited) -> Status:
     members = [
         MemberStatus(each.name, each.address, each.is_broker, each.zone)
         for each in context.members.values()
-        if each.is_broker or member_of(each.name) == invited.name
+        if each.is_broker or each.is_guest or member_of(each.name) == invited.name
     ]
     channels = []
     for name, each in context.graph.channels.items():

@@ -119,14 +119,22 @@ def signing_key(key: str) -> bytes:
     return hashlib.sha256(b"activebroker filter payload\0" + checked_key(key).encode()).digest()
 
 
-def check_broker_key(key: str) -> None:
-    """Raise AccessDenied for a token."""
-    if (token := token_in(key)) is not None:
+def guest_of(key: str, joins: bool, stores: bool) -> str:
+    """The invited member whose broker starts with this key; empty for the fabric's key. Raises
+    AccessDenied unless such a broker `joins` a fabric, and `stores` nothing."""
+    if (token := token_in(key)) is None:
+        return ""
+    if stores or not joins:
+        what, remedy = "have a data directory", "Leave out --data"
+        if not joins:
+            what, remedy = "found a fabric", "Give --join"
         raise AccessDenied(
-            f"This is the token of member {token.member!r}, and a broker needs the fabric's key.",
+            f"This is the token of member {token.member!r}, whose broker cannot {what}. {remedy}, "
+            "or use the fabric's key.",
             cause=Cause.NOT_ALLOWED,
             member=token.member,
         )
+    return token.member
 
 
 def first_of(addresses: str) -> str:

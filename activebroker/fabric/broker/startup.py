@@ -21,7 +21,7 @@ from activebroker.core.errors import (
     Unreachable,
     check_text,
 )
-from activebroker.core.names import LONGEST_NODE_NAME, member_of
+from activebroker.core.names import LONGEST_NODE_NAME, member_of, owned_by
 from activebroker.core.release import __version__
 from activebroker.core.timeouts import CONNECT_TIMEOUT, JOIN_TIMEOUT
 from activebroker.directory.model.parts import FIXED_PLACES
@@ -32,7 +32,7 @@ from activebroker.fabric.broker.endpoints import (
     check_listening,
     facing,
 )
-from activebroker.fabric.broker.secret import check_broker_key, signing_key
+from activebroker.fabric.broker.secret import guest_of, signing_key
 from activebroker.filters import Envelope, Payload, Runner
 from activebroker.node.execution.log_writer import LogWriter
 from activebroker.protocol.copies import EMPTY, Head, Holder, Roster
@@ -85,7 +85,9 @@ def serve(
 ) -> Runtime:
     """Start a broker in this process, and return its runtime.
 
-    It listens at `listen`; its address is `runtime.transport.address`. `key` is the fabric's key.
+    It listens at `listen`; its address is `runtime.transport.address`. `key` is the fabric's key,
+    or a token with the role broker: then its name is `~MEMBER:name`, it has no copy of the
+    directory and no helpers, and runs only what docs/operate/security.md says.
 
     The first broker of a fabric founds its directory; others join by `join_address`.
 
@@ -108,7 +110,8 @@ def serve(
     Raises Unreachable, AccessDenied, NameTaken, InvalidOption, ProtocolError.
     """
     check_name(name)
-    check_broker_key(key)
+    if guest := guest_of(key, join_address is not None, data is not None):
+        check_text(name := owned_by(guest, name), "a broker's name", LONGEST_NODE_NAME)
     check_listening(listen, advertise)
     check_zone(zone)
     check_policy(routing)
@@ -121,12 +124,13 @@ def serve(
             join_address,
             listen,
             advertise=advertise,
-            is_broker=True,
+            is_broker=not guest,
+            is_guest=bool(guest),
             zone=zone,
-            replica=replicated,
+            replica=replicated and not guest,
             replace=replace,
             again=again,
-            helpers=helpers,
+            helpers=() if guest else helpers,
             data=data,
             limits=limits,
         )
@@ -172,6 +176,7 @@ def join_fabric(
     *,
     advertise: str | None = None,
     is_broker: bool,
+    is_guest: bool = False,
     zone: str = "",
     replica: bool = False,
     replace: bool = False,
@@ -189,7 +194,8 @@ def join_fabric(
     warm_up()  # before the name is claimed: until this node joins, another may get it
     again = again or (succession is not None and bool(succession.before.reason))
     # Brokers, and programs that join again, repeat their attempts by themselves.
-    hello = _claim(address, key, Claim(name, replace, again), not (is_broker or again), fabric)
+    waits = not (is_broker or is_guest or again)
+    hello = _claim(address, key, Claim(name, replace, again), waits, fabric)
     own = Hello(name, hello.directory, hello.directory_address, data=hello.data)
     if listen and not isinstance(listen, str):
         listen = facing(hello.directory_address)
@@ -209,6 +215,7 @@ def join_fabric(
         zone,
         replica=_replica(replica),
         data=data_id(data),
+        is_guest=is_guest,
     )
     replicated = hello.directory == REGISTRAR
     if replicated:  # the registrar has no address: each member says where its leader is

@@ -40,6 +40,7 @@ from activebroker.core.timeouts import (
 )
 from activebroker.fabric.broker.endpoints import check_listening
 from activebroker.fabric.broker.quorum import Quorum
+from activebroker.fabric.broker.secret import guest_of
 from activebroker.fabric.broker.startup import KNOCKING, answering, check_name, serve
 from activebroker.protocol.requests import ClaimName
 from activebroker.protocol.specs import DataId, Member
@@ -79,6 +80,7 @@ class Keeper:
         **options: Any,
     ) -> None:
         self._name, self._options = name, options
+        self._is_guest = bool(guest_of(key, join is not None, data is not None))
         self._listen, self._key, self._join, self._others = listen, key, join or "", others
         # Who was seen at each address of `join`; the address to look at next comes first.
         self._seen: dict[str, Member | None] = {} if others else dict.fromkeys(_each(self._join))
@@ -122,9 +124,11 @@ class Keeper:
     def look(self) -> None:
         """Do what is due. Raises NameTaken if a successor has the broker's name: of two, one would
         always end the other. Raises Unreachable or DeadlineExceeded if a fabric answers, and does
-        not take it."""
+        not take it; AccessDenied if its token has ended."""
         node, transport = self.node, self.node.transport
         assert isinstance(transport, ZeroMQTransport)
+        if node.barred is not None:
+            raise node.barred
         if self._quorum is not None:
             self._look_with_data(self._quorum, transport)
         elif self._may_be_invited and transport.invitation is not None:
@@ -134,7 +138,7 @@ class Keeper:
             self._join_or_found(transport.invitation.entrances)
         elif not node.orphaned:
             self._inherited_at, self._warned_at = math.inf, -math.inf
-            if self._invite():
+            if not self._is_guest and self._invite():
                 log.warning(REPLACED)
                 entrances = ",".join(self._seen)
                 node.stop()

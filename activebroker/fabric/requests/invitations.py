@@ -93,11 +93,6 @@ def _roles(
     given = role if isinstance(role, Mapping) else dict.fromkeys(_listed(role), _listed(channels))
     found: dict[tuple[str, str], None] = {}
     for name, patterns in given.items():
-        if name == "broker":
-            raise InvalidOption(
-                "A token cannot have the role broker: a broker holds the states of filters and the "
-                "directory, which other brokers unpickle. Give a broker the fabric's key."
-            )
         if name not in MEANINGS:
             raise InvalidOption(f"There is no role {name!r}." + suggestion(str(name), MEANINGS))
         found |= {(each, p): None for each in MEANINGS[name] for p in _listed(patterns)}

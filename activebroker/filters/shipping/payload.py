@@ -86,7 +86,8 @@ def load(envelope: Envelope, key: bytes, registry: TypeRegistry) -> Payload:
     try:
         payload = unpack(envelope, key)
     except PayloadRefused:
-        verify(envelope, key)
+        if envelope.body or not signer(key):  # else it is `bare`
+            verify(envelope, key)
         if not envelope.exact:
             raise
         try:

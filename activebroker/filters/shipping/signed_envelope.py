@@ -105,6 +105,14 @@ def signed(envelope: Envelope, key: bytes, **changes: Any) -> Envelope:
     return msgspec.structs.replace(changed, signature=_sign(changed, key))
 
 
+def bare(envelope: Envelope, member: str) -> Envelope:
+    """An exact filter for the broker of an invited member: its predicate without any code. It is
+    not signed, since nothing of it is unpickled."""
+    lineage = Lineage(began_in_step=envelope.lineage.began_in_step, counts=envelope.lineage.counts)
+    gone = {"source": None, "code_hash": "", "identity": "", "body": b"", "signature": b""}
+    return msgspec.structs.replace(envelope, author=member, lineage=lineage, **gone)
+
+
 def verify(envelope: Envelope, key: bytes) -> None:
     """Raise PayloadRefused unless the envelope is whole, of our version and signed with `key`."""
     if envelope.version > PAYLOAD_VERSION:  # it may have signed fields that we do not know

@@ -1,7 +1,8 @@
 """Invited members, who publish, subscribe and derive until their tokens end, and try on after that.
 
 Each program starts again whenever it has lost the fabric. The step "revoke" ends the token of the
-member `object`; with `choice`, that of the first member expires.
+member `object`; with `choice`, that of the first member expires. Steps about `GUESTS` are about
+the member with a broker: it is revoked, is given a relay, or an exact filter moves to it or away.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from activebroker.events import describe, encode
 from activebroker.filters.shipping.signed_envelope import signed
 from activebroker.node.inputs import InletClosed
 from activebroker.protocol.members import (
+    BROKER,
     DERIVE,
     PUBLISH,
     SUBSCRIBE,
@@ -27,20 +29,31 @@ from activebroker.protocol.members import (
     SetClock,
 )
 from activebroker.protocol.messages import CallBody
-from activebroker.protocol.requests import Derive, Join, Move, OpenChannel, OpenSupplier, Subscribe
+from activebroker.protocol.requests import (
+    Derive,
+    Join,
+    Move,
+    Offload,
+    OpenChannel,
+    OpenSupplier,
+    Subscribe,
+)
 from activebroker.simulation.actors.faults import Faults
 from activebroker.simulation.actors.operator import Operator, Script
 from activebroker.simulation.durable.faults import DurableFaults
 from activebroker.simulation.durable.world import DurableWorld
-from activebroker.simulation.model.filters import ITEM, KEY, Count, Item, envelope_of
+from activebroker.simulation.model.filters import ITEM, KEY, All, Count, Item, envelope_of
 from activebroker.simulation.model.handles import Answered, Intake
-from activebroker.simulation.model.machines import is_member, is_orphan
+from activebroker.simulation.model.machines import is_member, is_orphan, is_placed
 from activebroker.simulation.model.scenario import Scenario, Step
 from activebroker.simulation.world.host import NOTHING, Host
 from activebroker.simulation.world.world import World
 
 ROOT = "root"
 NAMES = ("ann", "bea", "cy")
+GUEST = "~dee:edge"  # the broker of a member
+GUESTS = 99  # the `object` of the steps about it
+EXACT = "root.all"  # a key holder's filter that it may run, and that forwards all
 TURN = 0.25  # seconds between two things that a program does
 PROMPT = 3.0  # seconds in which the end of a token is in force everywhere, if nothing fails
 EXPIRY = 1e12  # seconds since 1970 at which the first member's token ends
@@ -84,21 +97,43 @@ class Members:
         self._inlets = count(1 << 40)
 
     def invite(self) -> None:
-        roles = tuple((each, ROOT) for each in (PUBLISH, SUBSCRIBE, DERIVE))
+        roles = (*((each, ROOT) for each in (PUBLISH, SUBSCRIBE, DERIVE)), (SUBSCRIBE, EXACT))
         for name in self.names:
             self.world.invite(Invited(name, name, roles, EXPIRY if name == NAMES[0] else None))
+        if self.world.options.guest:
+            name = member_of(GUEST)
+            self.world.invite(Invited(name, name, ((BROKER, f"{ROOT}*"),)))
 
     def do(self, step: Step, _: object = None) -> None:
         world, name = self.world, self.names[step.object % len(self.names)]
         world.counts[f"step {step.do}"] += 1
-        if step.do == "revoke":
+        if step.object == GUESTS:
+            self._do_with_guest(step)
+        elif step.do == "revoke":
             self.operator.run(self._end(self.names[0] if step.choice else name, bool(step.choice)))
         elif (host := world.hosts[owned_by(name, "home")]).joined:
             host.request(Move(f"{name}.f", self._place(step.place), host.name, 20.0))
 
+    def _do_with_guest(self, step: Step) -> None:
+        world = self.world
+        supplying = [each for each in self.processes.values() if each.outlet and each.host.alive]
+        if step.do == "revoke":
+            for each in world.hosts[GUEST].node.plane.stages.values():
+                what = "relays" if each.spec.relay else "filters"
+                world.counts[f"{what} at a revoked broker"] += 1
+            self.operator.run(self._end(member_of(GUEST), expires=False))
+        elif step.do == "move" and (asker := world.asker).alive:
+            to = GUEST if step.place % 3 else self._brokers[step.place // 3 % len(self._brokers)]
+            asker.request(Move(EXACT, to, asker.name, 20.0))
+        elif step.do == "offload" and supplying:
+            own = supplying[step.place % len(supplying)]
+            own.host.request(Offload(ROOT, own.supplier, GUEST, 20.0))
+
     def _end(self, name: str, expires: bool) -> Script:
         self.ending[name] = None
-        self.world.silence.excuse(owned_by(name, "home"), self.world.env.now)
+        for each in self._programs:
+            if member_of(each) == name:
+                self.world.silence.excuse(each, self.world.env.now)
         if expires:
             yield SetClock(EXPIRY)
         if not expires or self.world.options.data:  # nobody is told when an expiry is stored
@@ -167,18 +202,23 @@ class Members:
         member = member_of(host.name)
         while not host.joined:
             host.joined = (yield Join(host.member)).error is None
+        while host.member.is_guest:
+            process.at_work = True
+            yield None
         while (opened := (yield OpenSupplier(ROOT, process.supplier, host.name))).error:
             pass
         host.open_supply(opened.result, lambda batch: None)
         process.outlet, own = opened.result, f"{member or host.name}.f"
         envelope = signed(envelope_of(Count), KEY, author=member)
         while True:
-            for channel in (ROOT, own):
+            for channel in (ROOT, own, *[EXACT] * self.world.options.guest):
                 while (intake := process.intakes.get(channel)) is None or intake.ended:
                     process.at_work = False
                     if channel == own:
                         at = self._place(self.world.random.randrange(60))
                         yield Derive(ROOT, own, envelope, at, host.name)
+                    elif channel == EXACT and not member:
+                        yield Derive(ROOT, EXACT, envelope_of(All), self._brokers[-1], host.name)
                     intake = host.open_inlet(inlet := next(self._inlets), None)
                     if (yield Subscribe(channel, host.name, inlet)).error is None:
                         process.intakes[channel] = intake
@@ -204,6 +244,8 @@ class Members:
             hosts[e].alive for e in self._programs if e not in self.valid
         ):
             return False
+        if self.world.options.guest and not is_placed(directory, EXACT):
+            return False  # after a restart it waits for its earlier subscriptions
         found = [self.processes.get(name) for name in self.valid]
         return all(
             each and each.at_work and each.host.alive and is_member(directory, each.host.member)
@@ -223,12 +265,12 @@ class Members:
                 end = min(in_force.get(member_of(each), math.inf) for each in (name, supplier))
                 if any(times[n] > end for n in numbers):
                     world.violated("revoked", f"{name} has got late events of {supplier}")
-                if channel == ROOT and numbers != sorted(set(numbers)):
+                if channel in (ROOT, EXACT) and numbers != sorted(set(numbers)):
                     world.violated("order", f"{name} has got {numbers} of {supplier}")
                 process = self.processes[name]
                 is_owed = end == math.inf and process.intakes.get(channel) is intake
                 owed = {n for n, at in enumerate(times) if at > max(since, complete_from)}
-                if is_owed and channel == ROOT and (lost := owed - set(numbers)):
+                if is_owed and channel in (ROOT, EXACT) and (lost := owed - set(numbers)):
                     world.violated("lost", f"{name} lacks {sorted(lost)} of {supplier}")
 
     def check_fabric(self) -> Script:
@@ -236,6 +278,8 @@ class Members:
         for host in world.alive():
             for stage in host.node.plane.stages.values():
                 author = "" if stage.spec.envelope is None else stage.spec.envelope.author
+                if host.member.is_guest and not (stage.spec.envelope and stage.spec.envelope.body):
+                    continue
                 if author in self.ending or member_of(host.name) not in ("", author):
                     world.violated("revoked", f"{stage.spec.channel} runs at {host.name}")
         for entry in (yield ReadAudit()):

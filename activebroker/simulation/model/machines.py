@@ -115,6 +115,13 @@ def checkpointed(hub: Node, node: Node) -> Iterator[tuple[str, Offsets]]:
             yield name, inputs_of(made)
 
 
+def is_placed(hub: Node, channel: str) -> bool:
+    """Whether a filter runs at a member, as the directory at `hub` knows it."""
+    assert hub.directory is not None
+    made, members = hub.directory.graph.made(channel), hub.directory.members
+    return made is not None and any(each.node in members for each in made.stages.values())
+
+
 def home_of(hub: Node, channel: str) -> Home:
     """The home of a filter's shared objects."""
     assert hub.directory is not None

@@ -125,6 +125,7 @@ class Options:
     partitions: int = 0  # of a source, which is the only supplier; see `durable/pipelines.py`
     source: int = 0  # what kind it is
     members: int = 0  # invited ones, each with a host; see `durable/members.py`
+    guest: bool = False  # one more member has a broker
     dying: float = 0.0  # that a worker process dies at a job; 0: filters run in threads
 
     @property

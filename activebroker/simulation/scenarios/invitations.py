@@ -5,11 +5,13 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 
+from activebroker.simulation.durable.members import GUESTS
 from activebroker.simulation.durable.scenarios import durable
-from activebroker.simulation.model.scenario import Fault, FaultKind, Scenario, Step
+from activebroker.simulation.model.scenario import Do, Fault, FaultKind, Scenario, Step
 
 MEMBERS = 26  # so many thousand million, and the seeds from there on, have invited members
 STRIKES: tuple[FaultKind, ...] = "crash", "crash", "pause", "cut"
+HOSTING: tuple[Do, ...] = "offload", "move", "offload", "move", "move"  # at a member's broker
 
 
 def with_members(rng: random.Random, scenario: Scenario) -> Scenario:
@@ -39,5 +41,12 @@ def with_members(rng: random.Random, scenario: Scenario) -> Scenario:
     for at in [each.at for each in steps] * pick((1, 2)):
         at = max(0.1, at + rng.uniform(-1.0, 0.3))
         steps.append(Step(at, "move", object=rng.randrange(6), place=rng.randrange(60)))
+    if rng.random() < 0.5:
+        options = replace(options, guest=True)
+        end = max(0.5, pick(near) + rng.uniform(-0.5, 2.0))
+        for what in HOSTING[: rng.randint(2, 5)]:
+            steps.append(Step(rng.uniform(0.1, end), what, object=GUESTS, place=rng.randrange(60)))
+        if rng.random() < 0.8:
+            steps.append(Step(end, "revoke", object=GUESTS))
     steps.sort(key=lambda step: step.at)
     return Scenario(scenario.seed, options, tuple(steps), tuple(faults))

@@ -9,8 +9,11 @@ from typing import Protocol
 
 from msgspec import structs
 
+from activebroker.core.names import member_of
 from activebroker.events import TypeRegistry
 from activebroker.filters import Envelope, Failure, Payload
+from activebroker.filters.shipping.payload import load
+from activebroker.filters.shipping.signed_envelope import member_key
 from activebroker.filters.state.blocks import BLOCK_BYTES
 from activebroker.node import effects as fx
 from activebroker.node.execution.block_store import Store, StoreWork
@@ -21,7 +24,7 @@ from activebroker.node.execution.supervisor import Supervisor
 from activebroker.node.inputs import Input, StateFailed, WorkDone
 from activebroker.protocol.specs import LOG, SINK, StageSpec
 from activebroker.simulation.model import edge_faults
-from activebroker.simulation.model.filters import KILLS, payload_of
+from activebroker.simulation.model.filters import KEY, KILLS, payload_of
 from activebroker.simulation.model.logs import MemoryLog
 from activebroker.simulation.model.systems import Hangs, StoreTarget
 from activebroker.simulation.world.seats import DyingSeat
@@ -154,6 +157,8 @@ class Workers:
             raise edge_faults.Planted("planted")
         if self._is_unloadable(spec):
             raise ModuleNotFoundError("planted")
+        if not envelope.body:  # at the broker of an invited member
+            return load(envelope, member_key(KEY, member_of(self._host.name)), self._host.registry)
         payload = payload_of(envelope)
         self._host.registry.register(payload.input)
         self._host.registry.register(payload.output)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
 import simpy
@@ -74,6 +74,7 @@ class World(Surroundings):
         *,
         brokers: Iterable[str] = (),
         undialable: Iterable[str] = (),
+        guests: Collection[str] = (),
         options: Options = Options(),  # noqa: B008 - a frozen value
         record: bool = False,
     ) -> None:
@@ -98,6 +99,7 @@ class World(Surroundings):
             is_broker = name in (HUB, *brokers)
             replica = "any" if is_broker and options.replicated else ""
             member = Member(name, address, is_broker, 1, zone, options.routing, replica)
+            member = structs.replace(member, is_guest=name in guests)
             again = options.rejoining and not member.is_broker
             self.hosts[name] = Host(self, member, NOTHING if again else None)
         self.inspect: Callable[[Host], Iterable[str]] | None = None

@@ -24,7 +24,14 @@ from activebroker.protocol.flows import (
     TypeAnnounced,
 )
 from activebroker.protocol.letters import LettersPosted
-from activebroker.protocol.members import ADMIN, BreachSeen, Invited, InvitedChanged, ReadAudit
+from activebroker.protocol.members import (
+    ADMIN,
+    BROKER,
+    BreachSeen,
+    Invited,
+    InvitedChanged,
+    ReadAudit,
+)
 from activebroker.protocol.messages import (
     Body,
     Call,
@@ -42,14 +49,15 @@ from activebroker.protocol.requests import (
     Join,
     Leave,
     Move,
+    OpenChannel,
     OpenSupplier,
     Subscribe,
     Unsubscribe,
 )
 from activebroker.protocol.specs import Checkpoint, SavedOutput
 from activebroker.replication.messages import Install, Snapshot
-from activebroker.simulation.model.filters import ITEM, KEY, Count, Item, envelope_of
-from derivation.protocol import Cancel, InBlocks
+from activebroker.simulation.model.filters import ITEM, KEY, All, Count, Item, envelope_of
+from derivation.protocol import Cancel, HandOver, InBlocks
 
 ALICE = "~alice:home"
 
@@ -195,6 +203,7 @@ def test_requests_in_the_name_of_others_are_refused():
         Join(replace(me, name="denver")),
         Join(replace(me, is_broker=True)),
         Join(replace(me, replica="any")),
+        Join(replace(me, is_guest=True)),
         ClaimName("east", replace=True),
         OpenSupplier("x", "other", "east"),
         Subscribe("x", "west", 1 << 41),
@@ -205,7 +214,7 @@ def test_requests_in_the_name_of_others_are_refused():
     ):
         with pytest.raises(AccessDenied, match="may not"):
             scene.ask(ALICE, request)
-    assert len(scene.refusals()) == 11
+    assert len(scene.refusals()) == 12
     scene.ask(ALICE, CloseSupplier("x", "east"))
     assert scene.directory.graph.channels["x"].outlet("east") is not None
 
@@ -237,3 +246,54 @@ def test_it_sets_no_timer_that_would_stop_the_others():
             scene.ask(ALICE, request)
     move = Move(scene.filter, "dallas", ALICE, math.nan)
     assert scene.directory._permissions.checked(ALICE, move).patience == 60
+
+
+class WithBroker(Setting):
+    """Alice's process is a broker for x, with a relay of east and the exact filter x.All."""
+
+    def __init__(self):
+        super().__init__()
+        self.directory.context.invited["alice"] = invited = Invited(
+            "alice", "alice", ((ADMIN, "x*"), (BROKER, "x*"))
+        )
+        self.directory.context.tell_invited(*self.directory.members)
+        self.directory.members[ALICE] = replace(self.directory.members[ALICE], is_guest=True)
+        self.offload(self.ours, ALICE)
+        self.exact = self.derive(All, ALICE)
+        self.settle()
+        (self.relay,) = self.directory.graph.relays.values()
+        assert self.host("east").node.guard.invited["alice"] == invited
+
+
+def test_the_directory_takes_no_state_from_a_members_broker():
+    scene = WithBroker()
+    mades = scene.relay, scene.derived(scene.exact), scene.derived(scene.filter)
+    before = [each.checkpoint for each in mades]
+    saved = (SavedOutput("east", (9, 9), describe(ANY), (b"",)),)
+    for checkpoint in (Checkpoint({"east": b"pickle"}, {}, {}), Checkpoint({}, {}, {}, saved)):
+        scene.says("hub", *(CheckpointTaken(e.name, *e.stages, checkpoint) for e in mades))
+    scene.says("hub", CheckpointTaken(scene.filter, *mades[2].stages, Checkpoint({}, {}, {})))
+    assert [each.checkpoint for each in mades] == before
+
+
+def test_a_state_that_a_members_broker_hands_over_is_dropped(monkeypatch):
+    scene = WithBroker()
+    moves, keeping = scene.host(ALICE).node.moves, scene.host("atlanta").node.stages.keeping
+    tell, restore, restored = moves._tell, keeping.restore, []
+
+    def with_state(to, body):
+        tell(to, replace(body, state={"east": b"pickle"}) if isinstance(body, HandOver) else body)
+
+    monkeypatch.setattr(moves, "_tell", with_state)
+    monkeypatch.setattr(keeping, "restore", lambda *a: (restored.append(a[1]), restore(*a)))
+    scene.move(scene.exact, "atlanta")
+    assert scene.places(scene.exact) == ["atlanta"] and not any(restored)
+
+
+def test_a_members_broker_acknowledges_nothing_of_other_channels():
+    scene = WithBroker()
+    scene.ask("hub", OpenChannel("y", describe(ITEM)))
+    outlet = scene.ask("east", OpenSupplier("y", "east", "east"))
+    theirs = scene.derive(Count, "atlanta", "y")
+    scene.says("east", Acknowledged(outlet, theirs, {"east": (9, 9)}))
+    assert ALICE not in scene.directory.members and "is expelled" in scene.refusals()[0]

@@ -33,5 +33,12 @@ def test_a_fault_about_members_is_found(name):
 def test_scenarios_with_members_are_clean():
     outcomes = [run(draw(FIRST + seed), record=False) for seed in range(10)]
     assert [each.violations for each in outcomes if each.violations] == []
-    for count in ("tokens revoked", "tokens expired", "fabric restarts", "origin HANDED_OVER"):
+    hosted = "relays at a revoked broker", "filters at a revoked broker"
+    for count in (
+        "tokens revoked",
+        "tokens expired",
+        "fabric restarts",
+        "origin HANDED_OVER",
+        *hosted,
+    ):
         assert sum(each.counts[count] for each in outcomes)

@@ -1,13 +1,13 @@
 """Invited members in a real fabric: brokers in this process, on loopback."""
 
 import json
+import re
 import time
 from contextlib import ExitStack
-from dataclasses import dataclass
 from datetime import timedelta
-from itertools import islice
 
 import pytest
+from members_for_tests import ANYWHERE, KEY, Numbered, Quote, Setting, is_large, prices, publish
 from msgspec.structs import replace
 
 import activebroker as ab
@@ -23,58 +23,13 @@ from activebroker.core.errors import (
     Unreachable,
 )
 from activebroker.fabric.broker.secret import signing_key
-from activebroker.fabric.broker.startup import founding_head, serve
+from activebroker.fabric.broker.startup import serve
 from activebroker.filters import FilterSpec, analyse, pack
 from activebroker.filters.shipping.signed_envelope import signed
 from activebroker.protocol.requests import Derive
 from activebroker.storage import DataDirectory
 from activebroker.transport.token import token_in
 from activebroker.windows import Aggregate, Count, Tumbling
-
-KEY = ab.generate_key()
-ANYWHERE = "tcp://127.0.0.1:*"
-
-
-@dataclass
-class Quote:
-    name: str
-    price: float
-
-
-class Numbered(ab.FIFOFilter):
-    def __init__(self):
-        super().__init__()
-        self.count = 0
-
-    def enqueue(self, event):
-        self.count += 1
-        if self.count % 2:
-            super().enqueue(event)
-
-
-def is_large(quote):
-    return quote.price > 1
-
-
-class Setting:
-    def __init__(self, stack, replicated=True, data=None):
-        self._stack = stack
-        head = None if data is None else founding_head(data.head, "hub")
-        self.hub = serve("hub", ANYWHERE, KEY, replicated=replicated, data=data, head=head)
-        stack.callback(self.hub.stop)
-        self.address = self.hub.transport.address
-        self.owner = self.connect(KEY)
-
-    def connect(self, key, **options):
-        return self._stack.enter_context(ab.connect(self.address, key, **options))
-
-    def member(self, role, channels="quotes.*", **options):
-        return self.connect(self.owner.invite(role=role, channels=channels), **options)
-
-    def refusals(self, fabric):
-        return [
-            e for e in self.owner.audit() if (e["action"], e["process"]) == ("refused", fabric.node)
-        ]
 
 
 @pytest.fixture(scope="module", params=[True, False], ids=["replicated", "single"])
@@ -88,17 +43,6 @@ def quotes(setting, request):
     channel = setting.owner.channel(f"quotes.{request.node.originalname}", Quote)
     yield channel
     channel.close()
-
-
-def prices(subscription, count):
-    subscription.timeout = 20
-    return [event.content.price for event in islice(subscription, count)]
-
-
-def publish(supplier, *values):
-    for each in values:
-        supplier.publish(Quote("IBM", each))
-    supplier.flush()
 
 
 def test_members_exchange_events_with_each_other_and_with_key_holders(setting, quotes):
@@ -227,7 +171,7 @@ def test_groups_of_members_are_apart(setting, quotes, tmp_path):
 
 
 @pytest.mark.parametrize("why", ["revoked", pytest.param("expired", marks=pytest.mark.slow)])
-def test_the_end_of_a_token_ends_its_processes_and_filters(setting, quotes, why):
+def test_the_end_of_a_token_ends_its_processes_and_filters(setting, quotes, why, caplog):
     expires = timedelta(seconds=3) if why == "expired" else None
     token = setting.owner.invite(why, role="consumer", channels="quotes.*", expires=expires)
     own = setting.connect(token).channel(quotes.name, Quote)
@@ -241,6 +185,9 @@ def test_the_end_of_a_token_ends_its_processes_and_filters(setting, quotes, why)
         publish(supplier, 1)
     with pytest.raises(Unreachable, match=f"is {why}"):
         next(iter(theirs))
+    logged = [each.message for each in caplog.records if each.name.endswith("reconnect")]
+    assert logged == [f"The token of member {why!r} is {why}. Ask for a new invitation."]
+    assert not re.search("dead|does not answer", caplog.text)
     with pytest.raises(AccessDenied) as refused:
         setting.connect(token)
     assert refused.value.cause == why
@@ -264,7 +211,7 @@ def test_a_token_serves_only_its_own_member(setting):
         setting.connect(one.text()[:-1])
     with pytest.raises(NameTaken, match="invited member"):
         setting.connect(KEY, name=f"~{one.member}:desk")
-    with pytest.raises(AccessDenied, match="a broker needs the fabric's key"):
+    with pytest.raises(AccessDenied, match="needs the role broker"):
         serve("east", ANYWHERE, one.text(), join_address=setting.address)
     with pytest.raises(AccessDenied):  # no other process takes it for a broker
         ab.connect(setting.connect(one.text())._membership._runtime.transport.address, KEY)
@@ -274,7 +221,7 @@ def test_a_token_serves_only_its_own_member(setting):
 @pytest.mark.parametrize(
     ("options", "text"),
     [
-        ({"role": "broker", "channels": "*"}, "Give a broker the fabric's key"),
+        ({"role": "broker", "channels": "*", "where": "price > 1"}, "leave out where"),
         ({"role": "consumers", "channels": "*"}, "Did you mean 'consumer'"),
         ({"role": "consumer"}, "Give roles with channels"),
         ({"role": "consumer", "channels": []}, "at least one"),
