@@ -13,7 +13,7 @@ from brokers_for_tests import OnRay
 from numbered_for_tests import Numbered, Trade
 
 import activebroker as ab
-from activebroker.core.errors import NotPicklable, UnknownPlace
+from activebroker.core.errors import NotPicklable, UnknownPlace, Unreachable
 from ray_deploy import Placement, RayFabric
 
 pytestmark = [pytest.mark.ray, pytest.mark.timeout(180)]
@@ -179,3 +179,18 @@ def test_what_is_given_to_a_task_but_belongs_to_its_process(ray_fabric: RayFabri
                 ray.remote(lambda kept=kept: kept).remote()
             with pytest.raises(NotPicklable, match=match):
                 ray.put([kept])
+
+
+@pytest.mark.slow
+def test_a_member_connects_with_a_token_until_it_is_revoked(ray_fabric: RayFabric) -> None:
+    trades = ray_fabric.channel("invited trades", Trade)
+    token = ray_fabric.invite("desk", role="consumer", channels=trades.name, where="price > 1")
+    with ab.connect(ray_fabric.address, token) as desk, trades.supplier() as supplier:
+        own = desk.channel(trades.name, Trade).derive(lambda t: t.name == "IBM", at="atlanta")
+        events = iter(own.subscribe(timeout=60))
+        supplier.publish_batch([Trade("IBM", 1.0), Trade("SAP", 2.0), Trade("IBM", 3.0)])
+        assert next(events).content.price == 3.0
+        ray_fabric.revoke("desk")
+        with pytest.raises(Unreachable, match="revoked"):
+            next(events)
+    trades.close()

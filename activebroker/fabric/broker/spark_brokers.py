@@ -22,7 +22,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from activebroker.core.errors import ActiveBrokerError, Closed, SparkUnavailable, Unreachable
-from activebroker.core.names import LONGEST_NODE_NAME, fitted
+from activebroker.core.names import LONGEST_NODE_NAME, fitted, member_of
 from activebroker.core.timeouts import SPARK_BROKER_START_TIMEOUT, SPARK_BROKER_STOP_TIMEOUT
 from activebroker.fabric.broker.endpoints import facing
 from activebroker.fabric.broker.host import Host
@@ -92,6 +92,8 @@ class SparkPlaces:
         address, key = self._host.address, self._host.key
         if address is None or key is None:
             return None  # an embedded fabric
+        if member_of(self._joined.node):
+            return None  # a token starts no brokers of the fabric
 
         def invite() -> list[Invitation]:
             names = [

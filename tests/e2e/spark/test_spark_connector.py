@@ -163,3 +163,30 @@ def test_mistakes_are_told_through_spark(spark: Any, scene: Scene) -> None:
     with pytest.raises(Exception, match="field 'id'"):
         spark.range(3).write.format("activebroker").mode("append").save("out")
     assert scene.written() == []
+
+
+@pytest.mark.slow
+def test_a_query_with_a_token_has_its_roles_and_its_right(spark: Any, scene: Scene) -> None:
+    roles = {"subscribe": "in", "publish": "out"}
+    register(spark, scene.address, scene.fabric.invite(role=roles, where="n < 3 OR n = 8"))
+    scene.publish(range(10))
+    assert scene.run(spark.readStream.format("activebroker").load("in")) == [4]
+    assert scene.written() == [0, 1, 2, 8]
+    with pytest.raises(Exception, match="needs the role subscribe"):
+        spark.read.format("activebroker").load("out").collect()
+
+
+@pytest.mark.slow
+def test_a_members_filter_runs_as_spark_jobs_on_its_rows(spark: Any, scene: Scene) -> None:
+    class Doubled(ab.FIFOFilter):
+        def enqueue(self, event: ab.Event) -> None:
+            super().enqueue(event.replace(Trade(2 * event.content.n)))
+
+    token = scene.fabric.invite(role="consumer", channels="in", where="n < 3 OR n = 8")
+    with ab.connect(scene.address, token) as member:
+        doubled = member.channel("in", Trade).derive(Doubled, at="spark")
+        events = doubled.subscribe(timeout=5 * PATIENCE)
+        scene.publish(range(10))
+        assert [event.content.n for event in islice(events, 4)] == [0, 2, 4, 16]
+        (row,) = [each for each in member.status()["channels"] if each["name"] == doubled.name]
+        assert [(e["node"], e["engine"]) for e in row["stages"]] == [(member.node, "spark")]
