@@ -36,7 +36,6 @@ from activebroker.fabric.http_port import Http, open_port
 from activebroker.protocol.specs import DIRECT
 from activebroker.routing.policies import ROUTERS
 from activebroker.runtime import Runtime
-from activebroker.transport.token import token_in
 from activebroker.workers.policy_file import take_limits
 
 log = logging.getLogger(__name__)
@@ -223,8 +222,6 @@ def broker(
     budget = Budget(deaths_by_one_event, deaths_in_a_minute)
     port = None
     if http is not None:  # first, so that it answers while the broker waits for the others
-        if token_in(key) is not None:
-            raise InvalidOption("A member's broker has no HTTP port: leave out --http.")
         options = Http(
             http,
             certificate=http_certificate,

@@ -212,7 +212,7 @@ def test_the_command_runs_until_its_token_is_revoked(setting):
         text=True,
         timeout=60,
     )
-    assert refused.returncode and "no HTTP port" in refused.stderr
+    assert refused.returncode and "needs the fabric's key" in refused.stderr
     with subprocess.Popen(
         [*command, "--listen", ANYWHERE, "--join", setting.address],
         env=os.environ | {"ACTIVEBROKER_KEY": token},
