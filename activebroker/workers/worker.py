@@ -6,6 +6,7 @@ here. So a filter stays on one thread, and one that waits holds up no other, as 
 
 from __future__ import annotations
 
+import gc
 import logging
 import mmap
 import os
@@ -59,6 +60,7 @@ from activebroker.workers.messages import (
 )
 from activebroker.workers.spill_table import Spilling
 
+GARBAGE = 20_000  # new objects between collections, as in the `activebroker` command
 MOST_FILES = 512  # of a confined worker
 RESERVE = 2 << 30  # bytes that it may reserve beyond twice its memory: stacks, and libraries
 _LANE: ContextVar[_Lane | None] = ContextVar("lane", default=None)
@@ -105,6 +107,8 @@ def _set_up(setup: Setup) -> None:
         logging.getLogger(name).setLevel(level)
     if "numpy.random" in sys.modules:
         np.random.seed()
+    if setup.grant.limits.memory is None:  # else garbage that waits would count against it
+        gc.set_threshold(GARBAGE)
     if setup.grant.confined:
         # The broker looks at the memory only now and then.
         _lower(resource.RLIMIT_AS, 2 * (setup.grant.limits.memory or 0) + RESERVE)
@@ -201,6 +205,7 @@ class _Lane:
         self._residents, self._registry = residents, registry
         self._told: set[str] = set()  # fingerprints
         self._given: list[Batch | str] = []
+        self._cpu_seconds = 0.0  # of its thread, at the last reply
         self.thread = 0
 
     def run(self) -> None:
@@ -234,7 +239,6 @@ class _Lane:
             return False
         except OSError:
             os._exit(DISCONNECTED)
-        begin = time.thread_time()
         if isinstance(asked[0], int):
             stage, output, items = asked
             self._given = list(map(self._item, count(), items))
@@ -243,7 +247,8 @@ class _Lane:
             job = self._job(*asked)
         outcome = self._residents.carry_out(job, self._cells, self._check)
         reply, self._given = self._forwarded(outcome) or self._reply(outcome), []
-        reply.cpu_seconds = time.thread_time() - begin
+        before, self._cpu_seconds = self._cpu_seconds, time.thread_time()
+        reply.cpu_seconds = self._cpu_seconds - before
         self.tell(reply)
         return True
 

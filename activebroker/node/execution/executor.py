@@ -176,7 +176,9 @@ class Executor:
             if asked == prepared[0].spec.envelope:
                 return self._become(*prepared)
             prepared[0].close()
-        return self._during(lambda: self._carry_out(work))
+        if self._replicas is None:
+            return self._carry_out(work)
+        return self._replicas.during(lambda: self._carry_out(work))
 
     def save_shared(self) -> bytes | None:
         """Its replica of the shared objects, which is in no snapshot; None if that fails."""
