@@ -6,6 +6,7 @@ from __future__ import annotations
 from activebroker.protocol.specs import Offset
 
 BATCHES = (1 << 31) - 1  # streams that a fabric numbers itself are higher
+LAST_BATCH = (1 << 30) - 2  # the offsets of the next would not fit into a message
 
 
 def begin_of(number: int) -> Offset:

@@ -104,8 +104,8 @@ def _scalar(arrow: pa.DataType) -> Schema:
     return dict(_SIMPLE.get(arrow, {}))
 
 
-def _length(size: int | None) -> Schema:
-    return {} if size is None or size < 0 else {"minItems": size, "maxItems": size}
+def _length(size: int) -> Schema:
+    return {"minItems": size, "maxItems": size}
 
 
 def _meta(field: pa.Field, name: str) -> str | None:

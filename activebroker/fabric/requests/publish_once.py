@@ -15,7 +15,7 @@ from activebroker.core.errors import (
 from activebroker.events import EventType
 from activebroker.fabric.session.membership import Membership
 from activebroker.fabric.supplier import Supplier, check_keep
-from activebroker.protocol.numbered import BATCHES, begin_of, last_whole
+from activebroker.protocol.numbered import BATCHES, LAST_BATCH, begin_of, last_whole
 from activebroker.protocol.requests import BeginBatch, EndBatch
 from activebroker.runtime import PublishBuffer
 
@@ -27,8 +27,11 @@ class NumberedBatch:
         self, membership: Membership, channel: str, type_: EventType, supplier: str, number: int
     ) -> None:
         check_text(supplier, "supplier")
-        if type(number) is not int or not 0 <= number < BATCHES:
-            raise InvalidName(f"A batch has a number from 0 to {BATCHES - 1:,}, got {number!r}.")
+        if type(number) is not int or not 0 <= number <= LAST_BATCH:
+            raise InvalidName(
+                f"A batch has a number from 0 to {LAST_BATCH:,}, got {number!r}. "
+                "Count the batches; a timestamp is too large."
+            )
         self._membership = membership
         self._channel, self._supplier, self._number = channel, supplier, number
         self._buffer = PublishBuffer(channel, supplier, type_, *begin_of(number))

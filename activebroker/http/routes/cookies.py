@@ -13,7 +13,7 @@ router = APIRouter(tags=["session"])
 
 class Identity(BaseModel):
     member: str | None = Field(description="None for the fabric's key.")
-    roles: list[tuple[str, str]] = Field(description="Each with a pattern of channels.")
+    roles: dict[str, list[str]] = Field(description="Each with its patterns of channels.")
     where: str = Field(description="The rows that it may get; empty for all.")
     sees_all: bool = Field(description="Whether it may see the metrics and the whole fabric.")
 
@@ -50,8 +50,8 @@ async def close_session(request: Request, response: Response) -> None:
 
 def _identity(session: Session) -> Identity:
     if (invited := session.invited) is None:
-        return Identity(member=None, roles=[], where="", sees_all=True)
-    roles = list(invited.roles)
+        return Identity(member=None, roles={}, where="", sees_all=True)
+    roles = {role: [p for each, p in invited.roles if each == role] for role, _ in invited.roles}
     return Identity(
         member=invited.name, roles=roles, where=invited.where, sees_all=session.sees_all
     )

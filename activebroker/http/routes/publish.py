@@ -15,7 +15,7 @@ from activebroker.http.guard import too_large
 from activebroker.http.publisher import Publication, Published, publish
 from activebroker.http.routes.channels import Name
 from activebroker.http.sessions import Client
-from activebroker.protocol.numbered import BATCHES
+from activebroker.protocol.numbered import LAST_BATCH
 
 router = APIRouter(tags=["events"])
 SupplierName = Annotated[
@@ -53,7 +53,7 @@ async def publish_events(
         int | None,
         Query(
             ge=0,
-            lt=BATCHES,
+            le=LAST_BATCH,
             description="A number that grows with each batch of `supplier`, and so makes a retry "
             "harmless. It implies `ack`, and needs a log or a kept filter at a broker.",
         ),

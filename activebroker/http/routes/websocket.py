@@ -19,7 +19,7 @@ from activebroker.http.routes.event_stream import LAST, first_of
 from activebroker.http.sessions import Session, session_of
 from activebroker.http.subscriber import Events, Subscriber, Wanted, commit, failure
 from activebroker.http.typed import typed_channel
-from activebroker.protocol.numbered import BATCHES
+from activebroker.protocol.numbered import LAST_BATCH
 
 router = APIRouter()
 LOOK = 1.0  # seconds between looks at the token
@@ -36,7 +36,7 @@ class Asked(msgspec.Struct, forbid_unknown_fields=True):
 
     publish: msgspec.Raw = msgspec.Raw()
     ack: bool = False
-    batch: Annotated[int, msgspec.Meta(ge=0, lt=BATCHES)] | None = None
+    batch: Annotated[int, msgspec.Meta(ge=0, le=LAST_BATCH)] | None = None
     commit: Annotated[int, msgspec.Meta(ge=0, lt=LAST)] | None = None
     id: int | str | None = None  # comes back with the answer
 

@@ -128,6 +128,14 @@ def once(channel: ab.Channel, number: int, *rows: int) -> int:
     return channel.publish_once([Trade(n) for n in rows], supplier="sink", number=number)
 
 
+def test_the_highest_number_of_a_batch_passes_logs_and_filters(trades: ab.Channel) -> None:
+    odd = trades.derive(lambda trade: sorted([trade.n % 2]) == [1], at="other", keep=True)
+    with odd.subscribe(timeout=PATIENCE) as events:
+        assert [once(trades, (1 << 30) - 2, 1, 2, 3) for _ in "12"] == [3, 0]
+        trades.close()
+        assert [each.content.n for each in events] == [1, 3]
+
+
 def test_a_batch_that_is_published_again_comes_once(trades: ab.Channel) -> None:
     """Also to consumers beside the log, and whatever rows it has the second time."""
     live = trades.subscribe(timeout=PATIENCE)
@@ -248,7 +256,7 @@ def test_flush_waits_for_the_acknowledgement_no_longer_than_it_is_told(
         (lambda c, p: c.subscribe(since=0, where=Doubled), InvalidSubscription, "predicate_of"),
         (lambda c, p: c.subscribe(since=0, where="nn > 1"), UnknownField, "Did you mean 'n'"),
         (lambda c, p: once(c, -1, 1), InvalidName, "got -1"),
-        (lambda c, p: once(c, 1 << 31, 1), InvalidName, "from 0 to 2,147,483,646"),
+        (lambda c, p: once(c, (1 << 30) - 1, 1), InvalidName, "from 0 to 1,073,741,822"),
         (lambda c, p: once(c, 0, "one"), EventRefused, "field 'n'"),
     ],
 )

@@ -1,0 +1,228 @@
+"""The HTTP port: publishing, many event streams, and what watching costs.
+
+The broker with the port, the clients and the supplier are processes.
+
+- `post`: two connections send NDJSON without a pause, and a Python consumer counts the events.
+  Beside it, a bare uvicorn handler only parses the same bodies, with msgspec or with `json`.
+- `streams`: 1,000 clients have a predicate each. A supplier publishes 10,000 events a second, in a
+  batch every 10 ms, each for one client. Latency is from the time at which the batch was due to the
+  line in the client.
+
+    uv run python -m benchmarks.delivery.http_port [--seconds S] [PART ...]
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import re
+import socket
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from multiprocessing.connection import Connection
+from typing import Any
+
+import msgspec
+import numpy as np
+import psutil
+import pyarrow as pa
+import uvicorn
+import uvloop
+from rich.console import Console
+from rich.table import Table
+
+import activebroker as ab
+from benchmarks.lib.processes import PATIENCE, Quote, quotes, workers
+
+CLIENTS, RATE, TICK = 1000, 10_000, 0.01
+KEY = "benchmark".ljust(40, "0")
+
+
+@dataclass(frozen=True)
+class Tick:
+    client: int
+    number: int
+    due: int  # nanoseconds, monotonic
+    price: float
+
+
+def broker(pipe: Connection) -> None:
+    """As `activebroker broker --http` is made."""
+    runtime = ab.serve("broker", "tcp://127.0.0.1:*", KEY)
+    with ab.connect(runtime.transport.address, KEY, http="127.0.0.1:0") as fabric:
+        pipe.send((runtime.transport.address, int(fabric.url.rpartition(":")[2])))
+        pipe.recv()
+    runtime.stop()
+
+
+def head(method: str, path: str, length: int = 0) -> bytes:
+    return (
+        f"{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: Bearer {KEY}\r\n"
+        f"Content-Type: application/x-ndjson\r\nContent-Length: {length}\r\n\r\n"
+    ).encode()
+
+
+# --- publishing ---------------------------------------------------------------------------------
+
+
+def bare(pipe: Connection, parser: str) -> None:
+    parse = {
+        "msgspec": msgspec.json.Decoder().decode_lines,
+        "json": lambda body: list(map(json.loads, body.splitlines())),
+    }[parser]
+
+    async def app(scope: Any, receive: Any, send: Any) -> None:
+        parts = [await receive()]
+        while parts[-1].get("more_body"):
+            parts.append(await receive())
+        answer = b'{"published":%d}' % len(parse(b"".join(each["body"] for each in parts)))
+        headers = [(b"content-length", b"%d" % len(answer))]
+        await send({"type": "http.response.start", "status": 200, "headers": headers})
+        await send({"type": "http.response.body", "body": answer})
+
+    listener = socket.create_server(("127.0.0.1", 0))
+    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    pipe.send(listener.getsockname()[1])
+    uvicorn.Server(uvicorn.Config(app, lifespan="off", log_level="warning")).run([listener])
+
+
+def posted(port: int, lines: int, seconds: float) -> int:
+    """The events that two connections have published in that time."""
+    body = msgspec.json.Encoder().encode_lines(quotes(lines))
+    request = head("POST", "/channels/quotes/events", len(body)) + body
+    end = time.monotonic() + seconds
+
+    def post(_: int) -> int:
+        count = 0
+        with socket.create_connection(("127.0.0.1", port)) as connection:
+            while time.monotonic() < end:
+                connection.sendall(request)
+                answer = connection.recv(4096)
+                while not answer.endswith(b"}"):
+                    answer += connection.recv(4096)
+                assert b'"published":%d' % lines in answer, answer
+                count += lines
+        return count
+
+    with ThreadPoolExecutor(2) as pool:
+        return sum(pool.map(post, range(2)))
+
+
+def consume(pipe: Connection, address: str) -> None:
+    with ab.connect(address, KEY) as fabric:
+        batches = fabric.channel("quotes", Quote).subscribe(timeout=1.0).batches()
+        pipe.send("ready")
+        while pipe.recv():
+            count = 0
+            try:
+                for batch in batches:
+                    count += len(batch)
+            except TimeoutError:
+                pipe.send(count)
+
+
+def post(seconds: float) -> Table:
+    sizes, table = (1000, 10), Table("events a second", "1,000 lines a request", "10 lines")
+    rates: dict[str, list[float]] = {}
+    for parser in ("msgspec", "json"):
+        with workers() as start:
+            port = (server := start("bare", bare, parser)).hear()
+            posted(port, 10, 0.5)
+            rates[f"uvicorn and {parser}"] = [posted(port, n, seconds) / seconds for n in sizes]
+            server.kill()
+    with workers() as start:
+        address, port = start("broker", broker).hear()
+        (consumer := start("consumer", consume, address)).hear()
+        own = rates["activebroker"] = []
+        for lines, length in ((10, 0.5), *((each, seconds) for each in sizes)):
+            consumer.tell(True)
+            count = posted(port, lines, length)
+            assert consumer.hear() == count
+            own.append(count / length)
+        del own[0]
+    for name, each in rates.items():
+        cells = (f"{rate:,.0f} ({mine / rate:.2f})" for rate, mine in zip(each, own, strict=True))
+        table.add_row(name, *cells)
+    table.caption = "in brackets: the port's rate, as a share of this one"
+    return table
+
+
+# --- streams ------------------------------------------------------------------------------------
+
+
+class Client(asyncio.Protocol):
+    EVENT = re.compile(rb'"client":(\d+),"number":(\d+),"due":(\d+),')
+
+    def __init__(self, number: int, latencies: list[int]) -> None:
+        self.number, self.count, self.ready = number, 0, asyncio.Event()
+        self._latencies, self._rest = latencies, b""
+
+    def connection_made(self, transport: Any) -> None:
+        transport.write(head("GET", f"/channels/ticks/events?where=client={self.number}"))
+
+    def data_received(self, data: bytes) -> None:
+        now = time.monotonic_ns()
+        whole, _, self._rest = (self._rest + data).rpartition(b"\n")
+        self.ready.set()
+        for client, number, due in self.EVENT.findall(whole):
+            assert (int(client), int(number)) == (self.number, self.count * CLIENTS + self.number)
+            self.count += 1
+            self._latencies.append(now - int(due))
+
+
+def listen(pipe: Connection, port: int, events: int) -> None:
+    async def run() -> None:
+        loop, latencies = asyncio.get_running_loop(), list[int]()
+        clients = [Client(number, latencies) for number in range(CLIENTS)]
+        for client in clients:
+            await loop.create_connection(lambda client=client: client, "127.0.0.1", port)
+        await asyncio.gather(*(each.ready.wait() for each in clients))
+        pipe.send("ready")
+        while len(latencies) < events:
+            await asyncio.sleep(0.1)
+        pipe.send(latencies)
+
+    uvloop.run(run())
+
+
+def streams(seconds: float) -> Table:
+    size, ticks = round(RATE * TICK), round((seconds + 1) / TICK)
+    with workers() as start:
+        address, port = (server := start("broker", broker)).hear()
+        with ab.connect(address, KEY) as fabric, fabric.channel("ticks", Tick).supplier() as source:
+            began = time.monotonic()
+            (clients := start("clients", listen, port, size * ticks)).hear()
+            opening, process = time.monotonic() - began, psutil.Process(server.pid)
+            first, used = time.monotonic_ns(), sum(process.cpu_times()[:2])
+            for tick in range(ticks):
+                due = first + round(tick * TICK * 1e9)
+                time.sleep(max(0, due - time.monotonic_ns()) / 1e9)
+                numbers = np.arange(tick * size, (tick + 1) * size)
+                columns = numbers % CLIENTS, numbers, np.full(size, due), numbers / 8
+                source.publish_batch(pa.record_batch(list(columns), list(Tick.__annotations__)))
+            latencies = np.array(clients.hear(PATIENCE)[RATE:]) / 1e6  # after the first second
+            cores = (sum(process.cpu_times()[:2]) - used) / (ticks * TICK)
+    table = Table(f"{CLIENTS:,} streams, {RATE:,} events a second", "")
+    for name, share in (("median", 50), ("p99", 99), ("maximum", 100)):
+        table.add_row(f"latency, {name}", f"{np.percentile(latencies, share):.1f} ms")
+    table.add_row("CPU of the broker", f"{cores:.2f} cores")
+    table.add_row("starting the clients and opening their streams", f"{opening:.1f} s")
+    return table
+
+
+PARTS = {"post": post, "streams": streams}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("parts", nargs="*", metavar="PART", help=", ".join(PARTS))
+    parser.add_argument("--seconds", type=float, default=5.0, help="of each measurement")
+    options = parser.parse_args()
+    for name in options.parts or PARTS:
+        Console().print(PARTS[name](options.seconds))
+
+
+if __name__ == "__main__":
+    main()
