@@ -5,6 +5,7 @@ All is refused without a credential, except the paths that are named here.
 
 from __future__ import annotations
 
+import asyncio
 import platform
 from urllib.parse import urlsplit
 
@@ -43,7 +44,8 @@ def too_large(most: int) -> Refusal:
 
 
 class Guard:
-    """Gives the routes `scope["session"]` and `scope["credential"]`."""
+    """Gives the routes the `session` and the `credential` in their scope, and the server's own
+    `send`, which passes no middleware."""
 
     def __init__(self, app: ASGIApp, options: Http, sessions: Sessions) -> None:
         self._app, self._options, self._sessions = app, options, sessions
@@ -53,6 +55,7 @@ class Guard:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         # Routes see the path as it was sent, so that a name may have an encoded slash.
         path = scope["path"] = scope["raw_path"].decode("latin-1")
+        scope["send"] = send
         headers = {name: value.decode("latin-1") for name, value in scope["headers"]}
 
         async def sent(message: Message) -> None:
@@ -79,6 +82,8 @@ class Guard:
         session.requests += 1
         try:
             await self._app(scope, self._bounded(receive), sent)
+        except asyncio.CancelledError:
+            pass  # by the server at its end, which would log each as an error
         finally:
             session.requests -= 1
 

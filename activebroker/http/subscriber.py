@@ -163,16 +163,15 @@ def _not_kept(channel: Channel, position: int, kept: range) -> NotInLog:
 
 
 def _encoded(batch: Batch) -> list[Events | Notice]:
-    texts = json_events(batch)
+    texts: list[Any] = json_events(batch)
     positions = None if batch.positions is None else batch.positions.tolist()
+    if set(map(type, texts)) == {bytes}:
+        return [Events(texts, positions)]
     found: list[Events | Notice] = []
-    first = 0
-    for row in [row for row, text in enumerate(texts) if type(text) is not bytes] + [len(texts)]:
-        if first < row:
-            some: Any = texts[first:row]
-            found.append(Events(some, positions and positions[first:row]))
-        if row < len(texts):
+    for row, text in enumerate(texts):
+        if isinstance(text, bytes):
+            found.append(Events([text], positions and [positions[row]]))
+        else:
             header = {"supplier": supplier_in(batch.supplier), "seq": int(batch.seqs[row])}
-            found.append(Notice("skipped", header | {"message": encodable(str(texts[row]))}))
-        first = row + 1
+            found.append(Notice("skipped", header | {"message": encodable(str(text))}))
     return found

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from functools import lru_cache
 from itertools import repeat
@@ -14,9 +15,10 @@ import pyarrow.compute as pc
 
 from activebroker.core.errors import EventRefused, error_line
 from activebroker.core.streams import supplier_in
-from activebroker.events import Batch
+from activebroker.events import Batch, EventType
 from activebroker.events.columns.json_text import dumps
 from activebroker.events.columns.scalars import Bool, Float, Int, Str
+from activebroker.events.small_batch import SmallBatch
 from activebroker.records.inferred import TEXT
 from activebroker.records.json_blocks import JsonLines
 from activebroker.records.natives import item_of
@@ -24,7 +26,7 @@ from activebroker.records.plain import json_text, output_keys, plain
 from activebroker.records.spans import as_list, cut
 from activebroker.records.target import Target, Unfit, target_of
 
-_encode_lines = msgspec.json.Encoder().encode_lines
+_encode, _encode_lines = msgspec.json.Encoder().encode, msgspec.json.Encoder().encode_lines
 
 
 def json_lines(batch: Batch) -> tuple[bytes, list[tuple[int, str]]]:
@@ -55,6 +57,8 @@ def json_messages(batch: Batch) -> list[bytes | Exception]:
 
 def json_events(batch: Batch) -> list[bytes | Exception]:
     """As `json_messages`, each in one line and with its header."""
+    if isinstance(batch, SmallBatch) and (texts := _listed_events(batch)) is not None:
+        return texts
     supplier = dumps(supplier_in(batch.supplier)).replace(b"%", b"%%")
     form = b'{"content":%b,"supplier":' + supplier + b',"seq":%d,"time":%d,"position":'
     form += b"null%b}" if batch.positions is None else b"%d}"
@@ -65,6 +69,33 @@ def json_events(batch: Batch) -> list[bytes | Exception]:
         (form % row).translate(None, b"\r\n") if isinstance(row[0], bytes) else row[0]
         for row in rows
     ]
+
+
+class _Event(msgspec.Struct, gc=False):
+    content: Any
+    supplier: str
+    seq: int
+    time: int
+    position: None = None
+
+
+def _listed_events(batch: SmallBatch) -> list[bytes | Exception] | None:
+    """Without Arrow, whose calls are slow for the few rows of a narrow stream."""
+    (seqs, times, *lists), supplier = batch.lists, supplier_in(batch.supplier)
+    cls, floats = _listed_form(batch.type, batch.type.cls)
+    if cls is None or any(math.inf in lists[n] or -math.inf in lists[n] for n in floats):
+        return None
+    return list(map(_encode, map(_Event, map(cls, *lists), repeat(supplier), seqs, times)))
+
+
+@lru_cache(maxsize=256)
+def _listed_form(type_: EventType, _: Any) -> tuple[Any, list[int]]:
+    target = target_of(type_)
+    kinds = [type(item_of(kind)) for kind in target.kinds.values()]
+    if target.is_dict or target.keeps_text or not kinds:
+        return None, []
+    floats = [number for number, kind in enumerate(kinds) if kind is Float]
+    return _struct(tuple(output_keys(type_.cls).values())), floats
 
 
 def plain_rows(batch: Batch) -> list[dict[str, Any]]:

@@ -35,8 +35,11 @@ class EventStream(Response):
         self._session, self._subscriber, self._ends = session, subscriber, ends
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        async def write(data: bytes, more: bool = True) -> None:
-            await send({"type": "http.response.body", "body": data, "more_body": more})
+        directly: Send = scope["send"]
+        ending = scope["app"].state.ending
+
+        def write(data: bytes) -> Awaitable[None]:
+            return directly({"type": "http.response.body", "body": data, "more_body": True})
 
         async def events() -> None:
             async for each in self._subscriber.messages():
@@ -62,11 +65,12 @@ class EventStream(Response):
             # With this id, a client that reconnects before its first event misses none.
             start = self._subscriber.start
             await write(b"id: %d\n\n" % (start - 1) if isinstance(start, int) else b":\n\n")
-            await first_of(events(), heartbeats(), hang_up(), scope["app"].state.ending.wait())
-            await write(b"", more=False)
+            await first_of(events(), heartbeats(), hang_up(), ending.wait())
+            await send({"type": "http.response.body"})
         finally:
             self._ends.close()
-            await self._session.run(self._subscriber.close)
+            if not ending.is_set():  # else it ends with the fabric, and thousands take long
+                await self._session.run(self._subscriber.close)
 
 
 async def first_of(*steps: Awaitable[object]) -> None:

@@ -61,7 +61,7 @@ async def exchange_events(socket: WebSocket, name: str) -> None:
     except ActiveBrokerError as error:
         await socket.send_denial_response(response_of(error))
     finally:
-        if subscriber is not None:
+        if subscriber is not None and not socket.app.state.ending.is_set():
             await session.run(subscriber.close)
 
 

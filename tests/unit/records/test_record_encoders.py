@@ -19,9 +19,18 @@ import pydantic
 import pytest
 from records_for_tests import batch_of, blocks_of, decoded, event_type, read
 
-from activebroker.events import ANY, JSON, Json, Zone, json_batch
+from activebroker.events import ANY, JSON, Batch, EventType, Json, Zone, encode, json_batch
 from activebroker.events.match import matches_of
-from activebroker.records import Columns, CsvWriter, infer, json_lines, json_messages, plain_rows
+from activebroker.events.small_batch import SmallBatch
+from activebroker.records import (
+    Columns,
+    CsvWriter,
+    infer,
+    json_events,
+    json_lines,
+    json_messages,
+    plain_rows,
+)
 
 
 class Side(Enum):
@@ -131,6 +140,24 @@ def test_nan_is_null_and_infinity_is_refused():
     assert (text, row) == (b'{"x":null}\n{"x":1.0}\n', 1)
     assert "infinite" in reason
     assert isinstance(json_messages(batch)[1], Exception)
+
+
+@pytest.mark.parametrize("x", [1.5, float("nan"), float("inf"), None])
+def test_events_with_their_header_are_the_same_from_lists_and_from_columns(x):
+    @dataclass
+    class Flat:
+        x: float | None
+        raw: bytes
+        text: str
+
+    small = encode(EventType.of(Flat), [Flat(x, b"\xff", '"\n%s')], 'a%d"', 7, [9])
+    assert isinstance(small, SmallBatch)
+    (listed,), (whole,) = json_events(small), json_events(Batch('a%d"', small.type, small.columns))
+    if isinstance(content := json_messages(small)[0], Exception):
+        assert str(listed) == str(whole) == str(content)
+    else:
+        header = {"supplier": 'a%d"', "seq": 7, "time": 9, "position": None}
+        assert json.loads(listed) == json.loads(whole) == {"content": json.loads(content), **header}
 
 
 def test_json_passes_through_in_one_line():
