@@ -466,6 +466,11 @@ class Fabric(ClosingWrapper[blocking.Fabric]):
         """Where other processes join; None for an embedded fabric."""
         return self.sync.address
 
+    @property
+    def url(self) -> str | None:
+        """That of this process's HTTP port; None without one."""
+        return self.sync.url
+
 
 def _opened(make: Callable[P, blocking.Fabric]) -> Callable[P, Opening[Fabric]]:
     @functools.wraps(make)

@@ -16,12 +16,19 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import os
 import re
 import socket
+import subprocess
+import sys
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import dataclass
+from itertools import takewhile
 from multiprocessing.connection import Connection
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -48,13 +55,19 @@ class Tick:
     price: float
 
 
-def broker(pipe: Connection) -> None:
-    """As `activebroker broker --http` is made."""
-    runtime = ab.serve("broker", "tcp://127.0.0.1:*", KEY)
-    with ab.connect(runtime.transport.address, KEY, http="127.0.0.1:0") as fabric:
-        pipe.send((runtime.transport.address, int(fabric.url.rpartition(":")[2])))
-        pipe.recv()
-    runtime.stop()
+@contextmanager
+def broker() -> Iterator[tuple[str, int, int]]:
+    """`activebroker broker --http`: its address, its HTTP port and its process id."""
+    program = Path(sys.executable).with_name("activebroker")
+    command = [program, "broker", "--listen", "tcp://127.0.0.1:*", "--http", "127.0.0.1:0"]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL, "text": True}
+    with subprocess.Popen(command, env=os.environ | {"ACTIVEBROKER_KEY": KEY}, **pipes) as process:
+        try:
+            said = "".join(takewhile(lambda line: "Ctrl-C" not in line, process.stdout))
+            address, port = re.search(r"(tcp://\S+).*http://\S+:(\d+)", said, re.DOTALL).groups()
+            yield address, int(port), process.pid
+        finally:
+            process.kill()
 
 
 def head(method: str, path: str, length: int = 0) -> bytes:
@@ -132,8 +145,7 @@ def post(seconds: float) -> Table:
             posted(port, 10, 0.5)
             rates[f"uvicorn and {parser}"] = [posted(port, n, seconds) / seconds for n in sizes]
             server.kill()
-    with workers() as start:
-        address, port = start("broker", broker).hear()
+    with broker() as (address, port, _), workers() as start:
         (consumer := start("consumer", consume, address)).hear()
         own = rates["activebroker"] = []
         for lines, length in ((10, 0.5), *((each, seconds) for each in sizes)):
@@ -189,12 +201,11 @@ def listen(pipe: Connection, port: int, events: int) -> None:
 
 def streams(seconds: float) -> Table:
     size, ticks = round(RATE * TICK), round((seconds + 1) / TICK)
-    with workers() as start:
-        address, port = (server := start("broker", broker)).hear()
+    with broker() as (address, port, pid), workers() as start:  # noqa: SIM117
         with ab.connect(address, KEY) as fabric, fabric.channel("ticks", Tick).supplier() as source:
             began = time.monotonic()
             (clients := start("clients", listen, port, size * ticks)).hear()
-            opening, process = time.monotonic() - began, psutil.Process(server.pid)
+            opening, process = time.monotonic() - began, psutil.Process(pid)
             first, used = time.monotonic_ns(), sum(process.cpu_times()[:2])
             for tick in range(ticks):
                 due = first + round(tick * TICK * 1e9)
