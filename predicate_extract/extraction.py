@@ -317,6 +317,7 @@ def _result(name: str, found: Found, stateful: Callable[[], bool], text: _Text) 
         reads=text.reads,
         as_it_is=text.as_it_is or not reasons,
         in_step=text.in_step,
+        lines=found.lines,
     )
 
 

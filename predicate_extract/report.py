@@ -57,6 +57,8 @@ class Extraction:
     Of a filter's attributes, methods other than `__init__` set those that are `assigned`; these and
     the others that are `varying` may differ from their initial values; and the analysis has
     `assumed` the initial values of some.
+
+    The conditions of which the predicate is made stand on these `lines` of the filter's file.
     """
 
     name: str
@@ -76,6 +78,7 @@ class Extraction:
     assigned: frozenset[str] = frozenset()
     varying: frozenset[str] = frozenset()
     assumed: frozenset[str] = frozenset()
+    lines: tuple[int, ...] = ()
 
     def to_dict(self) -> dict[str, Any]:
         """As plain data, with the predicate as a string and in the form that is sent to brokers."""

@@ -34,6 +34,7 @@ def counters(
                 sent_bytes=flow.sent_bytes,
                 waiting=len(flow.waiting),
                 sent_batches=flow.sent_batches,
+                stalled=flow.stalled,
             )
             for outlet in plane.outlets.values()
             for flow in outlet.flows.values()
@@ -57,6 +58,7 @@ def counters(
                 waits_for=standing.holder,
                 waiting_events=standing.waiting,
                 usage=stage.usage,
+                state_bytes=stage.saving.state_bytes(plane.blocks.here),
             )
             for stage in plane.stages.values()
             for standing in [Standing() if stage.aligning is None else stage.aligning.standing]

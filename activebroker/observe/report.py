@@ -89,7 +89,7 @@ class Derivation(msgspec.Struct, frozen=True):
     filter, and in them `queue_length` events. The rate of `cpu_seconds` is its share of a CPU.
     A filter that takes events in time order has a `watermark`, which the supplier that it
     `waits_for` holds back; `waiting_events` have come, and are later than that. A filter in a
-    worker process has a `usage`.
+    worker process has a `usage`. `state_bytes` is the size of its last snapshot.
     """
 
     channel: str
@@ -112,6 +112,7 @@ class Derivation(msgspec.Struct, frozen=True):
     waits_for: str = ""
     waiting_events: int = 0
     usage: Usage | None = None
+    state_bytes: int | None = None
 
 
 class Part(msgspec.Struct, frozen=True):
@@ -162,6 +163,7 @@ class Flow(msgspec.Struct, frozen=True):
     waiting: int
     sent_batches: int = 0
     per_second: Rates | None = None
+    stalled: bool = False
 
     port = former_field("inlet")
 
@@ -336,6 +338,7 @@ def _identity(row: Node | Derivation | Flow) -> tuple[object, ...]:
 
 def _rates(row: Row, before: Row, seconds: float) -> Rates | None:
     counters = [name for name in row.__struct_fields__ if name.endswith(COUNTERS)]
+    counters = [name for name in counters if name != "state_bytes"]
     growth = {name: getattr(row, name) - getattr(before, name) for name in counters}
     if seconds <= 0 or min(growth.values()) < 0:
         return None

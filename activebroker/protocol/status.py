@@ -22,6 +22,7 @@ class FlowStatus(msgspec.Struct, frozen=True):
     sent_bytes: int
     waiting: int  # batches without credit
     sent_batches: int = 0
+    stalled: bool = False  # it has no credit, and its producer pauses
 
 
 class Usage(msgspec.Struct, frozen=True):
@@ -59,6 +60,7 @@ class StageStatus(msgspec.Struct, frozen=True):
     waits_for: str = ""  # the supplier that holds the watermark back
     waiting_events: int = 0  # for the watermark
     usage: Usage | None = None  # None: it has no worker process
+    state_bytes: int | None = None  # in its last snapshot; None if it has taken none
 
 
 class PartStatus(msgspec.Struct, frozen=True):
@@ -156,6 +158,14 @@ class RelayStatus(msgspec.Struct, frozen=True):
     feeder: str = ""  # the node that sends it events: the supplier's, or that of another relay
     outlet: int = 0  # its id, while it is at work
     consumers: list[str] = []  # the nodes that it serves with subscriptions only
+    wants: str | None = None  # the predicate by which it is sent events
+
+
+class SubscriptionStatus(msgspec.Struct, frozen=True):
+    inlet: int
+    node: str
+    where: str | None = None  # its predicate, unless it wants all events
+    right: str = ""  # of its member
 
 
 class ChannelStatus(msgspec.Struct, frozen=True):
@@ -189,6 +199,8 @@ class ChannelStatus(msgspec.Struct, frozen=True):
     waits: str = ""  # why its filter runs nowhere now
     role: str = ""  # in a filter on several brokers: "partitioner", "key group" or "merger"
     description: str = ""  # of a window or a pattern
+    right: str = ""  # its filter is sent only the rows that this allows
+    subscriptions: list[SubscriptionStatus] = []
 
 
 class MoveStatus(msgspec.Struct, frozen=True):

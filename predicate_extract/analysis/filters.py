@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ast
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from types import FunctionType
 
@@ -48,6 +48,7 @@ class Found:
     predicate: Predicate
     reasons: tuple[Reason, ...]
     catches: bool = False
+    lines: tuple[int, ...] = ()  # see `Extraction`
 
 
 class Analysis(Statements):
@@ -125,7 +126,10 @@ class Analysis(Statements):
         text = code.name if code is not None else ""
         predicate, reasons = predicate_of(tree, Reason(line, text, "too-large", _TOO_LARGE))
         whole, notes = inverted(settle(predicate)), self.notes
-        return Found(whole, (*notes.reasons, *reasons), notes.catches)
+        read = set(whole.fields())
+        tests = {node for test, node in notes.tests if not read.isdisjoint(test.fields())}
+        lines = tuple(sorted({line for node in tests for line in _lines_of(node)}))
+        return Found(whole, (*notes.reasons, *reasons), notes.catches, lines)
 
     # -- the filter ----------------------------------------------------------------------------
 
@@ -236,6 +240,22 @@ class Analysis(Statements):
         if self.content.header:
             return HEADER[name]
         return Unknown(_HEADER[name], f"event.{name}, which is not part of the content")
+
+
+def _lines_of(node: ast.AST) -> Iterator[int]:
+    """Where a condition is written; that of a function is in what it returns."""
+    match node:
+        case ast.FunctionDef():
+            for each in ast.walk(node):
+                if isinstance(each, ast.Return) and not isinstance(each.value, ast.Constant | None):
+                    yield from _lines_of(each)
+        case ast.BoolOp(_, values):  # the analysis makes some, which have no place
+            for value in values:
+                yield from _lines_of(value)
+        case ast.expr() | ast.pattern() | ast.Return() if hasattr(node, "lineno"):
+            yield from range(node.lineno, (node.end_lineno or node.lineno) + 1)
+        case ast.stmt():
+            yield node.lineno
 
 
 _TOO_LARGE = "the condition is too large, and was weakened"

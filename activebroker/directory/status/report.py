@@ -12,12 +12,21 @@ from activebroker.core.names import member_of
 from activebroker.core.timeouts import REPORT_TIMEOUT
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.logs.replays import WAITS, waits_for_consumer
-from activebroker.directory.model.channels import Channel, JoinBranch, Relay, Root, Sequencer, Sink
+from activebroker.directory.model.channels import (
+    Channel,
+    Inlet,
+    JoinBranch,
+    Relay,
+    Root,
+    Sequencer,
+    Sink,
+)
 from activebroker.directory.model.demand import wants, why_no_less
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.partitioned import Partitioner
 from activebroker.directory.model.tree_shapes import Branch
 from activebroker.directory.status.move_stories import Stories
+from activebroker.matching import EVERYTHING
 from activebroker.protocol.members import ADMIN, ROLES, Invited
 from activebroker.protocol.orders import ReportNode
 from activebroker.protocol.requests import ListChannels
@@ -31,6 +40,7 @@ from activebroker.protocol.status import (
     RelayStatus,
     StagePlace,
     Status,
+    SubscriptionStatus,
 )
 
 # Of a channel, to an invited member that is neither its author nor its admin.
@@ -96,6 +106,9 @@ def view_of(context: Context, invited: Invited) -> Status:
         is_own = _is_own(each, invited)
         if is_own or any(invited.may(role, name) for role in ROLES):
             told = _channel(each, context.graph, context.now)
+            # These are other members' predicates.
+            relays = [structs.replace(relay, wants=None) for relay in told.relays]
+            told = structs.replace(told, relays=relays, subscriptions=[])
             shown = {field: getattr(told, field) for field in SHOWN}
             is_whole = is_own or invited.may(ADMIN, name)
             channels.append(told if is_whole else ChannelStatus(**shown))
@@ -124,6 +137,7 @@ def _is_own(channel: Channel, invited: Invited) -> bool:
 
 def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
     suppliers = {o.supplier: o.node for o in channel.outlets.values() if o.supplier}
+    subscriptions = [_subscription(each) for each in channel.inlets.values() if each.makes is None]
     told = ChannelStatus(
         name=channel.name,
         type=channel.type.name,
@@ -131,7 +145,8 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
         ended=channel.ended.strip(),
         suppliers=sorted(suppliers),
         supplier_nodes=suppliers,
-        consumers=sum(inlet.makes is None for inlet in channel.inlets.values()),
+        consumers=len(subscriptions),
+        subscriptions=subscriptions,
         relays=[_relay(graph, relay) for relay in graph.relays_of(channel)],
     )
     if isinstance(channel, Root):
@@ -152,15 +167,22 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
         wants=None if channel.closed else wants(channel),
         why="" if channel.closed else why_no_less(channel),
         owner=channel.owner if channel.owned else "",
+        right=channel.input_right,
         lease=channel.lease,
         runs_out_in=None if channel.runs_out is None else channel.runs_out - now,
         stages=[StagePlace(each.id, each.node, each.engine) for each in channel.stages.values()],
     )
 
 
+def _subscription(inlet: Inlet) -> SubscriptionStatus:
+    where = None if inlet.interest.json == EVERYTHING.json else inlet.interest.json
+    return SubscriptionStatus(inlet.id, inlet.node, where, inlet.right)
+
+
 def _relay(graph: Graph, relay: Relay) -> RelayStatus:
     subscribers = list(relay.subscribers)
     told = RelayStatus(relay.supplier, relay.at, subscribers, relay.newcomers, relay.feeder.node)
+    told = structs.replace(told, wants=relay.interest.json)
     if (outlet := next(iter(relay.outlets.values()), None)) is None:
         return told
     consumers = Branch.of(outlet, graph.out_of(outlet.id)).movable

@@ -35,6 +35,7 @@ from activebroker.filters.pickling.pickler import dumps
 from activebroker.filters.shared import shared_objects
 from activebroker.filters.shipping.event_time import alignment_of, tracking_of
 from activebroker.filters.shipping.filter_spec import FilterSpec
+from activebroker.filters.shipping.findings import findings_of
 from activebroker.filters.shipping.outputs import PackedOutput
 from activebroker.filters.shipping.partitioning import check_partitioned
 from activebroker.filters.shipping.signed_envelope import Envelope, signed
@@ -135,6 +136,7 @@ def pack(
         ),
         input=None if input_type is ANY else describe(input_type),
         output=describe(output),
+        findings=findings_of(extraction),
         body=body,
     )
     if not spec.lineage.partitioned:

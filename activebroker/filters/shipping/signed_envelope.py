@@ -27,6 +27,7 @@ from activebroker.events import (
 from activebroker.filters.event_time.alignment import Alignment
 from activebroker.filters.event_time.progress import Tracking
 from activebroker.filters.needs import Needs
+from activebroker.filters.shipping.findings import Findings
 from activebroker.filters.shipping.lineage import Lineage
 from activebroker.filters.shipping.outputs import PackedOutput
 
@@ -71,6 +72,8 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
     lineage: Lineage = Lineage()
     input: TypeDescription | None = None  # the version that it reads, if events have a type
     output: TypeDescription
+    # They are only shown, and not signed: a release that does not know them still verifies it.
+    findings: Findings | None = None
     body: bytes
     signature: bytes = b""
 
@@ -110,7 +113,7 @@ def bare(envelope: Envelope, member: str) -> Envelope:
     not signed, since nothing of it is unpickled."""
     lineage = Lineage(began_in_step=envelope.lineage.began_in_step, counts=envelope.lineage.counts)
     gone = {"source": None, "code_hash": "", "identity": "", "body": b"", "signature": b""}
-    return msgspec.structs.replace(envelope, author=member, lineage=lineage, **gone)
+    return msgspec.structs.replace(envelope, author=member, lineage=lineage, findings=None, **gone)
 
 
 def verify(envelope: Envelope, key: bytes) -> None:
@@ -144,7 +147,7 @@ def verify(envelope: Envelope, key: bytes) -> None:
 def _sign(envelope: Envelope, key: bytes) -> bytes:
     if envelope.author and not signer(key):
         key = member_key(key, envelope.author)
-    unsigned = msgspec.structs.replace(envelope, signature=b"")
+    unsigned = msgspec.structs.replace(envelope, findings=None, signature=b"")
     signs = envelope.version, envelope.python, _explicit(unsigned)
     return hmac.digest(key, encoded(signs), "sha256")
 

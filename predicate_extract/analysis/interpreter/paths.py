@@ -149,6 +149,8 @@ class Notes:
     unknowns: int = 0
     catches: bool = False
     in_round: bool = False
+    # The conditions on the event, each with the node that decides by it in the outermost function.
+    tests: list[tuple[Predicate, ast.AST]] = field(default_factory=list)
 
 
 Hazards = Callable[[SourceFile, ast.AST], Weaken | None]
@@ -232,6 +234,9 @@ class Following(ABC):
             return self.stop(weaken, node, frame)
         if isinstance(test, Always):
             return then() if test.value else otherwise()
+        while frame.called is not None:
+            node, frame = frame.called
+        self.notes.tests.append((test, node))
         return branch(test, then(), otherwise())
 
     def chosen(

@@ -16,7 +16,7 @@ and hurries its subscribers. A log acknowledges without a checkpoint: it resumes
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from enum import Enum, auto
 
 from activebroker.core.limits import FLOW_CREDIT_BYTES
@@ -77,6 +77,7 @@ class Saving:
         self._in_line = IN_LINE if spec.envelope is None else 0
         self.change = 0  # the change after which the checkpoint under way is the first
         self.blocks: tuple[str, ...] = ()  # of the last state, if that is large
+        self._small: int | None = None  # bytes of the last state, besides its blocks
         self.unheld = 0  # the `HoldBlocks` that the checkpoint under way waits for
         self._rarity = 1.0
         aligns = spec.envelope is not None and spec.envelope.alignment is not None
@@ -269,10 +270,17 @@ class Saving:
         else:
             self._line.append(checkpoint)
         self.blocks = blocks_of(state)
+        self._small = sum(len(e if isinstance(e, bytes) else e.snapshot) for e in state.values())
         self._uncovered = self._ticks = 0
         self._haste |= self._hurried  # the filter may have made more since
         self._user_waits = self._hurried
         self._urged = self._hurried = False
+
+    def state_bytes(self, sizes: Mapping[str, int]) -> int | None:
+        """The size of the last state, given those of blocks; None if it keeps no checkpoints."""
+        if self._small is None or not self.recovers:
+            return None
+        return self._small + sum(sizes.get(name, 0) for name in self.blocks)
 
     def pace(self, seconds: float, divisible: bool) -> None:
         """Set the time to the next checkpoint by what snapshots take. One that is `divisible` is

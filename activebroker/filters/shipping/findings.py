@@ -1,0 +1,42 @@
+"""What the analysis has found where in a filter's source, for people to read."""
+
+from __future__ import annotations
+
+from pathlib import PurePath
+
+from msgspec import Struct
+
+from activebroker.core.escaping import encodable
+from predicate_extract import Extraction
+
+MOST_OBSTACLES = 20
+
+
+class Obstacle(Struct, frozen=True, array_like=True, gc=False):
+    """Why the predicate is weaker than the filter at a line; see `predicate_extract.Reason`."""
+
+    line: int
+    code: str
+    message: str
+    hint: str
+
+
+class Findings(Struct, frozen=True, array_like=True, gc=False):
+    """Lines count from 1 in the `file`, of which the envelope's source is a part."""
+
+    file: str
+    first_line: int
+    conditions: tuple[int, ...]  # the lines that have made the predicate
+    obstacles: tuple[Obstacle, ...]
+
+
+def findings_of(found: Extraction) -> Findings | None:
+    if found.source is None and not found.reasons:
+        return None
+    reasons = found.reasons[:MOST_OBSTACLES]
+    return Findings(
+        encodable(PurePath(found.filename or "").name),
+        found.first_line,
+        found.lines,
+        tuple(Obstacle(e.line, *map(encodable, (e.code, e.message, e.hint))) for e in reasons),
+    )
