@@ -27,6 +27,7 @@ from typer.core import TyperCommand, TyperGroup
 
 from activebroker import __version__
 from activebroker.core.escaping import indented
+from activebroker.core.limits import GARBAGE
 
 GROUP = "activebroker.commands"
 ADDRESS = "ACTIVEBROKER_ADDRESS"
@@ -115,7 +116,7 @@ def main() -> None:
     if sys.argv[1:2] in (["run"], ["pub"], ["sub"]):
         # Collections among the objects of modules take a tenth of a short run.
         gc.freeze()
-        gc.set_threshold(20_000)
+        gc.set_threshold(GARBAGE)
         _without_pandas()
     app()
 

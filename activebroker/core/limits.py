@@ -35,3 +35,6 @@ MAX_FILTER_VERSIONS = 256  # of a channel: the first one, and the latest
 # evaluate it for each batch.
 MAX_PUSHED_PREDICATES = 64
 MAX_UNITED_PREDICATES = 64  # of `derive_each` that go upstream as one
+
+# In our own processes: new objects between two garbage collections
+GARBAGE = 20_000

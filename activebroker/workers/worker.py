@@ -27,6 +27,7 @@ import numpy as np
 import pyarrow as pa
 from msgspec.structs import replace
 
+from activebroker.core.limits import GARBAGE
 from activebroker.events import Batch, EventType, TypeDescription, TypeRegistry, describe, dump
 from activebroker.events.columns import untyped
 from activebroker.events.small_batch import Ints, load_lists
@@ -60,7 +61,6 @@ from activebroker.workers.messages import (
 )
 from activebroker.workers.spill_table import Spilling
 
-GARBAGE = 20_000  # new objects between collections, as in the `activebroker` command
 MOST_FILES = 512  # of a confined worker
 RESERVE = 2 << 30  # bytes that it may reserve beyond twice its memory: stacks, and libraries
 _LANE: ContextVar[_Lane | None] = ContextVar("lane", default=None)

@@ -11,6 +11,7 @@ all workers. All counts are checked.
 from __future__ import annotations
 
 import argparse
+import gc
 import queue
 import time
 from collections.abc import Sequence
@@ -22,6 +23,7 @@ from typing import Any
 import psutil
 
 import activebroker as ab
+from activebroker.core.limits import GARBAGE
 from activebroker.events import Batch, EventType, TypeRegistry, dump, encode, load
 from activebroker.filters import Envelope, FilterSpec, analyse, pack
 from activebroker.node.effects import RunStage
@@ -119,6 +121,8 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=1)
     rounds = parser.parse_args().rounds
     warm_up()
+    gc.freeze()
+    gc.set_threshold(GARBAGE)  # for the threads, as in a broker and in the workers
     with closing(Node(True)) as threads, closing(Node(False)) as workers:
         workers.load(lambda quote: quote.bid > 100)
         rows = [["processes for an exact filter", "0", str(len(psutil.Process().children()))]]

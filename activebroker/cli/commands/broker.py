@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import logging
 import os
 import platform
@@ -24,6 +25,7 @@ from activebroker.cli.commands.broker_connectors import (
 from activebroker.cli.support.config import options_in
 from activebroker.cli.support.log_lines import log_to_stderr
 from activebroker.core.errors import Closed, DeadlineExceeded, InvalidOption, Unreachable
+from activebroker.core.limits import GARBAGE
 from activebroker.core.names import member_of, port_of
 from activebroker.core.timeouts import BROKER_LEAVE_TIMEOUT
 from activebroker.core.toml_file import read_document
@@ -261,6 +263,8 @@ def broker(
                 listens = advertise is None  # else only the broker's own port may be reachable
                 join_as = partial(connect, address, key, name=port_of(name), listen=listens)
                 port.joins(partial(join_as, zone=zone, limits=context.meta.get("limits")), listens)
+            gc.freeze()  # a full collection among the objects of modules is a pause of 0.1 s
+            gc.set_threshold(GARBAGE)
             typer.echo(
                 _welcome(broker.node.name, address, data, None if port is None else port.url)
             )
