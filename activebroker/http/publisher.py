@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+import msgspec
 import pyarrow as pa
+import pyarrow.compute as pc
 from pydantic import BaseModel, Field
 
 from activebroker.core.errors import (
@@ -18,16 +21,22 @@ from activebroker.core.errors import (
 )
 from activebroker.core.escaping import encodable
 from activebroker.core.timeouts import PUBLISH_TIMEOUT
-from activebroker.events import JSON, EventType
+from activebroker.events import JSON, Batch, EventType
+from activebroker.events.builder import with_header
+from activebroker.events.columns.json_text import MOST_DEPTH
 from activebroker.fabric import Supplier
 from activebroker.http.errors import BadRecord, Refusal
 from activebroker.http.sessions import Session
 from activebroker.http.suppliers import Slot
 from activebroker.http.typed import typed_channel
-from activebroker.records import ReadOptions, splitter_for
+from activebroker.records import Decoded, ReadOptions, splitter_for
+from activebroker.records.target import Unfit, target_of
 from predicate_extract import TRUE
 
 SHOWN = 100  # bad records
+# In JSON: what may be no finite number, or a lone surrogate.
+UNUSUAL = r"NaN|Infinity|\\u[dD]|[\s:,\[]-?[\d.]+[eE]\+?\d|\d{300}"
+SHORT = 2 << 10  # bytes
 IN_LOOP = 256 << 10  # bytes; more are parsed in a thread, so that streams do not wait
 
 
@@ -72,7 +81,7 @@ async def publish(session: Session, asked: Publication) -> Published:
 def _once(session: Session, name: str, asked: Publication) -> int:
     assert asked.batch is not None
     channel = typed_channel(session.fabric, asked.channel)
-    rows = _rows(asked, channel.type)
+    rows = _rows(_decoded(asked, channel.type), channel.type)
     return channel.publish_once(rows, supplier=name, number=asked.batch, keep=True)
 
 
@@ -87,8 +96,14 @@ async def _put(session: Session, slot: Slot, name: str, asked: Publication) -> t
         )
     buffer, type_ = slot.supplier._buffer, slot.channel.type
 
-    def parsed() -> Any:
-        return buffer.batches_of(_rows(asked, type_))
+    def parsed() -> list[Batch]:
+        if len(asked.body) <= SHORT and (contents := _few(asked.body, type_)) is not None:
+            return buffer.batches_of(contents)
+        decoded = _decoded(asked, type_)
+        if type_ is JSON and decoded is not None and _are_plain(decoded.columns[0]):
+            header = name, buffer.published, time.time_ns()
+            return [with_header(JSON, decoded.columns, len(decoded.rows), *header)]
+        return buffer.batches_of(_rows(decoded, type_))
 
     batches = parsed() if len(asked.body) <= IN_LOOP else await session.run(parsed)
     while True:
@@ -98,8 +113,21 @@ async def _put(session: Session, slot: Slot, name: str, asked: Publication) -> t
             await buffer.room(PUBLISH_TIMEOUT)
 
 
-def _rows(asked: Publication, type_: EventType) -> Any:
-    """What `publish_batch` takes. Raises a Refusal."""
+def _few(body: bytes, type_: EventType) -> list[Any] | None:
+    """The contents of a short body, without the fixed cost of columns; None if it is unusual."""
+    target = target_of(type_)
+    try:
+        found = [msgspec.json.decode(line) for line in body.splitlines()]
+        records = found[0] if len(found) == 1 and isinstance(found[0], list) else found
+        if target.inferred or set(map(type, records)) != {dict}:
+            return None
+        return list(map(target.content, records))
+    except (ValueError, RecursionError, Unfit):
+        return None
+
+
+def _decoded(asked: Publication, type_: EventType) -> Decoded | None:
+    """None for an empty body. Raises a Refusal."""
     try:
         splitter = splitter_for("jsonl" if asked.lines else "json", ReadOptions())
         block = splitter.feed(asked.body, final=True)
@@ -107,7 +135,7 @@ def _rows(asked: Publication, type_: EventType) -> Any:
         text = "The body is not a JSON object, an array of objects or lines of them, up to 16 MiB."
         raise Refusal(400, "EventRefused", text) from None
     if block is None:
-        return []
+        return None
     decoded = block.decode(type_, TRUE)
     if decoded.bad:
         bad = [
@@ -116,6 +144,23 @@ def _rows(asked: Publication, type_: EventType) -> Any:
         ]
         text = f"Nothing was published, since {len(decoded.bad):,} of the records are bad."
         raise Refusal(422, "EventRefused", f"{text} Line {bad[0].line}: {bad[0].message}", bad)
+    return decoded
+
+
+def _are_plain(texts: pa.Array) -> bool:
+    """Whether JSON texts surely have nothing that `publish` refuses, and so need no decoding."""
+    if pc.any(pc.match_substring_regex(texts, UNUSUAL), min_count=0).as_py():
+        return False
+    if (pc.max(pc.binary_length(texts)).as_py() or 0) <= 2 * MOST_DEPTH:
+        return True
+    brackets = pc.add(pc.count_substring(texts, "{"), pc.count_substring(texts, "["))
+    return bool(pc.max(brackets).as_py() < MOST_DEPTH)
+
+
+def _rows(decoded: Decoded | None, type_: EventType) -> Any:
+    """What `publish_batch` takes."""
+    if decoded is None:
+        return []
     if type_ is JSON:
         return type_.codec.decode(decoded.columns, len(decoded.rows))
     return pa.RecordBatch.from_arrays(decoded.columns, schema=type_.schema)

@@ -9,12 +9,13 @@ from functools import partial
 from typing import Annotated
 from urllib.parse import unquote
 
-from fastapi import APIRouter, Header, Path, Query, Request, Response
+from fastapi import APIRouter, Header, Request, Response
 from pydantic import AfterValidator, BaseModel, Field
 from starlette.types import Receive, Scope, Send
 
+from activebroker.http.parameters import described, parameters_of
 from activebroker.http.routes.channels import Name
-from activebroker.http.sessions import Client, Session
+from activebroker.http.sessions import Client, Session, session_of
 from activebroker.http.subscriber import Events, Subscriber, Wanted, commit
 
 router = APIRouter(tags=["events"])
@@ -90,20 +91,20 @@ async def first_of(*steps: Awaitable[object]) -> None:
     summary="Receive events",
     response_class=Response,
     responses={200: {"description": "Server-sent events.", "content": {"text/event-stream": {}}}},
+    openapi_extra={"parameters": described(Wanted)},
 )
 async def stream_events(
     request: Request,
-    channel: Annotated[Name, Path(alias="name")],
-    session: Client,
-    wanted: Annotated[Wanted, Query()],
     last_event_id: Annotated[
         int | None, Header(ge=-1, lt=LAST, description="Resume after this position in the log.")
     ] = None,
 ) -> Response:
     """Each message is `{"content", "supplier", "seq", "time", "position"}`, and its id is its
     position. Those of the kinds `gap`, `skipped`, `end` and `failure` are about the stream."""
+    session, wanted = session_of(request), parameters_of(request, Wanted)
     with ExitStack() as ends:
         ends.enter_context(session.stream())
+        channel = unquote(request.path_params["name"])
         opening = partial(Subscriber, session.fabric, channel, wanted, last_event_id)
         return EventStream(session, await session.run(opening, Subscriber.close), ends.pop_all())
 

@@ -6,26 +6,38 @@ import gzip
 import io
 import zlib
 from functools import partial
-from typing import Annotated
+from urllib.parse import unquote
 
-from fastapi import APIRouter, Query, Request
+from fastapi import APIRouter, Request, Response
+from pydantic import BaseModel, Field
 
 from activebroker.http.errors import Refusal
 from activebroker.http.guard import too_large
+from activebroker.http.parameters import described, parameters_of
 from activebroker.http.publisher import Publication, Published, publish
-from activebroker.http.routes.channels import Name
-from activebroker.http.sessions import Client
+from activebroker.http.sessions import session_of
 from activebroker.protocol.numbered import LAST_BATCH
 
 router = APIRouter(tags=["events"])
-SupplierName = Annotated[
-    str | None,
-    Query(
+
+
+class Parameters(BaseModel):
+    supplier: str | None = Field(
+        None,
         min_length=1,
         max_length=200,
         description="Filters keep their state by this name. By default the port's own.",
-    ),
-]
+    )
+    ack: bool = Field(False, description="Wait until no crash can lose the events.")
+    batch: int | None = Field(
+        None,
+        ge=0,
+        le=LAST_BATCH,
+        description="A number that grows with each batch of `supplier`, and so makes a retry "
+        "harmless. It implies `ack`, and needs a log or a kept filter at a broker.",
+    )
+
+
 _BODY = {
     "required": True,
     "description": "Contents of the channel's type. It may have Content-Encoding: gzip.",
@@ -41,31 +53,24 @@ _BODY = {
 
 
 @router.post(
-    "/channels/{name}/events", summary="Publish events", openapi_extra={"requestBody": _BODY}
+    "/channels/{name}/events",
+    summary="Publish events",
+    response_model=Published,
+    openapi_extra={"parameters": described(Parameters), "requestBody": _BODY},
 )
-async def publish_events(
-    request: Request,
-    name: Name,
-    session: Client,
-    supplier: SupplierName = None,
-    ack: Annotated[bool, Query(description="Wait until no crash can lose them.")] = False,
-    batch: Annotated[
-        int | None,
-        Query(
-            ge=0,
-            le=LAST_BATCH,
-            description="A number that grows with each batch of `supplier`, and so makes a retry "
-            "harmless. It implies `ack`, and needs a log or a kept filter at a broker.",
-        ),
-    ] = None,
-) -> Published:
+async def publish_events(request: Request) -> Response:
     """All records are published, or none."""
+    session, given = session_of(request), parameters_of(request, Parameters)
     headers, body = request.headers, await request.body()
     if (encoding := headers.get("content-encoding", "").lower()) not in ("", "identity"):
         most = request.app.state.options.max_body
         body = await session.run(partial(_inflated, body, encoding, most))
     lines = any(each in headers.get("content-type", "") for each in ("ndjson", "jsonl", "lines"))
-    return await publish(session, Publication(name, body, lines, supplier, ack, batch))
+    name = unquote(request.path_params["name"])
+    asked = Publication(name, body, lines, given.supplier, given.ack, given.batch)
+    return Response(
+        (await publish(session, asked)).model_dump_json(), media_type="application/json"
+    )
 
 
 def _inflated(body: bytes, encoding: str, most: int) -> bytes:

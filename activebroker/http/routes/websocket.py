@@ -10,10 +10,11 @@ from urllib.parse import unquote
 
 import msgspec
 from fastapi import APIRouter, WebSocket, WebSocketDisconnect
-from pydantic import Field, ValidationError
+from pydantic import Field
 
 from activebroker.core.errors import ActiveBrokerError, InvalidOption
 from activebroker.http.errors import response_of
+from activebroker.http.parameters import parameters_of
 from activebroker.http.publisher import Publication, publish
 from activebroker.http.routes.event_stream import LAST, first_of
 from activebroker.http.sessions import Session, session_of
@@ -50,7 +51,7 @@ async def exchange_events(socket: WebSocket, name: str) -> None:
     subscriber = None
     try:
         with session.stream(), suppress(WebSocketDisconnect):
-            given = _parameters(socket)
+            given = parameters_of(socket, Parameters)
             if given.subscribe:
                 opening = partial(Subscriber, session.fabric, channel, given, given.after)
                 subscriber = await session.run(opening, Subscriber.close)
@@ -63,15 +64,6 @@ async def exchange_events(socket: WebSocket, name: str) -> None:
     finally:
         if subscriber is not None and not socket.app.state.ending.is_set():
             await session.run(subscriber.close)
-
-
-def _parameters(socket: WebSocket) -> Parameters:
-    try:
-        return Parameters.model_validate(dict(socket.query_params))
-    except ValidationError as error:
-        raise InvalidOption(
-            " ".join(f"{e['loc'][0]}: {e['msg']}." for e in error.errors())
-        ) from None
 
 
 class Exchange:

@@ -12,6 +12,7 @@ from http_for_tests import KEY, ask, client, embedded, events_of, stream, told, 
 from websockets.exceptions import InvalidStatus
 
 import activebroker as ab
+from activebroker.http import publisher
 
 NDJSON = {"Content-Type": "application/x-ndjson"}
 HOSTILE = '</script><b x="1">\r\n\ndata: {"a": 1}\n\nid: 99\u2028%s'
@@ -89,10 +90,14 @@ def test_a_bad_record_is_named_by_line_and_field_and_nothing_is_published(http, 
         assert next(iter(events)).content.id == 9
 
 
-@pytest.mark.parametrize(
-    "body", [b"7", b"a,b\n1,2", b"[1]", b'{"a": NaN}', b"[" * 50_000, b"\xff"], ids=len
-)
-def test_what_is_no_object_is_refused_on_a_json_channel(http, body):
+NO_OBJECTS = [b"7", b"a,b\n1,2", b"[1]", b"[" * 50_000, b"\xff"]
+NO_VALUES = [b"NaN", b"-Infinity", b"1e999", b'"\\ud800"', b"[" * 300 + b"]" * 300]
+
+
+@pytest.mark.parametrize("body", NO_OBJECTS + [b'{"a": %b}' % each for each in NO_VALUES], ids=len)
+@pytest.mark.parametrize("short", [0, publisher.SHORT])
+def test_what_a_json_channel_cannot_hold_is_refused(http, monkeypatch, body, short):
+    monkeypatch.setattr(publisher, "SHORT", short)
     assert http.put("/channels/free").json()["type"]["schema"]["type"] == "object"
     response = http.post(events_of("free"), content=body)
     assert response.status_code in (400, 422) and response.json()["error"] == "EventRefused"
