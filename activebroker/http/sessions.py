@@ -23,12 +23,11 @@ from starlette.requests import HTTPConnection
 from activebroker.aio.calls import Calls
 from activebroker.core.errors import AccessDenied, ActiveBrokerError, Cause, Unreachable
 from activebroker.core.names import port_of
-from activebroker.directory.access.invitations import ended
 from activebroker.fabric import Fabric, connect
 from activebroker.fabric.http_port import Http
 from activebroker.http.errors import Refusal
 from activebroker.http.suppliers import Suppliers
-from activebroker.protocol.members import ADMIN, Invited
+from activebroker.protocol.members import ADMIN, Invited, ended
 from activebroker.transport.curve import key_pair
 from activebroker.transport.token import Token, token_in
 

@@ -45,7 +45,7 @@ def test_schemathesis_finds_no_server_error(fabric, operations, mode):
 
 
 def try_out(url, operation, mode):
-    @settings(max_examples=share(150), suppress_health_check=list(HealthCheck), database=None)
+    @settings(max_examples=share(150), suppress_health_check=list(HealthCheck), derandomize=True)
     @given(operation.as_strategy(generation_mode=mode), st.data())
     def check(case, data):
         # Else nearly every request would be about an unknown channel, or an unreadable predicate.
