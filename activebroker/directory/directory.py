@@ -9,7 +9,7 @@ A request becomes a change (see `engine/request_queue.py`): of the members in
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from itertools import chain
@@ -43,7 +43,7 @@ from activebroker.directory.handlers.shared_objects import SharedObjects
 from activebroker.directory.handlers.sources import Sources
 from activebroker.directory.handlers.stopped_upgrades import StoppedUpgrades
 from activebroker.directory.handlers.switches import switch
-from activebroker.directory.logs.consumer_groups import Groups
+from activebroker.directory.logs.consumer_groups import Groups, with_lag
 from activebroker.directory.logs.numbered_batches import begin_batch, end_batch
 from activebroker.directory.logs.replays import remind, start_replay
 from activebroker.directory.model.channels import Root
@@ -61,6 +61,7 @@ from activebroker.directory.relays.trees import Trees
 from activebroker.directory.status.connectors import Connectors
 from activebroker.directory.status.move_stories import Stories
 from activebroker.directory.status.report import listing, report, view_of
+from activebroker.directory.status.totals import Gatherer
 from activebroker.protocol.copies import CopyFailed, CopyOpened, CopyWritten, Stored
 from activebroker.protocol.flows import FlowDropped
 from activebroker.protocol.groups import AwaitGroup, OpenGroup, ResetGroup, SyncGroup
@@ -110,8 +111,9 @@ from activebroker.protocol.requests import (
 from activebroker.protocol.routing import RoutesChanged
 from activebroker.protocol.sharing import JoinHome, ToHome
 from activebroker.protocol.sources import AddSource, ChangeSource, CommitSource, DescribeConnector
-from activebroker.protocol.specs import Member
+from activebroker.protocol.specs import REGISTRAR, Member
 from activebroker.protocol.timers import DirectoryTimer
+from activebroker.protocol.totals import FabricTotals, GatherTotals, NodeTotals
 from activebroker.protocol.watermarks import HoldWanted, ReviewWanted
 from derivation.initiator import DeadlinePassed
 from derivation.protocol import Prepared, Refused, Started
@@ -169,6 +171,7 @@ class Directory:
             self._resumption,
             self._upgrades,
         )
+        self._gatherer = Gatherer(context)
         self._audit = Audit(context)
         self._permissions = Permissions(context, self._audit)
         self._invitations = Invitations(context, queue, teardown, self._audit, self._obstacle)
@@ -202,6 +205,8 @@ class Directory:
                 report(
                     self.context, self._stories, done, lacks, clients, data, self._scheduler.parked
                 )
+            case GatherTotals():
+                self._gatherer.gather(body, caller, self._writing_nodes, self._totals, done)
             case ListChannels():
                 done(listing(self.context, body, self._permissions.limited(caller)), None)
             case Attach():
@@ -227,10 +232,36 @@ class Directory:
             case _:
                 if isinstance(body, Join | Leave):
                     self._membership.announced(body)
+                if isinstance(body, Leave) and body.totals is not None:
+                    self._gatherer.heard(self.members.get(body.name), body.totals)
                 if (bearer := self._membership.bearer(body)) is None:
                     self._submit(body, done, caller)
                 else:
                     self._membership.prove(bearer, lambda: self._submit(body, done, caller))
+
+    def _writing_nodes(self) -> set[str]:
+        """The nodes with logs or connectors."""
+        return {e.home for e in self.graph.logs} | {e.at for e in self._connectors.rows({})}
+
+    def _totals(self, nodes: Mapping[str, NodeTotals], silent: int) -> FabricTotals:
+        members = [each for name, each in self.members.items() if name != REGISTRAR]
+        brokers = sum(each.is_broker for each in members)
+        logs = {name: (e.first, e.next) for node in nodes.values() for name, e in node.logs.items()}
+        return FabricTotals(
+            brokers=brokers,
+            programs=len(members) - brokers,
+            silent=silent,
+            channels=len(self.graph.channels),
+            unplaced=len(self._scheduler.parked),
+            copies=len(self.context.living_registrars) or 1,
+            moving=len(self._stories.under_way()),
+            moves=dict(self._stories.counts),
+            broker_deaths=self._membership.broker_deaths,
+            program_deaths=self._membership.program_deaths,
+            data=None if self.copies is None else self.copies.status(),
+            groups=with_lag(self._groups.rows(), logs),
+            connectors=self._connectors.rows(nodes),
+        )
 
     def _submit(self, body: ChangeRequest, done: Done, caller: str) -> None:
         change = self._permissions.guarded(caller, body, self._change(body))

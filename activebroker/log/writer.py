@@ -130,6 +130,11 @@ class Log:
         return self._committed.position
 
     @property
+    def nbytes(self) -> int:
+        """The size of the segments that are left, up to what is committed."""
+        return self._tail.header.bytes_before + self._tail.committed - self._first.bytes_before
+
+    @property
     def offsets(self) -> Offsets:
         """How far each supplier has come, by what is committed."""
         return dict(self._offsets)

@@ -23,6 +23,7 @@ from activebroker.protocol.portions import PortionRun
 from activebroker.protocol.specs import Offsets
 from activebroker.protocol.status import Activity, Usage
 from activebroker.protocol.timers import Timer
+from activebroker.protocol.totals import OTHER
 from derivation.protocol import Error, State
 
 
@@ -135,6 +136,7 @@ class InletOpened(Struct, frozen=True):
     received: Offsets = field(default_factory=dict)  # at the program's node before this one
     logged: bool = False  # what comes is from a log, whose offsets hold in any fabric
     ends: bool = False  # it ends with its flow, though the channel continues
+    channel: str = OTHER
 
 
 class InletClosed(Struct, frozen=True):
@@ -150,6 +152,7 @@ class LogState(Struct, frozen=True):
     offsets: Offsets
     ends: tuple[StreamEnded, ...] = ()  # of streams, after the last event
     failure: Error | None = None  # why it can only be read; then its offsets are not known
+    nbytes: int = 0  # on disk
 
 
 class StageLoaded(Struct, frozen=True):
@@ -191,6 +194,7 @@ class LogAppended(Struct, frozen=True):
     stage: int
     first: int  # the first position that is kept
     error: Error | None = None
+    nbytes: int = 0  # that the log has on disk
 
 
 class Unread(Struct, frozen=True):

@@ -93,6 +93,7 @@ from activebroker.node.links.peers import Peers
 from activebroker.node.moves import Moves
 from activebroker.node.orders import Orders
 from activebroker.node.routers import Routers
+from activebroker.node.totals import totals
 from activebroker.protocol.blocks import Block, BlocksHeld, FetchBlock, HoldBlocks
 from activebroker.protocol.copies import OpenCopy, Stored, WriteCopy
 from activebroker.protocol.flows import (
@@ -130,6 +131,7 @@ from activebroker.protocol.routing import ClientsChanged, ToRouter
 from activebroker.protocol.sharing import FromHome
 from activebroker.protocol.specs import UNPLACED, Member
 from activebroker.protocol.timers import Timer
+from activebroker.protocol.totals import ReportTotals
 from derivation.protocol import Prepared, Refused, Started
 
 if TYPE_CHECKING:
@@ -524,13 +526,18 @@ class Node:
                 error = None  # it is in no fabric, as it asked; the last broker hears no more
             self._context.effects.append(Reply(request.id, result, error))
 
-        if self.orphaned:
+        body = request.body
+        if isinstance(body, Leave) and body.name == self.name:
+            body = replace(body, totals=totals(self.plane, self.outlets))
+        if isinstance(body, ReportTotals):
+            self.orders.carry_out(body, done)
+        elif self.orphaned:
             done(None, Unreachable(self.orphaned, cause=Cause.FABRIC_LOST))
         elif request.helper and not self.peers.is_there(request.helper):
             done(None, Unreachable(f"{request.helper!r} is not in the fabric."))
         else:
             to = request.helper or self._context.directory
-            self.calls.call(to, request.body, request.patience, done)
+            self.calls.call(to, body, request.patience, done)
 
     def _serve(self, caller: str, body: Question | ChangeRequest | Order, done: Done) -> None:
         """Carry out a call: an order here, other calls at the directory."""

@@ -40,6 +40,7 @@ from activebroker.node.links.peers import Peers
 from activebroker.node.log_lookups import Lookups
 from activebroker.node.moves import Moves
 from activebroker.node.switches import Switches
+from activebroker.node.totals import totals
 from activebroker.protocol.letters import FeedLetters
 from activebroker.protocol.messages import FailuresReported, StateRefused
 from activebroker.protocol.orders import (
@@ -80,6 +81,7 @@ from activebroker.protocol.orders import (
 from activebroker.protocol.sources import ReportConnector, SourceOrder
 from activebroker.protocol.specs import StageSpec
 from activebroker.protocol.status import NodeStatus
+from activebroker.protocol.totals import ReportTotals
 from activebroker.protocol.watermarks import HoldSupplier, TellSuppliers, Warn
 
 log = logging.getLogger(__name__)
@@ -153,8 +155,8 @@ class Orders:
                     self._loaded(stage_id, error)
             case LogOpened(_, opened) if isinstance(stage, LogStage):
                 stage.begin_log(opened)
-            case LogAppended(_, first, failure) if isinstance(stage, LogStage):
-                stage.appended(first, failure)
+            case LogAppended(_, first, failure, nbytes) if isinstance(stage, LogStage):
+                stage.appended(first, failure, nbytes)
             case LogRead() if answer.flow in self._lookups.waiting:
                 self._lookups.answered(answer)
             case LogRead() if isinstance(stage, LogStage):
@@ -268,6 +270,9 @@ class Orders:
                 used = self._stages.cpu_seconds, self._context.cpu_seconds
                 found = counters(self._plane, self._moves, self._peers, *used)
                 return replace(found, connectors=dict(self.connectors.activities))
+            case ReportTotals(filters):
+                own = totals(self._plane, self._outlets, filters)
+                return replace(own, connectors=dict(self.connectors.activities))
             case ReportConnector(id):
                 return self.connectors.activities.get(id)
             case ReportStory(move):

@@ -50,8 +50,8 @@ class Switches:
 
     def carry_out(self, order: SwitchOrder, done: Done) -> None:
         match order:
-            case BeginSwitch(id, old, new, absent):
-                done(self._begin(Switch(id, old, new), absent), None)
+            case BeginSwitch(id, old, new, absent, channel):
+                done(self._begin(Switch(id, old, new), absent, channel), None)
             case SendMarks(outlet, switch, route):
                 done(self._send(outlet, Mark(0, 0, switch, None, route)), None)
             case AwaitMarks(suppliers):
@@ -88,7 +88,7 @@ class Switches:
             self._context.effects += self._switch.fail(f"{peer!r} was lost meanwhile")
             self.go_on()
 
-    def _begin(self, switch: Switch, absent: tuple[str, ...]) -> bool:
+    def _begin(self, switch: Switch, absent: tuple[str, ...], channel: str) -> bool:
         self._end(commit=False)
         plane = self._plane
         if (
@@ -97,7 +97,7 @@ class Switches:
             or switch.new in plane.inlets
         ):
             return False
-        self._inlets.open(InletOpened(switch.new))
+        self._inlets.open(InletOpened(switch.new, channel=channel))
         plane.inlets[switch.new].absent.update(absent)
         self._switch, self._ready = switch, False
         for inlet in self._both(switch):

@@ -22,6 +22,7 @@ from activebroker.protocol import (
     routing,
     sharing,
     sources,
+    totals,
     watermarks,
 )
 from activebroker.protocol.orders import Order
@@ -147,6 +148,7 @@ _KINDS: dict[Rule, tuple[type, ...]] = {
         requests.AwaitResumed,
         # They need the fabric's key.
         requests.Dismiss,
+        totals.GatherTotals,
         sources.AddSource,
         sources.ChangeSource,
         sources.CommitSource,

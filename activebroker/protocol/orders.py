@@ -21,6 +21,7 @@ from activebroker.protocol.specs import (
     StageSpec,
 )
 from activebroker.protocol.status import NodeStatus
+from activebroker.protocol.totals import OTHER, ReportTotals
 from activebroker.protocol.watermarks import HoldSupplier, TellSuppliers, Warn
 from derivation.protocol import (
     State,
@@ -323,6 +324,7 @@ class BeginSwitch(Request, frozen=True):
     old: int
     new: int
     absent: tuple[str, ...] = ()  # lost suppliers: the new inlet drops their events
+    channel: str = OTHER  # of the new inlet
 
 
 class SendMarks(Request, frozen=True):
@@ -377,6 +379,7 @@ Order = (
     | SourceOrder
     | ReportConnector
     | ReportNode
+    | ReportTotals
     | ReportLog
     | LocateInLog
     | LogNotice

@@ -23,6 +23,7 @@ from activebroker.protocol.specs import (
     Since,
 )
 from activebroker.protocol.status import Status
+from activebroker.protocol.totals import GatherTotals, NodeTotals
 
 
 class ClaimName(Request, frozen=True):
@@ -43,6 +44,7 @@ class Join(Request, frozen=True):
 
 class Leave(Request, frozen=True):
     name: str
+    totals: NodeTotals | None = None  # its last; the node adds them
 
 
 class AwaitResumed(Request, frozen=True):
@@ -277,6 +279,7 @@ Question = (
     | ClaimName
     | Dismiss
     | ReportStatus
+    | GatherTotals
     | ListChannels
     | TellStory
     | ReadShared

@@ -63,6 +63,10 @@ class _Disk:
         return (self._log or self._search).committed
 
     @property
+    def nbytes(self) -> int:
+        return 0 if self._log is None else self._log.nbytes
+
+    @property
     def dropped(self) -> Offsets:
         return self._search.dropped()
 

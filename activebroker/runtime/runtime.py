@@ -404,7 +404,7 @@ class Runtime:
             queue.end(self._why_ended())
         since = queue.since
         ends = since is not None and since.until is not None
-        self.post(InletOpened(inlet, self.received(inlet), since is not None, ends))
+        self.post(InletOpened(inlet, self.received(inlet), since is not None, ends, queue.channel))
 
     def received(self, inlet: int) -> Offsets:
         """How far a subscription had come at the program's node before this one."""

@@ -71,6 +71,7 @@ class Membership:
         self._joining: dict[str, Member] = {}  # processes whose request to join waits
         self._answered: dict[tuple[str, str], float] = {}  # when, by accuser and accused
         self._cut_off: Member | None = None  # the last one that was expelled though it answers
+        self.broker_deaths = self.program_deaths = 0
         self._ranks = [self._me] if context.members[self._me].is_broker else []
 
     # --- names --------------------------------------------------------------------------------
@@ -229,6 +230,8 @@ class Membership:
         invited = self._context.invited.get(member_of(node))
         if node in self._members and not self._has_ended() and not (invited and invited.ended):
             log.warning("process %r is lost: it does not answer; %s", node, self._graph.at(node))
+            self.broker_deaths += self._members[node].is_broker
+            self.program_deaths += not self._members[node].is_broker
         answers = node in self._members and self._members[node] is self._cut_off
         self._see_off(node)
         self._teardown.forget_subscriptions(node)

@@ -128,7 +128,7 @@ class _Switch:
         incarnation = self._old.inlets[body.inlet].incarnation
         present = {each.supplier for each in new.root.outlets.values()}
         absent = tuple(name for name in new.root.absent if name not in present)
-        begin = BeginSwitch(self._id, body.inlet, body.new_inlet, absent)
+        begin = BeginSwitch(self._id, body.inlet, body.new_inlet, absent, new.known_as)
         (begun,) = yield from Ask[bool]([(body.node, begin)])
         self._go_on_unless("" if begun else "it has ended")
         new.inlets[body.new_inlet] = Inlet(

@@ -10,6 +10,7 @@ These requests wait for no change of the fabric: a commit is not held up by a mo
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -27,7 +28,7 @@ from activebroker.core.errors import (
 )
 from activebroker.core.timeouts import MEMBER_RETURN_TIMEOUT
 from activebroker.directory.engine.context import Context, Done
-from activebroker.directory.model.channels import Derived, Log
+from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.names import log_of, source_named
 from activebroker.events import schema_of
 from activebroker.events.columns.generic import kind_of
@@ -157,13 +158,15 @@ class Groups:
 
     def reporting(self, done: Done) -> Done:
         """What gives `done` a status with the groups."""
-        rows = [
+        return partial(_with_groups, rows, done) if (rows := self.rows()) else done
+
+    def rows(self) -> list[GroupStatus]:
+        """The groups, without their lag."""
+        return [
             self._row(log, name)
-            for log in self._graph.derived
-            if isinstance(log, Log) and not log.closed
+            for log in self._graph.logs
             for name in sorted(self._context.records.of(KIND, log.name))
         ]
-        return partial(_with_groups, rows, done) if rows else done
 
     # --- requests -----------------------------------------------------------------------------
 
@@ -309,13 +312,19 @@ def _with_groups(
 ) -> None:
     """Add the groups to a status, each with its lag if its log has told where it ends."""
     logs = {stage.channel: stage.log for node in status.nodes.values() for stage in node.stages}
-    groups = [
+    done(replace(status, groups=with_lag(rows, logs)), error)
+
+
+def with_lag(
+    rows: list[GroupStatus], logs: Mapping[str, tuple[int, int] | None]
+) -> list[GroupStatus]:
+    """`logs`: the first position of each, and its next."""
+    return [
         row
         if (log := logs.get(row.log)) is None
         else replace(row, lag=max(0, log[1] - row.position), dropped=max(0, log[0] - row.position))
         for row in rows
     ]
-    done(replace(status, groups=groups), error)
 
 
 def _check_key(log: Derived, key: Key) -> None:

@@ -14,10 +14,12 @@ from activebroker.directory.model.channels import (
     Derived,
     Inlet,
     JoinBranch,
+    Log,
     Made,
     Next,
     Relay,
     Root,
+    Sink,
 )
 from activebroker.directory.model.flow import Flow
 from activebroker.directory.model.parts import SUPPLIER, Outlet, Stage
@@ -77,6 +79,16 @@ class Graph:
     @property
     def derived(self) -> list[Derived]:
         return [each for each in self.channels.values() if isinstance(each, Derived)]
+
+    @property
+    def logs(self) -> list[Log]:
+        """Those that are open."""
+        return [e for e in self.channels.under(_WRITES) if isinstance(e, Log) and not e.closed]
+
+    @property
+    def sinks(self) -> list[Sink]:
+        """Those that are open."""
+        return [e for e in self.channels.under(_WRITES) if isinstance(e, Sink) and not e.closed]
 
     def made(self, name: str) -> Made | None:
         """The derived channel, or the relay, of this name."""
@@ -393,11 +405,12 @@ class Graph:
         return flows
 
 
-_BRANCH, _KEPT, _CLOSED = "branch", "kept", "closed"
+_BRANCH, _KEPT, _CLOSED, _WRITES = "branch", "kept", "closed", "writes"
 
 
 def _labels(channel: Channel) -> list[Hashable]:
-    return [*_ties(channel), *channel.outlets, *channel.left, *[_CLOSED] * channel.closed]
+    kinds = [_CLOSED] * channel.closed + [_WRITES] * isinstance(channel, Log | Sink)
+    return [*_ties(channel), *channel.outlets, *channel.left, *kinds]
 
 
 def _ties(channel: Channel) -> list[Hashable]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Mapping
 from typing import Any
 
 from msgspec import structs
@@ -14,7 +14,8 @@ from activebroker.directory.handlers.sources import Source, Sources
 from activebroker.directory.model.channels import Sink
 from activebroker.protocol.sources import ReportConnector
 from activebroker.protocol.specs import UNPLACED
-from activebroker.protocol.status import Activity, ConnectorStatus, Status
+from activebroker.protocol.status import Activity, ConnectorStatus, NodeStatus, Status
+from activebroker.protocol.totals import NodeTotals
 
 
 class Connectors:
@@ -41,21 +42,25 @@ class Connectors:
         """Add the connectors to a status report."""
 
         def add(status: Any, error: ActiveBrokerError | None) -> None:
-            if isinstance(status, Status) and (found := list(self._in(status))):
+            if isinstance(status, Status) and (found := self.rows(status.nodes)):
                 status = structs.replace(status, connectors=found)
             done(status, error)
 
         return add
 
-    def _in(self, status: Status) -> Iterator[ConnectorStatus]:
+    def rows(self, nodes: Mapping[str, NodeStatus | NodeTotals]) -> list[ConnectorStatus]:
+        """The open connectors, with what these nodes have reported."""
+        found = []
         for each in self._open():
             plain = self._status(each, None)
-            node = status.nodes.get(plain.at)
-            yield self._status(each, None if node is None else node.connectors.get(plain.id))
+            node = nodes.get(plain.at)
+            found.append(
+                self._status(each, None if node is None else node.connectors.get(plain.id))
+            )
+        return found
 
     def _open(self) -> list[Source | Sink]:
-        sinks = (each for each in self._context.graph.derived if isinstance(each, Sink))
-        return [*self._sources.all.values(), *(each for each in sinks if not each.closed)]
+        return [*self._sources.all.values(), *self._context.graph.sinks]
 
     def _status(self, connector: Source | Sink, activity: Activity | None) -> ConnectorStatus:
         if isinstance(connector, Source):

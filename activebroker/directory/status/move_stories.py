@@ -44,6 +44,7 @@ class Stories:
         self._queue = queue
         self._ended: deque[Told] = deque(maxlen=KEPT)
         self._outcomes: deque[EndedMove] = deque(maxlen=SHOWN)
+        self.counts = {each.value: 0 for each in Outcome}  # of all that have ended
 
     def ended(self, planned: PlannedMove, finish: Finish) -> None:
         """Remember how a move went."""
@@ -54,6 +55,7 @@ class Stories:
             log.warning("channel %r: going to %s %s: %s", plan.channel, to, outcome, reason)
         ended = EndedMove(*self._common(planned), outcome, reason)
         self._outcomes.append(ended)
+        self.counts[outcome] += 1
         self._ended.append(Told(planned.plan, planned.machine.story(), ended))
 
     def under_way(self) -> list[MoveStatus]:

@@ -36,6 +36,7 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
     """Where a runner is after a piece of work."""
 
     watermark: str = ""  # for users
+    seconds: float | None = None  # the same since 1970, or in the unit of a numeric field
     holder: str = ""  # the supplier that holds the watermark back
     expected: bool = False  # the holder is a declared one
     waiting: int = 0  # events

@@ -93,12 +93,16 @@ class Inlets:
         inlet.had.update(opened.received)
         inlet.direct = bool(opened.received) or opened.logged
         inlet.ends = opened.ends
+        inlet.totals = self._plane.accounts.open(opened.channel, self._context.now)
+        inlet.totals.subscriptions += 1
 
     def close(self, id: int) -> None:
         """The user closed the subscription."""
         self._acknowledge(id)  # an outlet that has ended waits for it
         if (inlet := self._plane.inlets.pop(id, None)) is not None:
             self.drop(inlet)
+            inlet.totals.subscriptions -= 1
+            self._plane.accounts.close(inlet.totals, self._context.now)
             if inlet.switch is not None:
                 why = inlet.failure[1].removesuffix(".") if inlet.failure else "it was closed"
                 self._context.effects += inlet.switch.fail(why)
@@ -275,7 +279,8 @@ class Inlets:
             flow = inlet.takes_at_once(flow_id) if plain and inlet.id not in stages else None
             if flow is not None and number is not None:
                 # What `_pass` would do, in a third of its time. A tick acknowledges.
-                share, _, batch = parts[number]
+                share, rows, batch = parts[number]
+                inlet.totals.delivered_events += len(rows)
                 inlet.received[supplier] = upto
                 flow.unpaid += share.nbytes
                 effects.append(Deliver(inlet.id, flow_id, batch, share.nbytes, share.certain))
@@ -417,6 +422,7 @@ class Inlets:
             events = self._context.registry.renew(as_published(item.batch))
             batch = Deliver(inlet.id, flow.id, events, item.nbytes, item.certain, item.positions)
             flow.unpaid += batch.nbytes
+            inlet.totals.delivered_events += events.num_rows
             if events.supplier in inlet.absent:  # an end hook made it of events before the switch
                 self.consumed(inlet.id, flow.id, batch.nbytes)
             elif switch is None:

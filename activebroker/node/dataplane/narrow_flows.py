@@ -50,6 +50,7 @@ class NarrowFlows:
             return wanted
         sizes = sizes_of(chunk.batch, [each.rows for each in narrow])
         parts: dict[str, list[Part]] = {}  # by target
+        events = total = 0
         for each, nbytes in zip(narrow, sizes, strict=True):
             rows, others = np.asarray(each.rows), []
             for name in each.names:
@@ -63,8 +64,11 @@ class NarrowFlows:
                         its[-1].to.append(to)
                     else:
                         its.append(Part([to], rows, each.certain, nbytes))
+            served = len(each.names) - len(others)
+            events, total = events + len(rows) * served, total + nbytes * served
             if others:
                 left.append(Wanted(each.interest, others, each.rows, each.certain))
+        outlet.count_sent(events, total)
         for target, its in parts.items():
             self._ship(outlet, chunk, target, its)
         return left

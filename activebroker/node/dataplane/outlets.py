@@ -15,6 +15,7 @@ from msgspec import structs
 from activebroker.core.errors import ActiveBrokerError, ProtocolError
 from activebroker.core.limits import MAX_FLOWS_PER_MESSAGE
 from activebroker.core.timeouts import PROGRESS_INTERVAL, SUPPLIER_HOLD_TIMEOUT
+from activebroker.filters.event_time.progress import events_in
 from activebroker.matching import COUNTED, Chunk, Interest
 from activebroker.matching.rights import redacted
 from activebroker.node.dataplane.acknowledgements import Syncs
@@ -71,6 +72,7 @@ class Outlets:
         self._before = Succession({}, {})
         self.awaited: Mapping[str, Mapping[str, Offsets]] = {}  # subscribers that may come back
         self.blocked: dict[int, None] = {}  # supplier outlets that were not ready
+        self.blocked_since: dict[int, float] = {}
         self._progressing: set[int] = set()  # outlets whose progress has a timer
         self._warned: set[int] = set()  # and those that a filter has held
         self.syncs = Syncs(plane)
@@ -93,7 +95,8 @@ class Outlets:
         self, id: int, channel: str, supplier: str, stream: int | None = None, again: bool = False
     ) -> Outlet:
         """Open a supplier's outlet; see `OpenOutlet`. Raises ProtocolError if the id is taken."""
-        outlet = self._add(Outlet(id, channel, supplier, self._carry, stream=stream))
+        outlet = self._add(Outlet(id, channel, supplier, self._carry, stream=stream), major=True)
+        outlet.totals.suppliers += 1
         if again and (at := self._before.streams.get((channel, supplier))) is not None:
             outlet.go_on(at, self._before.subscribers.get(channel, {}))
         if again:
@@ -104,15 +107,18 @@ class Outlets:
     def open_for(self, stage: StageSpec) -> Outlet:
         """Open a stage's outlet. Raises ProtocolError if the id is taken."""
         if stage.engine == LOG:
-            return self._add(LogOutlet(stage.id, stage.channel, self._carry))
+            return self._add(LogOutlet(stage.id, stage.channel, self._carry), major=True)
         numbers = stage.envelope is not None and not stage.sequenced
-        return self._add(Outlet(stage.id, stage.channel, None, self._carry, numbers))
+        outlet = Outlet(stage.id, stage.channel, None, self._carry, numbers)
+        outlet.is_filter = stage.envelope is not None
+        return self._add(outlet, major=not outlet.is_filter)
 
-    def _add(self, outlet: Outlet) -> Outlet:
+    def _add(self, outlet: Outlet, major: bool) -> Outlet:
         id, channel = outlet.id, outlet.channel
         if id in self._plane.outlets:
             raise ProtocolError(f"{self._context.here!r} has an outlet {id} already.")
         self._plane.outlets[id], outlet.narrow = outlet, self._narrow
+        outlet.totals = self._plane.accounts.open(channel, self._context.now, major)
         outlet.awaited.update(dict.fromkeys(self.awaited.get(channel, ())))
         self._wait_if_blocked(outlet)
         return outlet
@@ -306,6 +312,8 @@ class Outlets:
         outlet = self._plane.outlets[outlet_id]
         chunk.upto, outlet.will_resend = (outlet.stream, chunk.batch.last_seq + 1), False
         self.syncs.published(outlet, chunk.batch.first_seq)
+        outlet.totals.published_events += events_in(chunk.batch)
+        outlet.totals.published_bytes += chunk.nbytes
         outlet.emit(chunk)
         if outlet.progress and outlet_id not in self._progressing:
             self._progressing.add(outlet_id)
@@ -436,6 +444,7 @@ class Outlets:
         """If a supplier's outlet is not ready, remember to tell its user when it is."""
         if outlet.supplier is not None and not outlet.ready:
             self.blocked[outlet.id] = None
+            self.blocked_since.setdefault(outlet.id, self._context.now)
 
     def go_on(self, outlet: Outlet) -> None:
         """Let a supplier that had to wait publish again, if its outlet is ready; tell who wants to
@@ -445,21 +454,29 @@ class Outlets:
         self.syncs.go_on(outlet)
         self._wait_if_blocked(outlet)  # progress that had waited may have taken its last credit
         if outlet.id in self.blocked and outlet.ready:
-            del self.blocked[outlet.id]
+            self._unblock(outlet)
             self._context.effects.append(ResumeOutlet(outlet.id))
         elif outlet.is_source and outlet.subscribers.take_change():
             self._context.effects.append(ResumeOutlet(outlet.id))  # it may want other records
 
     def remove(self, id: int) -> None:
         """Remove an outlet that has ended and has nothing more to send."""
-        self.blocked.pop(id, None)
+        outlet = self._plane.outlets.pop(id)
+        self._unblock(outlet)
+        outlet.totals.suppliers -= outlet.supplier is not None
+        self._plane.accounts.close(outlet.totals, self._context.now)
         if id in self._warned:
             self._warned.remove(id)
             self._context.effects.append(CancelTimer(("held", id)))
         if id in self._progressing:
             self._progressing.remove(id)
             self._context.effects.append(CancelTimer(("progress", id)))
-        self.syncs.remove(self._plane.outlets.pop(id))
+        self.syncs.remove(outlet)
+
+    def _unblock(self, outlet: Outlet) -> None:
+        now = self._context.now
+        self.blocked.pop(outlet.id, None)
+        outlet.totals.blocked_seconds += now - self.blocked_since.pop(outlet.id, now)
 
     def _touched(self, id: int) -> Outlet | None:
         self._plane.end_bypass(id)

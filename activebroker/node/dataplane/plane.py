@@ -17,6 +17,7 @@ from activebroker.node.dataplane.flow.subscribers import Item
 from activebroker.node.dataplane.stage.bypass import Bypass
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.protocol.messages import Body
+from activebroker.protocol.totals import Accounts
 from derivation.protocol import Error
 
 
@@ -90,6 +91,9 @@ class Plane:
         self.inlets: dict[int, Inlet] = {}
         self.stages: dict[int, Stage] = {}
         self.awake: dict[int, Stage] = {}  # the stages that do not rest: no others get ticks
+        self.accounts = Accounts()
+        # Logs, and the stages of channels with counts of their own: they have gauges at rest, too.
+        self.watched: dict[int, Stage] = {}
         self.bypasses: dict[int, Bypass] = {}  # of stages, which are not up to date meanwhile
         self.blocks = Blocks(context)
         self.stopped: dict[int, Error] = {}  # outlets whose filter was stopped, and why

@@ -33,6 +33,7 @@ from activebroker.protocol.letters import LettersPosted
 from activebroker.protocol.messages import CheckpointTaken, OutletDrained
 from activebroker.protocol.sharing import FromHome, JoinHome, ToHome
 from activebroker.protocol.specs import Offsets, StageSpec
+from activebroker.protocol.totals import OTHER
 from derivation.protocol import State, Ties
 
 log = logging.getLogger(__name__)
@@ -74,6 +75,9 @@ class Stages:
             else Stage(spec, inlet, outlet)
         )
         self._plane.stages[spec.id] = self._plane.awake[spec.id] = stage
+        stage.totals.filters += 1
+        if isinstance(stage, LogStage) or outlet.totals.channel != OTHER:
+            self._plane.watched[spec.id] = stage
         if stage.replica is not None:
             self._tell_home(JoinHome(spec.id, spec.channel))
         return stage
@@ -98,6 +102,9 @@ class Stages:
         """A filter that hangs is dropped once its channel is closed and has no consumer left."""
         if (stage := self._plane.stages.get(use.stage)) is None:
             return
+        if use.usage is not None:
+            before = 0 if stage.usage is None else stage.usage.deaths
+            stage.totals.worker_deaths += max(0, use.usage.deaths - before)
         stage.usage, stage.cpu_in_hand = use.usage, use.cpu_seconds
         is_read = any(not each.closed for each in stage.outlet.subscribers.values())
         if use.stuck > CLOSE_TIMEOUT and stage.inlet.closing and not is_read:
@@ -121,6 +128,7 @@ class Stages:
         """Drop a stage with all that its outlet still has: another place makes that again."""
         if (outlet := self._plane.outlets.pop(id, None)) is not None:
             outlet.abandon()
+            self._plane.accounts.close(outlet.totals, self._context.now)
         self.remove(id, goes_on=True)
 
     def remove(self, id: int, goes_on: bool = False, unloads: bool = True) -> None:
@@ -130,6 +138,9 @@ class Stages:
         if (stage := self._plane.stages.pop(id, None)) is None:
             return
         self._plane.awake.pop(id, None)
+        self._plane.watched.pop(id, None)
+        stage.totals.filters -= 1
+        stage.totals.keys -= stage.keys
         self._post(stage, gone=True)
         self._tell_end(id, TAKEN_DOWN)
         if stage.replica is not None:
@@ -188,6 +199,8 @@ class Stages:
             waited = stage.saving.wanted
             if stage.saving.state is SavingState.SENT:
                 self.keeping.stored(stage_id)
+                stage.totals.checkpoints += 1
+                stage.unsaved_since = None
             self._acknowledge(stage.saving.kept())
             if waited and not stage.saving.wanted:
                 self._plane.facts.append(FilterSaved(stage_id))
@@ -243,6 +256,10 @@ class Stages:
         for id, stage in sorted(self._plane.awake.items()):
             self._plane.end_bypass(id)
             stage.saving.tick()
+            if not stage.saving.is_behind:
+                stage.unsaved_since = None
+            elif stage.unsaved_since is None:
+                stage.unsaved_since = self._context.now
             # Not while hooks hold the filter up: after them it is the turn of its events.
             if stage.intercepting is not None and not stage.intercepted:
                 used = self.cpu_seconds, stage.cpu_seconds
@@ -306,6 +323,7 @@ class Stages:
             self._tell_end(stage.spec.id, stage.outlet.error[1] if stage.outlet.error else "")
         if stage.rests:
             self._plane.awake.pop(stage.spec.id, None)
+            stage.unsaved_since = None
         else:
             self._plane.awake[stage.spec.id] = stage
 

@@ -388,7 +388,7 @@ class Executor:
                 return [LogOpened(stage, _opened(log))]
             case AppendLog(stage, items):
                 try:
-                    return [LogAppended(stage, log.append(items))]
+                    return [LogAppended(stage, log.append(items), nbytes=log.nbytes)]
                 except BaseException as error:  # noqa: BLE001 - whatever a disk does
                     return [LogAppended(stage, 0, flatten(_of_the_log(error)))]
             case ReadLog(stage, flow):

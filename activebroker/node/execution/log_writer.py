@@ -52,6 +52,11 @@ class Store(Protocol):
         ...
 
     @property
+    def nbytes(self) -> int:
+        """Of what is left and committed, while it is open."""
+        ...
+
+    @property
     def dropped(self) -> Offsets:
         """How far each supplier had come before the first event that is left."""
         ...
@@ -102,6 +107,10 @@ class LogWriter:
         self._store = store
         self._is_open = False
 
+    @property
+    def nbytes(self) -> int:
+        return self._store.nbytes
+
     def open(self) -> LogState:
         """Open the log, or open it again after a failure; return what it has."""
         store, self._is_open = self._store, False
@@ -110,7 +119,7 @@ class LogWriter:
         last = store.read(store.next, store.next, 1)
         ends = tuple(each for each in map(_item, last) if isinstance(each, StreamEnded))
         self._is_open = True
-        return LogState(store.first, store.next, dict(offsets), ends)
+        return LogState(store.first, store.next, dict(offsets), ends, nbytes=store.nbytes)
 
     def readable(self, failure: Error) -> LogState:
         """What can be read of a log that could not be opened."""

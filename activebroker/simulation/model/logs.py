@@ -57,6 +57,10 @@ class MemoryLog:
     def next(self) -> int:
         return _after(self.records, self.first)
 
+    @property
+    def nbytes(self) -> int:
+        return sum(each.batch.nbytes for each in self.records if each.batch is not None)
+
     def open(self) -> Offsets:
         self._pending.clear()
         self._raise_if(FAILING, DAMAGED)

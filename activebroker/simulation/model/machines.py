@@ -17,6 +17,7 @@ from activebroker.node.execution.executor import Executor
 from activebroker.node.node import TICK, Node
 from activebroker.node.registrar.node import ReplicatedNode
 from activebroker.protocol.specs import Member, Offsets
+from activebroker.protocol.totals import LEVELS
 from derivation.machine import Machine
 from derivation.protocol import Plan
 
@@ -207,6 +208,8 @@ def leftovers(node: Node) -> dict[str, object]:
         "machines": machines(node),
         "blocked": node.outlets.blocked,
         "stopped": plane.stopped,
+        "watched": plane.watched,
+        "gauges": [e for e in plane.accounts.all.values() if any(getattr(e, n) for n in LEVELS)],
         "acknowledging": node.inlets.acknowledging | node.inlets.unhurried,
         "calls": node.calls.pending,
         "backlogs": {} if node.orphaned else node.orders.backlogs.published,

@@ -19,6 +19,7 @@ from activebroker.node.dataplane.flow.subscription_switch import Switch
 from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
 from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets, later, of_suppliers
+from activebroker.protocol.totals import Counts
 from derivation.protocol import Error
 
 LOST = flatten(
@@ -65,6 +66,7 @@ class Inlet:
 
     def __init__(self, id: int) -> None:
         self.id = id
+        self.totals = Counts()  # of a subscription: those of its channel at this node
         self.flows: dict[int, InFlow] = {}
         self.error: Error | None = None
         self.received: Offsets = {}  # how far the items that were passed on have come

@@ -204,6 +204,7 @@ class LogOutlet(Outlet):
             self._tell_skipped(subscriber, cursor)
         for item in answer.items:
             if isinstance(item, Unread):
+                self.totals.offered_events += item.events
                 _pass_over(subscriber, cursor, item)
             else:
                 self._offer(subscriber, cursor, item, _selection(item))
@@ -302,6 +303,8 @@ class LogOutlet(Outlet):
             if subscriber.flow is not None:
                 subscriber.flow.tally.events += item.batch.num_rows
                 subscriber.flow.tally.bytes += item.nbytes
+                self.totals.offered_events += item.batch.num_rows
+                self.totals.offered_bytes += item.nbytes
             self._shift = cursor.position - item.upto[1]
             part = selection.of(subscriber.interest)
             if part is not None and subscriber.right:  # here too, so that the rest is `skipped`

@@ -49,6 +49,7 @@ from activebroker.node.dataplane.flow.subscribers import (
 from activebroker.protocol.flows import AcknowledgementWanted, FlowEnded, Mark, StreamEnded
 from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets, later
+from activebroker.protocol.totals import Counts
 from derivation.protocol import Error
 
 Narrow = Callable[["Outlet", Chunk, list[Wanted]], list[Wanted]]
@@ -80,6 +81,8 @@ class Outlet(FlowControl):
         self.offsets: Offsets = {}
         self.advanced: dict[str, None] = {}  # suppliers, since its stage's last checkpoint
         self.emitted = Tally()
+        self.totals = Counts()  # of its channel at this node
+        self.is_filter = False  # what it emits is new in its channel, and not published
         self.spread = 0, 0  # of the last batch: how many got some of it, and the most rows of one
         self.begun = True  # False at a move's destination while the origin serves the subscribers
         self.ended = False
@@ -269,8 +272,17 @@ class Outlet(FlowControl):
         """Events have come to the outlet."""
         self.emitted.events += events
         self.emitted.bytes += nbytes
+        totals, flows = self.totals, len(self.flows)
+        totals.offered_events += events * flows
+        totals.offered_bytes += nbytes * flows
+        if self.is_filter:
+            totals.forwarded_events += events
         for supplier, at in upto.items():
             self.offsets[supplier], self.advanced[supplier] = at, None
+
+    def count_sent(self, events: int, nbytes: int, flows: int = 1) -> None:
+        self.totals.sent_events += events * flows
+        self.totals.sent_bytes += nbytes * flows
 
     @property
     def only_passes_on(self) -> bool:
@@ -539,7 +551,10 @@ class Outlet(FlowControl):
             # never acknowledge an offset beyond it.
             item = cut_short(item, (item.upto[0], item.batch.last_seq + 1))
         if isinstance(item, Chunk):
-            subscriber.count(supplier, item.upto, events_in(item.batch), item.nbytes)
+            events, nbytes = events_in(item.batch), item.nbytes
+            subscriber.count(supplier, item.upto, events, nbytes)
+            if subscriber.flow is not None:
+                self.count_sent(events, nbytes)
         else:
             subscriber.sent[supplier] = item.upto
         if subscriber.retains:

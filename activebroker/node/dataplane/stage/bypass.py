@@ -72,6 +72,7 @@ class Bypass:
             return
         upto = self.earlier | {self.supplier: self.upto}
         self.stage.bypassed(upto, self.events, self.nbytes)
+        self.stage.outlet.count_sent(self.events, self.nbytes, len(self.routes))
         for each in self.stage.outlet.subscribers.data.values():
             assert each.flow is not None
             each.sent.update(upto)

@@ -212,6 +212,11 @@ class Saving:
         return self.recovers and self._has_use and self._uncovered > 0
 
     @property
+    def is_behind(self) -> bool:
+        """Whether there is input that a checkpoint has yet to cover."""
+        return self.in_use and (self.active or self.state is not SavingState.IDLE)
+
+    @property
     def rests(self) -> bool:
         """Whether no checkpoint is under way, and none will be due by time alone."""
         waits = self._unlogged or (self.recovers and self._uncovered)

@@ -43,6 +43,7 @@ class LogStage(Stage):
     def __init__(self, spec: StageSpec, inlet: Inlet, outlet: LogOutlet) -> None:
         super().__init__(spec, inlet, outlet)
         self.trouble = ""  # the last failure, until the log has shown that it works
+        self.nbytes = 0  # on disk
         self.failure: Error | None = None  # why it has to be opened again
         self._appending: tuple[Item, ...] = ()  # on their way to the log
         self._begun = False  # it has been opened here
@@ -94,6 +95,7 @@ class LogStage(Stage):
         if not self._begun:
             self.inbox.had.update(inputs)
         self.outlet.begin(state)
+        self.nbytes = state.nbytes
         if self._begun:
             self.saving.urge()  # a write that failed may have left some of its items
         self._begun, self.failure = True, None
@@ -101,7 +103,7 @@ class LogStage(Stage):
         while items and items[0][0] is None and self._is_stored(items[0][1]):
             items.popleft()
 
-    def appended(self, first: int, error: Error | None = None) -> None:
+    def appended(self, first: int, error: Error | None = None, nbytes: int = 0) -> None:
         """The items in hand are in the log, which keeps what comes from a position on; they may
         leave. Or they could not be written."""
         items, self._appending = self._appending, ()
@@ -109,10 +111,10 @@ class LogStage(Stage):
             self.inbox.items.extendleft((None, item) for item in reversed(items))
             self._fail(error)
         else:
-            self.outlet.first = first
+            self.outlet.first, self.nbytes = first, nbytes
         if items and error is None:
             self._emit(map(self._on_disk, items))
-            self.taken_events += sum(each.batch.num_rows for each in items if type(each) is Chunk)
+            self._count_taken(sum(each.batch.num_rows for each in items if type(each) is Chunk))
             self.saving.logged(self._in_hand, self._bytes_in_hand)
             self._works()
         self._in_hand, self._bytes_in_hand = {}, 0

@@ -46,6 +46,7 @@ from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
 from activebroker.protocol.letters import Replayed
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets, StageSpec, later
 from activebroker.protocol.status import Usage
+from activebroker.protocol.totals import Counts
 from derivation.protocol import Error, State
 
 WORK_BYTES = 1 << 20  # that one piece of work may hold
@@ -69,6 +70,8 @@ class Stage:
         self.taken_events = 0
         self.python_events = 0
         self.cpu_seconds = self.cpu_in_hand = 0.0
+        self.totals = Counts() if spec.envelope is None else outlet.totals  # a relay is no filter
+        self.unsaved_since: float | None = None  # when its last checkpoint began to be behind
         self.usage: Usage | None = None
         self.reached: Offsets = {}  # by its output at an earlier place; told when it is closed
         self.skipped: Offsets = {}  # by a log, after what is in the inbox
@@ -227,7 +230,7 @@ class Stage:
     def bypassed(self, upto: Offsets, events: int, nbytes: int) -> None:
         """Such batches have gone to the subscribers."""
         self._quiet = False
-        self.taken_events += events
+        self._count_taken(events)
         self.inlet.received.update(upto)
         self.saving.covered(upto, nbytes)
         self.outlet.advance(upto, events, nbytes)
@@ -442,9 +445,13 @@ class Stage:
 
     def _passed(self, flow: InFlow | None, item: Item) -> None:
         if isinstance(item, Chunk):
-            self.taken_events += events_in(item.batch)
+            self._count_taken(events_in(item.batch))
             self.inbox.give_back(flow, item)
         self.saving.covered({supplier_of(item): item.upto}, size_of(item))
+
+    def _count_taken(self, events: int) -> None:
+        self.taken_events += events
+        self.totals.taken_events += events
 
     def _finish(self) -> Effect | None:
         """End the stage, if nothing is left to filter and nothing will come."""
@@ -472,6 +479,9 @@ class Stage:
     def done(self, result: RunResult, cpu_seconds: float = 0.0) -> None:
         """The driver has run the work: emit the result."""
         self.cpu_seconds, self.cpu_in_hand = self.cpu_seconds + cpu_seconds, 0.0
+        totals = self.totals
+        totals.cpu_seconds += cpu_seconds
+        totals.keys += result.keys - self.keys
         self.keys = result.keys
         lost, unnamed = lost_in(result), result.late - len(result.late_samples)
         if self.replaying.in_hand is not None:
@@ -485,6 +495,8 @@ class Stage:
         self.posting.add(lost, unnamed, before, taken if self.saving.recovers else {})
         self.lost_events += len(lost) + unnamed
         self.late_events += result.late
+        totals.lost_events += len(lost) + unnamed
+        totals.late_events += result.late
         made: list[Item] = []
         suffix = suffix_of(next(iter(self._in_hand), ""))
         for batch in result.batches:
@@ -494,6 +506,7 @@ class Stage:
                 # The supplier died with the events after the checkpoint. What the end hook makes
                 # of that older state would contradict what subscribers have got already.
                 self.lost_events += batch.num_rows
+                totals.lost_events += batch.num_rows
                 continue
             had = self.saving.inputs.get(batch.supplier, (0, 0))
             stream, count = self._in_hand.get(batch.supplier, had)
@@ -524,6 +537,7 @@ class Stage:
         if self.replica is not None and self.state is StageState.MERGING:
             self.replica.merged(result.base)
         if result.stopped:
+            totals.stops += 1
             why = result.failures[-1].error
             stopped = FilterStopped(
                 why, cause=Cause.FILTER_FAILED, channel=self.spec.channel, error=why
@@ -703,8 +717,9 @@ class Stage:
                 item = self.inbox.cut(flow, item, most - events)
                 taken += item.nbytes
                 events += item.batch.num_rows
-                self.taken_events += events_in(item.batch)
-                self.python_events += events_in(item.batch)
+                self._count_taken(rows := events_in(item.batch))
+                self.python_events += rows
+                self.totals.python_events += rows
                 items.append(as_published(item.batch))
                 if self.spec.sink is not None:
                     spans.append((supplier_of(item), item.upto))

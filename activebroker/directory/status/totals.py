@@ -1,0 +1,132 @@
+"""Gathers the totals of nodes, and adds those of all programs up.
+
+Programs come and go, often between two scrapes. So the directory adds what each has counted since
+it was last heard to one set of counts, which never falls. One that leaves tells its last.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from typing import Any
+
+from activebroker.core.timeouts import REPORT_TIMEOUT, SCRAPE_TIMEOUT
+from activebroker.directory.engine.context import Context, Done
+from activebroker.protocol.specs import REGISTRAR, Member
+from activebroker.protocol.totals import (
+    COUNTERS,
+    LEVELS,
+    OTHER,
+    PROGRAMS,
+    Accounts,
+    Counts,
+    FabricTotals,
+    GatherTotals,
+    NodeTotals,
+    ReportTotals,
+    Totals,
+)
+
+MOST = 1 << 62  # of a count: an invited member may claim any, and a message has to hold their sum
+Describe = Callable[[Mapping[str, NodeTotals], int], FabricTotals]  # the answers; how many lack
+
+
+class Gatherer:
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._programs = Accounts()
+        self._last: dict[str, tuple[Member, dict[str, Counts]]] = {}  # by program
+        self._ports: dict[str, tuple[Member, str, float]] = {}  # with its broker and last scrape
+
+    def gather(
+        self,
+        body: GatherTotals,
+        caller: str,
+        needed: Callable[[], Collection[str]],
+        describe: Describe,
+        done: Done,
+    ) -> None:
+        """`needed` gives the nodes whose answers `describe` takes."""
+        context = self._context
+        reported = set() if body.beside is None else self._scraped(caller, body.beside)
+        if reported is None:
+            done(Totals(), None)
+            return
+        spared = {REGISTRAR, *reported.difference(needed())}
+        asked = [each for name, each in context.members.items() if name not in spared]
+        answers: dict[str, NodeTotals] = {}
+        silent: list[str] = []
+
+        def finish() -> None:
+            brokers = (each.name for each in asked if each.is_broker and each.name not in reported)
+            nodes = {name: answers[name] for name in brokers if name in answers}
+            programs = [answers[e.name] for e in asked if not e.is_broker and e.name in answers]
+            nodes[PROGRAMS] = self._of_programs(programs)
+            lacking = sum(name in context.members for name in silent)
+            done(Totals(nodes, describe(answers, lacking)), None)
+
+        def answered(member: Member) -> Done:
+            def keep(result: Any, error: Exception | None) -> None:
+                if error is None:
+                    answers[member.name] = result
+                    self.heard(member, result)
+                else:
+                    silent.append(member.name)
+                if len(answers) + len(silent) == len(asked):
+                    finish()
+
+            return keep
+
+        if not asked:
+            finish()
+        for each in asked:
+            context.call(each.name, ReportTotals(body.filters), REPORT_TIMEOUT, answered(each))
+
+    def heard(self, member: Member | None, totals: NodeTotals) -> None:
+        """Add what a program has counted since it was last heard."""
+        members, now = self._context.members, self._context.now
+        if member is None or member.is_broker or members.get(member.name) != member:
+            return
+        known, before = self._last.get(member.name, (member, {}))
+        for counts in totals.channels:
+            old = before.get(counts.channel) if known == member else None
+            major = bool(counts.suppliers or counts.published_events)
+            sums = self._programs.open(counts.channel, now, major)
+            self._programs.close(sums, now)
+            for name in COUNTERS if counts != old else ():
+                value, had = getattr(counts, name), getattr(old, name, 0)
+                _add(sums, name, value - had if value >= had else value)
+        self._last[member.name] = member, {each.channel: each for each in totals.channels}
+        if len(self._last) > 2 * len(members):
+            self._last = {name: each for name, each in self._last.items() if name in members}
+
+    def _scraped(self, caller: str, beside: str) -> set[str] | None:
+        """The brokers that ports report by themselves; None if another port reports the rest."""
+        members, now = self._context.members, self._context.now
+        if (port := members.get(caller)) is None:
+            return None
+        self._ports = {
+            name: (each, broker, at)
+            for name, (each, broker, at) in self._ports.items()
+            if members.get(name) == each and (name == caller or now - at < SCRAPE_TIMEOUT)
+        } | {caller: (port, beside, now)}
+        is_first = next(iter(self._ports)) == caller
+        return {broker for _, broker, _ in self._ports.values()} if is_first else None
+
+    def _of_programs(self, answers: list[NodeTotals]) -> NodeTotals:
+        found = self._programs.copies()
+        for counts in (counts for each in answers for counts in each.channels):
+            sums = found.get(counts.channel) or found[OTHER]
+            for name in LEVELS:
+                _add(sums, name, getattr(counts, name))
+            sums.checkpoint_age = max(sums.checkpoint_age, counts.checkpoint_age)
+            if counts.watermark is not None and sums.channel != OTHER:
+                other = counts.watermark if sums.watermark is None else sums.watermark
+                sums.watermark = min(other, counts.watermark)
+        logs = {name: log for each in answers for name, log in each.logs.items()}
+        filters = [row for each in answers for row in each.filters]
+        return NodeTotals(list(found.values()), logs, filters=filters)
+
+
+def _add(sums: Counts, name: str, more: float) -> None:
+    if more > 0:
+        setattr(sums, name, min(MOST, getattr(sums, name) + more))

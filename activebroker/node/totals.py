@@ -1,0 +1,59 @@
+"""A node's totals. The gauges need a look at stages, but not at those that rest."""
+
+from __future__ import annotations
+
+from activebroker.node.dataplane.outlets import Outlets
+from activebroker.node.dataplane.plane import Plane
+from activebroker.node.dataplane.stage.log_stage import LogStage
+from activebroker.node.dataplane.stage.stage import Stage
+from activebroker.protocol.totals import OTHER, FilterTotals, LogTotals, NodeTotals
+
+
+def totals(plane: Plane, outlets: Outlets, filters: bool = False) -> NodeTotals:
+    now, found, logs = plane.context.now, plane.accounts.copies(), {}
+    for id, since in outlets.blocked_since.items():
+        if (outlet := plane.outlets.get(id)) is not None:
+            found[outlet.totals.channel].blocked_seconds += now - since
+    for stage in plane.awake.values():
+        counts = found[stage.outlet.totals.channel]
+        counts.queued_events += stage.queue_length
+        counts.blocked_filters += not stage.outlet.ready
+        if stage.unsaved_since is not None:
+            counts.checkpoint_age = max(counts.checkpoint_age, now - stage.unsaved_since)
+    for stage in plane.watched.values():
+        counts = found[stage.outlet.totals.channel]
+        if isinstance(stage, LogStage):
+            logs[stage.spec.channel] = _log(stage)
+        elif stage.aligning is not None and counts.channel != OTHER:
+            standing = stage.aligning.standing
+            counts.waiting_events += standing.waiting
+            known = (each for each in (counts.watermark, standing.seconds) if each is not None)
+            counts.watermark = min(known, default=None)
+    stages = plane.stages.values() if filters else ()
+    rows = [_filter(each) for each in stages if each.spec.envelope is not None]
+    return NodeTotals(list(found.values()), logs, filters=rows)
+
+
+def _log(stage: LogStage) -> LogTotals:
+    outlet = stage.outlet
+    reading = (
+        cursor.position
+        for name, cursor in outlet.cursors.items()
+        if (known := outlet.subscribers.get(name)) and known.flow is not None
+    )
+    slowest = min((each for each in reading if each is not None), default=outlet.position)
+    lag = max(0, outlet.position - slowest)
+    return LogTotals(outlet.first, outlet.position, stage.nbytes, lag, bool(stage.trouble))
+
+
+def _filter(stage: Stage) -> FilterTotals:
+    return FilterTotals(
+        stage.spec.id,
+        stage.spec.channel,
+        stage.taken_events,
+        stage.outlet.emitted.events,
+        stage.lost_events,
+        stage.cpu_seconds + stage.cpu_in_hand,
+        stage.queue_length if stage.inbox else 0,
+        not stage.outlet.ready,
+    )
