@@ -29,6 +29,11 @@ class Wrapper(Generic[S]):
     def __repr__(self) -> str:
         return f"<async {str(self.sync).removeprefix('<')}"
 
+    def _repr_html_(self) -> str | None:
+        """For a notebook, whose display cannot be awaited; None lets it show the `repr`."""
+        html: Callable[[], str] | None = getattr(self.sync, "_repr_html_", None)
+        return None if html is None else html()
+
 
 class ClosingWrapper(Wrapper[C]):
     """Closes itself at the end of an `async with` block, as `sync` does after `with`."""

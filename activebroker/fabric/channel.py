@@ -25,6 +25,7 @@ from activebroker.events.match import Match, match_type
 from activebroker.fabric.callbacks.signature import check_callback
 from activebroker.fabric.connectors import SinkHandle, SourceHandle, add_sink, add_source
 from activebroker.fabric.dead_letters import DeadLetters
+from activebroker.fabric.notebook import channel_html
 from activebroker.fabric.requests import consumer_groups, parameters
 from activebroker.fabric.requests.halves import first_half, halves_of, name_above, successors
 from activebroker.fabric.requests.long_events import outlasting
@@ -669,6 +670,9 @@ class Channel(Bound, Generic[T]):
     def __repr__(self) -> str:
         origin = f" derived from {self.parent!r}" if self.parent else ""
         return f"<channel {self.name!r} of {self.type.name}{origin}>"
+
+    def _repr_html_(self) -> str:
+        return channel_html(self._membership, self.name, self.type, self.parent, self.extraction)
 
 
 def _positive(limit: float | None) -> bool:

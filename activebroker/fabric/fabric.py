@@ -31,6 +31,7 @@ from activebroker.fabric.broker.host import EmbeddedHost, Host, JoinedHost
 from activebroker.fabric.channel import Channel
 from activebroker.fabric.connectors import SinkHandle, SourceHandle, find
 from activebroker.fabric.http_port import Http, open_port, options_of
+from activebroker.fabric.notebook import fabric_html
 from activebroker.fabric.requests import invitations
 from activebroker.fabric.requests.since import Since
 from activebroker.fabric.session.membership import Membership
@@ -410,6 +411,9 @@ class Fabric(Closing, Bound):
 
     def __repr__(self) -> str:
         return f"<fabric of {self.node!r}>"
+
+    def _repr_html_(self) -> str:
+        return fabric_html(self._membership, self._url)
 
 
 def _listed(names: Iterable[str]) -> str:

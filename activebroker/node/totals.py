@@ -30,7 +30,7 @@ def totals(plane: Plane, outlets: Outlets, filters: bool = False) -> NodeTotals:
             known = (each for each in (counts.watermark, standing.seconds) if each is not None)
             counts.watermark = min(known, default=None)
     stages = plane.stages.values() if filters else ()
-    rows = [_filter(each) for each in stages if each.spec.envelope is not None]
+    rows = [_filter(plane.context.here, each) for each in stages if each.spec.envelope is not None]
     return NodeTotals(list(found.values()), logs, filters=rows)
 
 
@@ -46,8 +46,9 @@ def _log(stage: LogStage) -> LogTotals:
     return LogTotals(outlet.first, outlet.position, stage.nbytes, lag, bool(stage.trouble))
 
 
-def _filter(stage: Stage) -> FilterTotals:
+def _filter(node: str, stage: Stage) -> FilterTotals:
     return FilterTotals(
+        node,
         stage.spec.id,
         stage.spec.channel,
         stage.taken_events,

@@ -100,6 +100,7 @@ class LogTotals(msgspec.Struct, frozen=True):
 class FilterTotals(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Of one stage, since it came to its node."""
 
+    node: str
     stage: int
     channel: str
     taken_events: int

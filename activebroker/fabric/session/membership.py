@@ -131,6 +131,11 @@ class Membership:
         return self._runtime.name
 
     @property
+    def runtime(self) -> Runtime:
+        """Its present node. A request to that does not wait for the next one."""
+        return self._runtime
+
+    @property
     def address(self) -> str | None:
         """The address for `connect(address, key)`; None for an embedded fabric."""
         return self._host.address
