@@ -13,7 +13,7 @@ COPY ray_deploy ray_deploy
 # What your filters import, as in --build-arg PACKAGES="scipy==1.16.2 shapely".
 ARG PACKAGES=""
 RUN python -m venv /opt/activebroker \
-    && /opt/activebroker/bin/pip install --no-cache-dir . ${PACKAGES}
+    && /opt/activebroker/bin/pip install --no-cache-dir ".[http]" ${PACKAGES}
 
 FROM python:${PYTHON}-slim
 RUN useradd --uid 10001 --user-group --no-create-home activebroker \

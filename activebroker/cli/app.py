@@ -11,6 +11,7 @@ from __future__ import annotations
 import ast
 import gc
 import inspect
+import logging
 import os
 import re
 import sys
@@ -31,6 +32,7 @@ from activebroker.core.limits import GARBAGE
 
 GROUP = "activebroker.commands"
 ADDRESS = "ACTIVEBROKER_ADDRESS"
+JSON_LOG = "activebroker json"  # the name of the handler with which errors are records, too
 FAILED = 2  # exit code of an error that has a message
 # A function and its docstring. A group of commands is described by its callback, `_name`.
 _DOCUMENTED = re.compile(
@@ -140,6 +142,9 @@ def _without_pandas() -> None:
 
 
 def _show(error: Exception) -> None:
+    if any(each.name == JSON_LOG for each in logging.root.handlers):
+        logging.getLogger(__name__).critical("%s", error)
+        return
     typer.secho(indented(f"Error: {error}"), fg="red", err=True)
 
 

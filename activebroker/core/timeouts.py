@@ -43,6 +43,7 @@ PUSHDOWN_TIMEOUT = 2 * ORDER_TIMEOUT  # for a new predicate; by then a silent no
 SOURCE_RESTART_TIMEOUT = 3 * ORDER_TIMEOUT  # before a source that has not stopped is started again
 LOG_LAST_WRITE_TIMEOUT = 6 * ORDER_TIMEOUT  # for a closed log to store what it was sent
 REPORT_TIMEOUT = 2.0  # for a node's counters, or its part in a move
+DIRECTORY_SILENCE = 5.0  # without a replicated directory, after which a process is not ready
 SCRAPE_TIMEOUT = 150.0  # without a scrape of an HTTP port, after which another gives its metrics
 OFFLOAD_PHASE_TIMEOUT = 30.0  # for each phase of an offload on a routed channel
 ROUTE_TIMEOUT = 2.0  # that a subscription, or a change of router, waits for its paths

@@ -18,10 +18,18 @@ from activebroker.core.release import __version__
 from activebroker.fabric.http_port import Http
 from activebroker.http.errors import Problem, Refusal, response_of
 from activebroker.http.guard import Guard, is_public
-from activebroker.http.routes import channels, cookies, event_stream, publish, websocket
+from activebroker.http.routes import (
+    channels,
+    cookies,
+    event_stream,
+    health,
+    metrics,
+    publish,
+    websocket,
+)
 from activebroker.http.sessions import Sessions
 
-ROUTES = channels, publish, event_stream, websocket, cookies
+ROUTES = channels, publish, event_stream, websocket, cookies, metrics, health
 DESCRIPTION = """\
 Publish and receive the events of a fabric, and watch it.
 

@@ -61,6 +61,8 @@ class Guard:
         async def sent(message: Message) -> None:
             if message["type"] == "http.response.start":
                 message["headers"] = [*message.get("headers", ()), *HEADERS]
+            if "status" in message or message["type"] == "websocket.accept":
+                self._sessions.vitals.responses[message.get("status", 101)] += 1
             await send(message)
 
         session = None

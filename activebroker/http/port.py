@@ -19,6 +19,7 @@ from activebroker.fabric.shutdown import Closing
 from activebroker.http.app import application
 from activebroker.http.connections import BACKLOG, Connection, listening
 from activebroker.http.sessions import IDLE, Sessions
+from activebroker.runtime import Runtime
 
 log = logging.getLogger(__name__)
 GRACE = 1  # seconds for the requests that are under way at the end
@@ -62,6 +63,10 @@ class Port(Closing):
     def serves(self, fabric: Fabric) -> None:
         """Act for clients in this fabric, which its owner closes after the port."""
         self._sessions.own.joined = fabric
+
+    def watches(self, broker: Callable[[], Runtime]) -> None:
+        """Give the health and the metrics of the broker in this process, by its present node."""
+        self._sessions.vitals.broker = broker
 
     def joins(self, connect: Callable[[], Fabric], listens: bool) -> None:
         """Act for clients in a process of the port's own. It is tried until it succeeds."""

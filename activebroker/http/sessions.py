@@ -27,6 +27,7 @@ from activebroker.fabric import Fabric, connect
 from activebroker.fabric.http_port import Http
 from activebroker.http.errors import Refusal
 from activebroker.http.suppliers import Suppliers
+from activebroker.http.vitals import Vitals
 from activebroker.protocol.members import ADMIN, Invited, ended
 from activebroker.transport.curve import key_pair
 from activebroker.transport.token import Token, token_in
@@ -44,7 +45,8 @@ COOKIE_SECONDS = 12 * 3600
 class Session:
     """All clients with the key, or with one member's token."""
 
-    def __init__(self, options: Http, invited: Invited | None) -> None:
+    def __init__(self, options: Http, invited: Invited | None, vitals: Vitals) -> None:
+        self.vitals = vitals
         self.invited = invited  # None: the fabric's key
         self.suppliers = Suppliers()
         self.joined: Fabric | None = None
@@ -84,17 +86,20 @@ class Session:
             text = f"The limit is {most:,} open streams. Close some, or use another broker."
             raise Refusal(429, "TooManyRequests", text)
         self._streams += 1
+        self.vitals.streams += 1
         try:
             yield
         finally:
             self._streams -= 1
+            self.vitals.streams -= 1
 
 
 class Sessions:
     """For the thread of the event loop."""
 
     def __init__(self, options: Http, key: str) -> None:
-        self.own = Session(options, None)
+        self.vitals = Vitals()
+        self.own = Session(options, None, self.vitals)
         self.listens = True  # others can dial the processes of members
         self._options, self._key = options, key
         self._members: dict[str, Session] = {}  # by public key
@@ -114,7 +119,8 @@ class Sessions:
         invited = await self._invited(token)
         if (session := self._members.get(invited.public_key)) is None:
             await self._make_room()
-            session = self._members.setdefault(invited.public_key, Session(self._options, invited))
+            new = Session(self._options, invited, self.vitals)
+            session = self._members.setdefault(invited.public_key, new)
         if session.joined is None:
             session.requests += 1
             try:

@@ -6,7 +6,7 @@ A name is only a stored position, so that a client can commit at any broker.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from datetime import datetime
 from typing import Any, Literal, NamedTuple
 
@@ -77,8 +77,16 @@ class Subscriber:
     """`after` is the position of the last event that the client has. Making and closing it
     block."""
 
-    def __init__(self, fabric: Fabric, channel: str, wanted: Wanted, after: int | None) -> None:
+    def __init__(
+        self,
+        fabric: Fabric,
+        channel: str,
+        wanted: Wanted,
+        after: int | None,
+        dropped: Callable[[int], None] = lambda events: None,
+    ) -> None:
         self._wanted, self._gaps = wanted, list[Gap]()
+        self._dropped = dropped
         opened = typed_channel(fabric, channel)
         where = where_of(wanted.where, opened.type, "where") if wanted.where else None
         self.start = _start(opened, wanted, after)
@@ -111,6 +119,7 @@ class Subscriber:
             yield Notice("end", {})
 
     def _gap(self, gap: Gap) -> Notice:
+        self._dropped(gap.count)
         if self._wanted.when_slow == "disconnect":
             raise SlowConsumer(
                 f"More than {self._wanted.keep:,} events waited for this client. Read faster, "

@@ -32,7 +32,7 @@ from activebroker.core.errors import (
 )
 from activebroker.core.limits import FLOW_CREDIT_BYTES
 from activebroker.core.names import member_of
-from activebroker.core.timeouts import NAME_CLAIM_TIMEOUT
+from activebroker.core.timeouts import DIRECTORY_SILENCE, NAME_CLAIM_TIMEOUT
 from activebroker.directory.recovery.quarantine import Budget
 from activebroker.events import TypeRegistry
 from activebroker.filters import Envelope, Payload
@@ -262,6 +262,12 @@ class Runtime:
     def orphaned(self) -> str:
         """Why this node is in no fabric any more; empty while it is."""
         return self._node.orphaned
+
+    @property
+    def hears_directory(self) -> bool:
+        """Whether it runs, is in a fabric, and has lately heard the directory."""
+        is_quiet = (node := self.replicated) is not None and node.silence > DIRECTORY_SILENCE
+        return not (self._stopping or self._ended is not None or self.orphaned or is_quiet)
 
     @property
     def barred(self) -> ActiveBrokerError | None:

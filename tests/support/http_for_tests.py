@@ -6,6 +6,7 @@ from itertools import islice
 from urllib.parse import quote
 
 import httpx
+from prometheus_client.parser import text_string_to_metric_families
 from websockets.sync.client import connect
 
 import activebroker as ab
@@ -103,3 +104,23 @@ def ask(socket, **message):
 
 def told(socket):
     return json.loads(socket.recv(30))
+
+
+class Metrics:
+    """One scrape."""
+
+    def __init__(self, http):
+        response = http.get("/metrics")
+        assert response.status_code == 200, response.text
+        self.text = response.text
+        families = text_string_to_metric_families(self.text)
+        self.samples = [sample for family in families for sample in family.samples]
+
+    def series(self, name, **labels):
+        named = (each for each in self.samples if each.name == f"activebroker_{name}")
+        return [each for each in named if labels.items() <= each.labels.items()]
+
+    def __call__(self, name, **labels):
+        """The sum of the series with these labels; None without any."""
+        found = self.series(name, **labels)
+        return sum(each.value for each in found) if found else None

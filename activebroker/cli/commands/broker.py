@@ -23,7 +23,7 @@ from activebroker.cli.commands.broker_connectors import (
     take_declared,
 )
 from activebroker.cli.support.config import options_in
-from activebroker.cli.support.log_lines import log_to_stderr
+from activebroker.cli.support.log_lines import LogFormat, log_to_stderr
 from activebroker.core.errors import Closed, DeadlineExceeded, InvalidOption, Unreachable
 from activebroker.core.limits import GARBAGE
 from activebroker.core.names import member_of, port_of
@@ -57,10 +57,18 @@ def _configure(context: typer.Context, path: Path | None) -> Path | None:
         has_key = "key" in context.default_map
         is_public = os.name == "posix" and path.stat().st_mode & 0o004
         if is_public and (has_key or any(map(has_secrets, declared))):
-            log_to_stderr()
             secret = "the fabric's key" if has_key else "a password"
-            log.warning("%s has %s, and all users may read it: chmod o-r.", path, secret)
+            context.meta["warning"] = f"{path} has {secret}, and all users may read it: chmod o-r."
     return path
+
+
+def _begin_log(context: typer.Context, format: LogFormat) -> LogFormat:
+    """This comes after `_configure`, since the file may have the format."""
+    if not context.resilient_parsing:
+        log_to_stderr(format)
+        if "warning" in context.meta:
+            log.warning("%s", context.meta["warning"])
+    return format
 
 
 def _directory(given: str | Path) -> Path:
@@ -203,6 +211,12 @@ def broker(
         int,
         typer.Option(min=1, help="Open streams, of each token and of the key."),
     ] = Http.max_streams,
+    log_format: Annotated[
+        LogFormat,
+        typer.Option(
+            callback=_begin_log, help="Of the log on standard error; json is one object a line."
+        ),
+    ] = LogFormat.TEXT,
     config: Annotated[
         Path | None,
         typer.Option(
@@ -216,7 +230,6 @@ def broker(
 ) -> None:
     """Run a broker until Ctrl-C, SIGTERM or stop_broker. If it fails, it ends with exit code 70."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    log_to_stderr()
     logging.getLogger("activebroker").setLevel(logging.INFO)
     check_listening(listen, advertise)
     key = find_key(key, address=outermost(listen, advertise))
@@ -260,14 +273,18 @@ def broker(
         with contextlib.suppress(KeyboardInterrupt):
             address = broker.node.transport.address or listen
             if port is not None:
+                port.watches(lambda: broker.node)
                 listens = advertise is None  # else only the broker's own port may be reachable
                 join_as = partial(connect, address, key, name=port_of(name), listen=listens)
                 port.joins(partial(join_as, zone=zone, limits=context.meta.get("limits")), listens)
             gc.freeze()  # a full collection among the objects of modules is a pause of 0.1 s
             gc.set_threshold(GARBAGE)
-            typer.echo(
-                _welcome(broker.node.name, address, data, None if port is None else port.url)
-            )
+            url = None if port is None else port.url
+            if log_format == LogFormat.JSON:
+                places = " and ".join(filter(None, (address, url)))
+                log.info("broker %r listens at %s", broker.node.name, places)
+            else:
+                typer.echo(_welcome(broker.node.name, address, data, url))
             while not broker.node.dismissed:
                 if declared and node is not broker.node:  # its fabric may be a new one
                     node = broker.node

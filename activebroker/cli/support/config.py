@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from enum import StrEnum
 from pathlib import Path
 from typing import Any, get_args
 
@@ -52,6 +53,11 @@ def _value(path: Path, key: str, value: Any, kind: type) -> Any:
                 option=key,
             )
         return path.parent / Path(value).expanduser()
+    if issubclass(kind, StrEnum):
+        if value not in (choices := [each.value for each in kind]):
+            text = f"{path}: {key} is {' or '.join(map(repr, choices))}"
+            raise InvalidOption(f"{text}; got {shortened(repr(value), 200)}.", option=key)
+        return value
     if type(value) is kind and not (type(value) is int and value < 1):
         return value
     expected = _EXPECTED[kind] + (", or a list of them" if is_list else "")

@@ -2,9 +2,18 @@
 
 from __future__ import annotations
 
+import json
 import logging
+from datetime import UTC, datetime
+from enum import StrEnum
 
-from activebroker.core.escaping import indented
+from activebroker.cli.app import JSON_LOG
+from activebroker.core.escaping import encodable, indented
+
+
+class LogFormat(StrEnum):
+    TEXT = "text"
+    JSON = "json"
 
 
 class _Formatter(logging.Formatter):
@@ -12,8 +21,29 @@ class _Formatter(logging.Formatter):
         return indented(super().format(record))  # it quotes users' names and errors
 
 
-def log_to_stderr() -> None:
-    """Write each record with its time and level, unless logging is set up already."""
+class _JsonFormatter(logging.Formatter):
+    """One object a line, in ASCII."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        fields = {
+            "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
+            "level": record.levelname,
+            "logger": record.name,
+            "message": record.getMessage(),
+        }
+        if record.exc_info:
+            fields["exception"] = self.formatException(record.exc_info)
+        return json.dumps({name: encodable(text) for name, text in fields.items()})
+
+
+def log_to_stderr(format: LogFormat = LogFormat.TEXT) -> None:
+    """Write each record with its time and level, unless logging is set up already. In JSON,
+    warnings are records, too."""
     handler = logging.StreamHandler()
-    handler.setFormatter(_Formatter("%(asctime)s %(levelname)s %(message)s"))
+    if format == LogFormat.JSON:
+        handler.name = JSON_LOG
+        handler.setFormatter(_JsonFormatter())
+        logging.captureWarnings(True)
+    else:
+        handler.setFormatter(_Formatter("%(asctime)s %(levelname)s %(message)s"))
     logging.basicConfig(handlers=[handler])

@@ -105,7 +105,9 @@ async def stream_events(
     with ExitStack() as ends:
         ends.enter_context(session.stream())
         channel = unquote(request.path_params["name"])
-        opening = partial(Subscriber, session.fabric, channel, wanted, last_event_id)
+        opening = partial(
+            Subscriber, session.fabric, channel, wanted, last_event_id, session.vitals.count_dropped
+        )
         return EventStream(session, await session.run(opening, Subscriber.close), ends.pop_all())
 
 

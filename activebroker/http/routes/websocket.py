@@ -53,7 +53,14 @@ async def exchange_events(socket: WebSocket, name: str) -> None:
         with session.stream(), suppress(WebSocketDisconnect):
             given = parameters_of(socket, Parameters)
             if given.subscribe:
-                opening = partial(Subscriber, session.fabric, channel, given, given.after)
+                opening = partial(
+                    Subscriber,
+                    session.fabric,
+                    channel,
+                    given,
+                    given.after,
+                    session.vitals.count_dropped,
+                )
                 subscriber = await session.run(opening, Subscriber.close)
             else:
                 await session.run(partial(typed_channel, session.fabric, channel))

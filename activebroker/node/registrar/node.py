@@ -175,7 +175,7 @@ class ReplicatedNode(Node):
     # --- as a member --------------------------------------------------------------------------
 
     @property
-    def _silence(self) -> float:
+    def silence(self) -> float:
         """Seconds since the registrar was heard."""
         return 0.0 if self._heard_at is None else self._now - self._heard_at
 
@@ -200,7 +200,7 @@ class ReplicatedNode(Node):
     def _asked(self) -> list[Member]:
         """The leader; if that is quiet, the voters and some other brokers, which may know of the
         next one."""
-        if self._silence <= QUIET:
+        if self.silence <= QUIET:
             return [self.known.leader]
         brokers = [each for each in self.peers.members.values() if each.is_broker]
         brokers.sort(key=lambda each: each.name not in self.known.voters)
@@ -229,7 +229,7 @@ class ReplicatedNode(Node):
             raise ProtocolError(f"{sender.name!r} is an invited member, and sent {what}.")
         if self.orphaned and not isinstance(body, FromRegistrar):
             return
-        if QUIET < self._silence < MAJORITY_TIMEOUT:
+        if QUIET < self.silence < MAJORITY_TIMEOUT:
             self._hope_for(sender, body)
         if letter.fabric != self.fabric and letter.fabric and self.fabric:
             self._meet_stranger(letter)
@@ -311,7 +311,7 @@ class ReplicatedNode(Node):
     def _claimed(self, name: str) -> None:
         """A claim of a voter's name says that the voter is back, without its copy."""
         if name in self.known.voters and name != self.name:
-            held_out = self.name in self.known.voters and self._silence >= MAJORITY_TIMEOUT
+            held_out = self.name in self.known.voters and self.silence >= MAJORITY_TIMEOUT
             self.inherits |= self.is_voter or held_out or len(self.known.voters) == 1
             self._give_up(self._majority_at)
 
@@ -325,13 +325,13 @@ class ReplicatedNode(Node):
         for peer in heard:
             self._propose("heard", peer, urgent=False)
         self._carry_out(self.replica.beat(self._now))
-        if min(self._silence, self._now - self._warned_at) > LOST_AFTER:
+        if min(self.silence, self._now - self._warned_at) > LOST_AFTER:
             self._warned_at = self._now
             log.warning(
                 "broker %r has not reached a majority of %s for %.0f s: the fabric cannot change",
                 self.name,
                 ", ".join(repr(each.name) for each in self.replica.raft.journal.voters()),
-                self._silence,
+                self.silence,
             )
 
     def _sees_off(self, peer: str) -> bool:

@@ -156,7 +156,7 @@ def gave_up(node: Node) -> bool:
 
 def hears_no_registrar(node: Node) -> bool:
     """Whether nothing of the registrar has come to a node for as long as a peer may be silent."""
-    return isinstance(node, ReplicatedNode) and node._silence > LOST_AFTER
+    return isinstance(node, ReplicatedNode) and node.silence > LOST_AFTER
 
 
 def is_member(hub: Node, member: Member) -> bool:

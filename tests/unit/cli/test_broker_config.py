@@ -70,15 +70,22 @@ def test_it_takes_every_option(file):
     file.write_text("listen = 'x'")
     spelt = {bool: "true", int: "9"}
     defaults = options(file)
-    names = inspect.signature(broker).parameters.keys() - {"config", "context"}
+    names = inspect.signature(broker).parameters.keys() - {"config", "context", "log_format"}
     file.write_text("".join(f"{n} = {spelt.get(type(defaults[n]), repr('y'))}\n" for n in names))
     file.chmod(0o600)
     assert all(str(options(file)[name]).endswith(("True", "9", "y")) for name in names)
 
 
+def test_it_takes_the_format_of_the_log(file):
+    file.write_text("listen = 'x'\nlog-format = 'json'")
+    assert options(file)["log_format"] == "json"
+    assert options(file, "--log-format", "text")["log_format"] == "text"
+
+
 @pytest.mark.parametrize(
     ("data", "message"),
     [
+        (b"log-format = 'xml'", "log-format is 'text' or 'json'; got 'xml'."),
         (b"lisen = 'x'", "there is no option 'lisen'. Did you mean 'listen'?"),
         (b"NAME = 'x'", "Did you mean 'name'?"),
         (b"config = 'x'", "there is no option 'config'"),

@@ -1,0 +1,71 @@
+"""Metrics for Prometheus: those of the port, of its broker, and its share of the fabric's."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+
+from fastapi import APIRouter, Request
+from fastapi.responses import PlainTextResponse
+from prometheus_client import Metric, ProcessCollector, generate_latest
+
+from activebroker.core.errors import ActiveBrokerError
+from activebroker.core.release import __version__
+from activebroker.core.timeouts import REPORT_TIMEOUT
+from activebroker.http.routes.health import why_not_ready
+from activebroker.http.series import family, of_fabric, of_nodes
+from activebroker.http.sessions import Operator, Sessions
+from activebroker.protocol.totals import GatherTotals, ReportTotals, Totals
+
+router = APIRouter(tags=["monitoring"])
+TEXT = "text/plain; version=0.0.4; charset=utf-8"
+_PROCESS = ProcessCollector(registry=None)
+
+
+@dataclass
+class _Collected:
+    families: list[Metric]
+
+    def collect(self) -> Iterable[Metric]:
+        return (each for each in self.families if each.samples)
+
+
+@router.get("/metrics", summary="Metrics, in Prometheus's format", response_class=PlainTextResponse)
+async def get_metrics(request: Request, session: Operator) -> PlainTextResponse:
+    """The ports of a fabric divide its series among them: scrape all, and sum."""
+    sessions: Sessions = request.app.state.sessions
+    own = list(_of_port(sessions))
+
+    def text() -> bytes:
+        return generate_latest(_Collected([*own, *_of_fabric(sessions), *_PROCESS.collect()]))
+
+    return PlainTextResponse(await session.run(text), media_type=TEXT)
+
+
+def _of_port(sessions: Sessions) -> Iterator[Metric]:
+    vitals = sessions.vitals
+    responses = [({"code": str(code)}, count) for code, count in sorted(vitals.responses.items())]
+    yield family("build_info", [({"version": __version__}, 1)])
+    yield family("ready", [({}, not why_not_ready(sessions))])
+    yield family("http_requests_total", responses)
+    yield family("http_streams", [({}, vitals.streams)])
+    yield family("http_dropped_events_total", [({}, vitals.dropped_events)])
+
+
+def _of_fabric(sessions: Sessions) -> Iterator[Metric]:
+    """What does not answer is left out. This blocks."""
+    broker = sessions.vitals.broker() if sessions.vitals.broker else None
+    gathered, nodes = None, {}
+    if broker is not None:
+        with suppress(ActiveBrokerError):
+            nodes[broker.name] = broker.request(ReportTotals(), REPORT_TIMEOUT)
+    if not why_not_ready(sessions):
+        asked = GatherTotals(beside="" if broker is None else broker.name)
+        with suppress(ActiveBrokerError):
+            gathered = sessions.own.fabric._membership.runtime.request(asked, 2 * REPORT_TIMEOUT)
+    totals: Totals = gathered or Totals()
+    yield family("directory_up", [({}, gathered is not None)])
+    yield from of_nodes(nodes | totals.nodes)
+    if totals.fabric is not None:
+        yield from of_fabric(totals.fabric)

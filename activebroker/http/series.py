@@ -1,0 +1,186 @@
+"""The metrics: their names and meanings, and their series for given totals."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterable, Iterator, Mapping
+
+from prometheus_client import Metric
+
+from activebroker.protocol.totals import MOST_NAMED, Counts, FabricTotals, NodeTotals
+
+PREFIX = "activebroker_"
+Sample = tuple[dict[str, str], float | None]  # its labels, and its value if that is known
+
+# By field of `Counts`, its metric. The series of a part begin together, at 0, so that `increase`
+# sees the first failure.
+_SUPPLIERS = {
+    "suppliers": "suppliers",
+    "published_events": "published_events_total",
+    "published_bytes": "published_bytes_total",
+    "blocked_seconds": "backpressure_seconds_total",
+}
+_FLOWS = {
+    "offered_events": "offered_events_total",
+    "offered_bytes": "offered_bytes_total",
+    "sent_events": "sent_events_total",
+    "sent_bytes": "sent_bytes_total",
+}
+_CONSUMERS = {"subscriptions": "subscriptions", "delivered_events": "delivered_events_total"}
+_FILTERS = {
+    "filters": "filters",
+    "taken_events": "filter_input_events_total",
+    "python_events": "filter_python_events_total",
+    "forwarded_events": "filter_output_events_total",
+    "lost_events": "filter_failed_events_total",
+    "late_events": "filter_late_events_total",
+    "cpu_seconds": "filter_cpu_seconds_total",
+    "stops": "filter_stops_total",
+    "worker_deaths": "filter_worker_deaths_total",
+    "keys": "filter_keys",
+    "queued_events": "filter_queued_events",
+    "blocked_filters": "filters_blocked",
+    "checkpoints": "checkpoints_total",
+    "checkpoint_age": "checkpoint_age_seconds",
+}
+_TIMES = {"watermark": "watermark", "waiting_events": "watermark_waiting_events"}
+
+MEANINGS = {
+    "suppliers": "Open suppliers, and partitions of sources.",
+    "published_events_total": "Events that suppliers and sources have published.",
+    "published_bytes_total": "Their bytes.",
+    "backpressure_seconds_total": "Time for which suppliers could not send, summed over them.",
+    "offered_events_total": "Events that met a subscriber's predicate, once for each subscriber.",
+    "offered_bytes_total": "Their bytes.",
+    "sent_events_total": "Offered events that were sent, once for each subscriber.",
+    "sent_bytes_total": "Their bytes.",
+    "subscriptions": "Open subscriptions.",
+    "delivered_events_total": "Events that have arrived at subscriptions.",
+    "filters": "Running filters, logs and sinks.",
+    "filter_input_events_total": "Events that the filter has taken.",
+    "filter_python_events_total": "Input events for which Python ran.",
+    "filter_output_events_total": "Events that the filter has forwarded.",
+    "filter_failed_events_total": "Input events on which the filter raised, or that were late.",
+    "filter_late_events_total": "Failed events that were late.",
+    "filter_cpu_seconds_total": "CPU time of the filter.",
+    "filter_stops_total": "Failures that have stopped the filter.",
+    "filter_worker_deaths_total": "Worker processes that died while they ran the filter.",
+    "filter_keys": "Keys for which the filter has state.",
+    "filter_queued_events": "Events that wait for the filter or a relay.",
+    "filters_blocked": "Filters and relays with work that wait for a slow subscriber.",
+    "checkpoints_total": "Checkpoints that were stored.",
+    "checkpoint_age_seconds": "Time for which input has waited for the next checkpoint; 0 if idle.",
+    "watermark": "The watermark, in seconds since 1970, or in the unit of a numeric time field.",
+    "watermark_waiting_events": "Events that wait for the watermark.",
+    "log_size_bytes": "Size of the log's segments.",
+    "log_events": "Events that the log keeps.",
+    "log_reader_lag_events": "Events that the log has not yet sent to its slowest reader.",
+    "log_failing": "1 while the log cannot be written.",
+    "group_lag_events": "Events after the commit of a consumer group or named subscription.",
+    "group_dropped_events": "Uncommitted events that retention has dropped.",
+    "group_members": "Members of the group.",
+    "connector_state": "1, with the state of a source or sink as a label.",
+    "connector_records_total": "Records that a source has read, or a sink has written.",
+    "connector_failed_records_total": "Bad records of a source, or events that a sink refused.",
+    "connector_lag_records": "Records that a source has yet to read, if it knows.",
+    "brokers": "Brokers in the fabric.",
+    "programs": "Other processes in the fabric.",
+    "silent_processes": "Processes that did not answer this scrape.",
+    "channels": "Channels, with hidden and recently closed ones.",
+    "unplaced_filters": "Filters that wait for a place to run.",
+    "directory_copies": "Living copies of the directory.",
+    "data_directories": "Data directories, by state.",
+    "data_writable": "1 while a majority of the data directories works.",
+    "moves_in_progress": "Moves and offloads in progress.",
+    "moves_total": "Moves and offloads that have ended, by outcome.",
+    "deaths_total": "Brokers and programs that were declared dead.",
+    "build_info": "1, with the release as a label.",
+    "ready": "1 while /readyz succeeds.",
+    "directory_up": "1 if the directory has answered this scrape.",
+    "http_requests_total": "Responses of the HTTP port, by status.",
+    "http_streams": "Open event streams and WebSockets.",
+    "http_dropped_events_total": "Events that were dropped for slow HTTP clients.",
+}
+
+
+def family(name: str, samples: Iterable[Sample]) -> Metric:
+    kind = "counter" if name.endswith("_total") else "gauge"
+    found = Metric(PREFIX + name.removesuffix("_total"), MEANINGS[name], kind)
+    for labels, value in samples:
+        if value is not None:
+            found.add_sample(PREFIX + name, labels, value)
+    return found
+
+
+def of_nodes(nodes: Mapping[str, NodeTotals]) -> Iterator[Metric]:
+    rows = [
+        ({"broker": broker, "channel": each.channel}, each)
+        for broker, node in nodes.items()
+        for each in node.channels
+    ]
+    for part in _SUPPLIERS, _FLOWS, _CONSUMERS, _FILTERS, _TIMES:
+        used = [(labels, each) for labels, each in rows if _has(each, part)]
+        for field, name in part.items():
+            yield family(name, ((labels, getattr(each, field)) for labels, each in used))
+    logs = [
+        ({"broker": broker, "channel": name}, log)
+        for broker, node in nodes.items()
+        for name, log in heapq.nlargest(
+            MOST_NAMED, node.logs.items(), key=lambda each: (each[1].fails, each[1].nbytes)
+        )
+    ]
+    yield family("log_size_bytes", ((labels, log.nbytes) for labels, log in logs))
+    yield family("log_events", ((labels, log.next - log.first) for labels, log in logs))
+    yield family("log_reader_lag_events", ((labels, log.lag) for labels, log in logs))
+    yield family("log_failing", ((labels, log.fails) for labels, log in logs))
+
+
+def _has(counts: Counts, part: Mapping[str, str]) -> bool:
+    if part is _FLOWS and (_has(counts, _SUPPLIERS) or _has(counts, _FILTERS)):
+        return True
+    return any(getattr(counts, each) for each in part) or (
+        part is _TIMES and counts.watermark is not None
+    )
+
+
+def of_fabric(fabric: FabricTotals) -> Iterator[Metric]:
+    for name, value in {
+        "brokers": fabric.brokers,
+        "programs": fabric.programs,
+        "silent_processes": fabric.silent,
+        "channels": fabric.channels,
+        "unplaced_filters": fabric.unplaced,
+        "directory_copies": fabric.copies,
+        "moves_in_progress": fabric.moving,
+    }.items():
+        yield family(name, [({}, value)])
+    yield family("moves_total", (({"outcome": how}, n) for how, n in fabric.moves.items()))
+    deaths = {"broker": fabric.broker_deaths, "program": fabric.program_deaths}
+    yield family("deaths_total", (({"kind": kind}, n) for kind, n in deaths.items()))
+    if (data := fabric.data) is not None:
+        states, has = ("current", "behind", "failing", "absent"), [e.state for e in data.copies]
+        yield family("data_directories", (({"state": each}, has.count(each)) for each in states))
+        yield family("data_writable", [({}, data.works)])
+    yield from _of_groups(fabric)
+    yield from _of_connectors(fabric)
+
+
+def _of_groups(fabric: FabricTotals) -> Iterator[Metric]:
+    slowest = heapq.nlargest(MOST_NAMED, fabric.groups, key=lambda each: each.lag or 0)
+    groups = [({"channel": each.log, "group": each.name}, each) for each in slowest]
+    yield family("group_lag_events", ((labels, each.lag) for labels, each in groups))
+    yield family("group_dropped_events", ((labels, each.dropped) for labels, each in groups))
+    yield family("group_members", ((labels, len(each.members)) for labels, each in groups))
+
+
+def _of_connectors(fabric: FabricTotals) -> Iterator[Metric]:
+    worst = sorted(fabric.connectors, key=lambda each: each.state not in ("failed", "retrying"))
+    rows = [
+        ({"connector": each.name, "kind": each.kind, "channel": each.channel}, each)
+        for each in worst[:MOST_NAMED]
+    ]
+    done = ((labels, e.read if e.kind == "source" else e.written) for labels, e in rows)
+    yield family("connector_state", ((labels | {"state": e.state}, 1) for labels, e in rows))
+    yield family("connector_records_total", done)
+    yield family("connector_failed_records_total", ((labels, e.failed) for labels, e in rows))
+    yield family("connector_lag_records", ((labels, each.lag) for labels, each in rows))
