@@ -45,7 +45,7 @@ from activebroker.simulation.durable.world import DurableWorld
 from activebroker.simulation.model.filters import ITEM, KEY, All, Count, Item, envelope_of
 from activebroker.simulation.model.handles import Answered, Intake
 from activebroker.simulation.model.machines import is_member, is_orphan, is_placed
-from activebroker.simulation.model.scenario import Scenario, Step
+from activebroker.simulation.model.scenario import HUB, Scenario, Step
 from activebroker.simulation.world.host import NOTHING, Host
 from activebroker.simulation.world.world import World
 
@@ -218,7 +218,8 @@ class Members:
                         at = self._place(self.world.random.randrange(60))
                         yield Derive(ROOT, own, envelope, at, host.name)
                     elif channel == EXACT and not member:
-                        yield Derive(ROOT, EXACT, envelope_of(All), self._brokers[-1], host.name)
+                        *_, at = HUB, *(e for e in self._brokers if self.world.hosts[e].alive)
+                        yield Derive(ROOT, EXACT, envelope_of(All), at, host.name)
                     intake = host.open_inlet(inlet := next(self._inlets), None)
                     if (yield Subscribe(channel, host.name, inlet)).error is None:
                         process.intakes[channel] = intake
