@@ -8,7 +8,7 @@ from html import escape
 
 from activebroker.core.errors import ActiveBrokerError, shortened
 from activebroker.core.escaping import visible
-from activebroker.core.names import member_of
+from activebroker.core.names import is_port, member_of
 from activebroker.core.timeouts import REPORT_TIMEOUT
 from activebroker.events import EventType
 from activebroker.fabric.session.membership import Membership
@@ -34,7 +34,7 @@ def fabric_html(membership: Membership, url: str | None) -> str:
     except ActiveBrokerError as error:
         return _view(title, _table((), [*facts, ("state", str(error))]))
     if totals.fabric is not None:
-        brokers = ", ".join(name for name in totals.nodes if name)
+        brokers = ", ".join(name for name in totals.nodes if name and not is_port(name))
         facts += [("brokers", brokers or "none"), ("programs", totals.fabric.programs)]
     rows = [
         (each.name, each.type.name, each.parent or "", *_traffic(_counts(totals, each.name)))

@@ -11,6 +11,7 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
+from activebroker.core.names import is_port
 from activebroker.observe.cells import plain
 from activebroker.protocol.totals import COUNTERS, LEVELS, Counts, FabricTotals, Totals
 
@@ -56,6 +57,9 @@ class Top:
         for name, growth in _growths(before, now):
             _add(self._brokers[name], growth)
             _add(channels.setdefault(growth.channel, Counts(growth.channel)), growth)
+        idle = (n for n, each in self._brokers.items() if is_port(n) and each == Counts(n))
+        for name in list(idle):
+            del self._brokers[name]
         self._channels = [e for e in channels.values() if e.suppliers or e.published_events]
         self._filters = list(_filters(before, now, seconds))
 

@@ -12,7 +12,7 @@ from activebroker.protocol.specs import Request
 from activebroker.protocol.status import Activity, ConnectorStatus, DataStatus, GroupStatus
 
 OTHER = "(other)"  # stands for all channels that have no counts of their own
-PROGRAMS = ""  # stands for all processes that are no brokers
+PROGRAMS = ""  # stands for all processes but brokers and their HTTP ports
 MOST_NAMED = 200  # channels with counts of their own, at a node and of all programs
 MOST_MINOR = 100  # from so many on, only channels with suppliers and logs get their own
 UNUSED = 3600.0  # seconds after which a channel that is not used may lose its counts to another
@@ -146,7 +146,7 @@ class FabricTotals(msgspec.Struct, frozen=True):
 
 
 class Totals(msgspec.Struct, frozen=True):
-    nodes: dict[str, NodeTotals] = {}  # by broker, and `PROGRAMS`
+    nodes: dict[str, NodeTotals] = {}  # by broker or port, and `PROGRAMS`
     fabric: FabricTotals | None = None
 
 
@@ -154,11 +154,11 @@ class GatherTotals(Request, frozen=True):
     """Answer with the totals of the whole fabric.
 
     The HTTP ports that are scraped divide them instead, so that sums count each event once: a port
-    gives the broker that it reports by itself as `beside`, empty if it has none. The port that came
-    first gets all the rest, and the others nothing.
+    names the nodes that it reports by itself as its `own`. The port that came first gets all the
+    rest, and the others nothing.
     """
 
     filters: bool = False  # see `ReportTotals`
-    beside: str | None = None
+    own: tuple[str, ...] | None = None
 
     answer = Totals

@@ -153,7 +153,8 @@ def test_prometheus_counts_each_event_once_at_three_brokers(tmp_path):
             assert query(server, 'ALERTS{alertstate="firing"}') == {}
             others[0][0].kill()
             is_counted('deaths_total{kind="broker"}', {None: 1})
-            is_counted("published_events_total", {NAME: 1050})
+            published = {None: 600, "atlanta/http": 150, "houston/http": 150}
+            is_counted("published_events_total", published, "broker")
             rules = server.get("/api/v1/rules").json()["data"]["groups"][0]["rules"]
             assert {each["health"] for each in rules} == {"ok"}
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
+from activebroker.core.names import is_port, member_of
 from activebroker.core.timeouts import REPORT_TIMEOUT, SCRAPE_TIMEOUT
 from activebroker.directory.engine.context import Context, Done
 from activebroker.protocol.specs import REGISTRAR, Member
@@ -35,7 +36,7 @@ class Gatherer:
         self._context = context
         self._programs = Accounts()
         self._last: dict[str, tuple[Member, dict[str, Counts]]] = {}  # by program
-        self._ports: dict[str, tuple[Member, str, float]] = {}  # with its broker and last scrape
+        self._ports: dict[str, tuple[Member, tuple[str, ...], float]] = {}  # and its last scrape
 
     def gather(
         self,
@@ -47,7 +48,7 @@ class Gatherer:
     ) -> None:
         """`needed` gives the nodes whose answers `describe` takes."""
         context = self._context
-        reported = set() if body.beside is None else self._scraped(caller, body.beside)
+        reported = set() if body.own is None else self._scraped(caller, body.own)
         if reported is None:
             done(Totals(), None)
             return
@@ -57,9 +58,9 @@ class Gatherer:
         silent: list[str] = []
 
         def finish() -> None:
-            brokers = (each.name for each in asked if each.is_broker and each.name not in reported)
-            nodes = {name: answers[name] for name in brokers if name in answers}
-            programs = [answers[e.name] for e in asked if not e.is_broker and e.name in answers]
+            named = (e.name for e in asked if not _is_program(e) and e.name not in reported)
+            nodes = {name: answers[name] for name in named if name in answers}
+            programs = [answers[e.name] for e in asked if _is_program(e) and e.name in answers]
             nodes[PROGRAMS] = self._of_programs(programs)
             lacking = sum(name in context.members for name in silent)
             done(Totals(nodes, describe(answers, lacking)), None)
@@ -84,7 +85,7 @@ class Gatherer:
     def heard(self, member: Member | None, totals: NodeTotals) -> None:
         """Add what a program has counted since it was last heard."""
         members, now = self._context.members, self._context.now
-        if member is None or member.is_broker or members.get(member.name) != member:
+        if member is None or not _is_program(member) or members.get(member.name) != member:
             return
         known, before = self._last.get(member.name, (member, {}))
         for counts in totals.channels:
@@ -99,18 +100,18 @@ class Gatherer:
         if len(self._last) > 2 * len(members):
             self._last = {name: each for name, each in self._last.items() if name in members}
 
-    def _scraped(self, caller: str, beside: str) -> set[str] | None:
-        """The brokers that ports report by themselves; None if another port reports the rest."""
+    def _scraped(self, caller: str, own: tuple[str, ...]) -> set[str] | None:
+        """The nodes that ports report by themselves; None if another port reports the rest."""
         members, now = self._context.members, self._context.now
         if (port := members.get(caller)) is None:
             return None
         self._ports = {
-            name: (each, broker, at)
-            for name, (each, broker, at) in self._ports.items()
+            name: (each, nodes, at)
+            for name, (each, nodes, at) in self._ports.items()
             if members.get(name) == each and (name == caller or now - at < SCRAPE_TIMEOUT)
-        } | {caller: (port, beside, now)}
+        } | {caller: (port, own, now)}
         is_first = next(iter(self._ports)) == caller
-        return {broker for _, broker, _ in self._ports.values()} if is_first else None
+        return {n for _, nodes, _ in self._ports.values() for n in nodes} if is_first else None
 
     def _of_programs(self, answers: list[NodeTotals]) -> NodeTotals:
         found = self._programs.copies()
@@ -125,6 +126,10 @@ class Gatherer:
         logs = {name: log for each in answers for name, log in each.logs.items()}
         filters = [row for each in answers for row in each.filters]
         return NodeTotals(list(found.values()), logs, filters=filters)
+
+
+def _is_program(member: Member) -> bool:
+    return not (member.is_broker or (is_port(member.name) and not member_of(member.name)))
 
 
 def _add(sums: Counts, name: str, more: float) -> None:

@@ -24,7 +24,7 @@ _NOT: dict[int | str, dict[str, Any]] = {
 )
 async def get_health(request: Request) -> PlainTextResponse:
     """Also while it waits for other brokers: to restart it would not help."""
-    has_failed = any(each.failure is not None for each in _nodes(request.app.state.sessions))
+    has_failed = any(each.failure is not None for each in nodes_of(request.app.state.sessions))
     return _answer("failed" if has_failed else "")
 
 
@@ -39,10 +39,10 @@ async def get_readiness(request: Request) -> PlainTextResponse:
 def why_not_ready(sessions: Sessions) -> str:
     if sessions.own.joined is None:
         return "not in a fabric yet"
-    return "" if all(each.hears_directory for each in _nodes(sessions)) else "no directory"
+    return "" if all(each.hears_directory for each in nodes_of(sessions)) else "no directory"
 
 
-def _nodes(sessions: Sessions) -> list[Runtime]:
+def nodes_of(sessions: Sessions) -> list[Runtime]:
     """The broker's, and the port's own."""
     broker, fabric = sessions.vitals.broker, sessions.own.joined
     return [*([broker()] if broker else []), *([fabric._membership.runtime] if fabric else [])]

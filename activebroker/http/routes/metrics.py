@@ -13,7 +13,7 @@ from prometheus_client import Metric, ProcessCollector, generate_latest
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.core.release import __version__
 from activebroker.core.timeouts import REPORT_TIMEOUT
-from activebroker.http.routes.health import why_not_ready
+from activebroker.http.routes.health import nodes_of, why_not_ready
 from activebroker.http.series import family, of_fabric, of_nodes
 from activebroker.http.sessions import Operator, Sessions
 from activebroker.protocol.totals import GatherTotals, ReportTotals, Totals
@@ -55,13 +55,13 @@ def _of_port(sessions: Sessions) -> Iterator[Metric]:
 
 def _of_fabric(sessions: Sessions) -> Iterator[Metric]:
     """What does not answer is left out. This blocks."""
-    broker = sessions.vitals.broker() if sessions.vitals.broker else None
+    own = nodes_of(sessions) if sessions.vitals.broker else []  # else its process is a program
     gathered, nodes = None, {}
-    if broker is not None:
+    for each in own:
         with suppress(ActiveBrokerError):
-            nodes[broker.name] = broker.request(ReportTotals(), REPORT_TIMEOUT)
+            nodes[each.name] = each.request(ReportTotals(), REPORT_TIMEOUT)
     if not why_not_ready(sessions):
-        asked = GatherTotals(beside="" if broker is None else broker.name)
+        asked = GatherTotals(own=tuple(each.name for each in own))
         with suppress(ActiveBrokerError):
             gathered = sessions.own.fabric._membership.runtime.request(asked, 2 * REPORT_TIMEOUT)
     totals: Totals = gathered or Totals()

@@ -251,7 +251,9 @@ def test_a_broker_is_healthy_without_its_fabric_and_gives_its_own_series():
         stack.callback(first.stop)
         own = ab.serve("dallas", "tcp://127.0.0.1:*", KEY, join_address=first.transport.address)
         stack.callback(own.stop)
-        fabric = stack.enter_context(ab.connect(first.transport.address, KEY, reconnect=False))
+        fabric = stack.enter_context(
+            ab.connect(first.transport.address, KEY, name="dallas/http", reconnect=False)
+        )
         port.watches(lambda: own)
         port.serves(fabric)
         assert health() == [200, 200] and Metrics(http)("directory_up") == 1
@@ -266,6 +268,7 @@ def test_a_broker_is_healthy_without_its_fabric_and_gives_its_own_series():
         metrics = Metrics(http)
         assert health() == [200, 503] and metrics("directory_up") == metrics("ready") == 0
         assert metrics("filter_input_events_total", broker="dallas") == 3
+        assert metrics("published_events_total", broker="dallas/http") == 3
         own.failure = RuntimeError("secret")
         assert health() == [503, 503] and stranger.get("/healthz").text == "failed\n"
 
