@@ -35,7 +35,7 @@ def fabric_html(membership: Membership, url: str | None) -> str:
         return _view(title, _table((), [*facts, ("state", str(error))]))
     if totals.fabric is not None:
         brokers = ", ".join(name for name in totals.nodes if name and not is_port(name))
-        facts += [("brokers", brokers or "none"), ("programs", totals.fabric.programs)]
+        facts += [("brokers", brokers or "none"), ("programs", f"{totals.fabric.programs:,}")]
     rows = [
         (each.name, each.type.name, each.parent or "", *_traffic(_counts(totals, each.name)))
         for each in found

@@ -337,7 +337,7 @@ def test_what_is_left_at_a_node_is_found() -> None:
     host.give(InletOpened(3))
     host.request(OpenSupplier("z", "s1", "east"))
     left = list(checkers.nothing_left(host))
-    assert [line.split()[1] for line in left] == ["inlets", "calls", "timers"]
+    assert [line.split()[1] for line in left] == ["inlets", "gauges", "calls", "timers"]
 
 
 @dataclass(frozen=True)

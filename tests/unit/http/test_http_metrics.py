@@ -1,5 +1,6 @@
 """Metrics and health checks."""
 
+import math
 import re
 import threading
 from contextlib import ExitStack
@@ -220,6 +221,23 @@ def test_a_program_counts_that_lives_between_two_scrapes():
                 if done == 1:
                     scraped(http, "published_events_total", 5)
             assert Metrics(http)("published_events_total", broker="") == 5 * done
+
+
+def test_absurd_totals_of_a_member_break_no_scrape(monkeypatch):
+    def absurd(plane, outlets, filters=False):
+        if not plane.context.here.startswith("~"):
+            return totals.NodeTotals()
+        counts = {"published_events": 2**64 - 1, "sent_events": -1, "cpu_seconds": math.nan}
+        return totals.NodeTotals([totals.Counts(f"c{n}", **counts, keys=2**63) for n in range(500)])
+
+    monkeypatch.setattr("activebroker.node.orders.totals", absurd)
+    with served() as fabric, client(fabric.url) as http:
+        token = fabric.invite(role="publish", channels="x")
+        with ab.connect(fabric.address, token):
+            metrics = Metrics(http)
+    assert metrics("directory_up") == 1
+    assert len(metrics.series("published_events_total")) == totals.MOST_NAMED + 1
+    assert metrics("sent_events_total") == metrics("filter_cpu_seconds_total") == 0
 
 
 def test_one_port_gives_what_has_no_port_and_another_takes_over(monkeypatch):
