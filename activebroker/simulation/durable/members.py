@@ -44,7 +44,12 @@ from activebroker.simulation.durable.faults import DurableFaults
 from activebroker.simulation.durable.world import DurableWorld
 from activebroker.simulation.model.filters import ITEM, KEY, All, Count, Item, envelope_of
 from activebroker.simulation.model.handles import Answered, Intake
-from activebroker.simulation.model.machines import is_member, is_orphan, is_placed
+from activebroker.simulation.model.machines import (
+    is_member,
+    is_orphan,
+    is_placed,
+    waits_for_a_place,
+)
 from activebroker.simulation.model.scenario import HUB, Scenario, Step
 from activebroker.simulation.world.host import NOTHING, Host
 from activebroker.simulation.world.world import World
@@ -245,6 +250,8 @@ class Members:
             hosts[e].alive for e in self._programs if e not in self.valid
         ):
             return False
+        if waits_for_a_place(directory):
+            return False  # and no channel of its root is closed until it has one
         if self.world.options.guest and not is_placed(directory, EXACT):
             return False  # after a restart it waits for its earlier subscriptions
         found = [self.processes.get(name) for name in self.valid]
