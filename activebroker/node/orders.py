@@ -156,7 +156,8 @@ class Orders:
             case LogOpened(_, opened) if isinstance(stage, LogStage):
                 stage.begin_log(opened)
             case LogAppended(_, first, failure, nbytes) if isinstance(stage, LogStage):
-                stage.appended(first, failure, nbytes)
+                stage.nbytes = nbytes if failure is None else stage.nbytes
+                stage.appended(first, failure)
             case LogRead() if answer.flow in self._lookups.waiting:
                 self._lookups.answered(answer)
             case LogRead() if isinstance(stage, LogStage):

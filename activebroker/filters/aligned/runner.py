@@ -296,7 +296,7 @@ class AlignedRunner(FilterRunner):
         return msgspec.structs.replace(
             standing,
             watermark="" if time is None else str(timing.scale.value(time)),
-            seconds=None if time is None else time / timing.scale.span(1),
+            seconds=None if time is None else float(time / timing.scale.span(1)),
             holder=holder if aligner.counts(holder) else "",
             expected=aligner.is_declared(holder),
             ahead=aligner.ahead(timing.watermark.max_waiting),

@@ -103,7 +103,7 @@ class LogStage(Stage):
         while items and items[0][0] is None and self._is_stored(items[0][1]):
             items.popleft()
 
-    def appended(self, first: int, error: Error | None = None, nbytes: int = 0) -> None:
+    def appended(self, first: int, error: Error | None = None) -> None:
         """The items in hand are in the log, which keeps what comes from a position on; they may
         leave. Or they could not be written."""
         items, self._appending = self._appending, ()
@@ -111,7 +111,7 @@ class LogStage(Stage):
             self.inbox.items.extendleft((None, item) for item in reversed(items))
             self._fail(error)
         else:
-            self.outlet.first, self.nbytes = first, nbytes
+            self.outlet.first = first
         if items and error is None:
             self._emit(map(self._on_disk, items))
             self._count_taken(sum(each.batch.num_rows for each in items if type(each) is Chunk))
