@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
 from typing import Any
 
+from activebroker import Http
 from activebroker.core.environment import environment
 from activebroker.core.errors import MissingExtra, with_extra
 from ray_deploy.fabric import RayFabric
@@ -19,7 +20,7 @@ LONGEST_FOLDER = 20
 
 
 @contextmanager
-def local_cluster(brokers: Iterable[str]) -> Iterator[RayFabric]:
+def local_cluster(brokers: Iterable[str], http: Http | None = None) -> Iterator[RayFabric]:
     """Start a node for each broker, of its name, the last as the head; all end with the context.
 
     Raises MissingExtra without Ray, and as RayFabric does.
@@ -28,7 +29,7 @@ def local_cluster(brokers: Iterable[str]) -> Iterator[RayFabric]:
     places = {name: Placement(node=name) for name in names}
     with (
         local_nodes(*({"node_name": name} for name in (last, *others))) as cluster,
-        closing(RayFabric(places, address=cluster.address)) as fabric,
+        closing(RayFabric(places, address=cluster.address, http=http)) as fabric,
     ):
         yield fabric
 

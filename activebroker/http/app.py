@@ -24,12 +24,15 @@ from activebroker.http.routes import (
     event_stream,
     health,
     metrics,
+    page,
     publish,
+    views,
     websocket,
 )
 from activebroker.http.sessions import Sessions
+from activebroker.http.views.watcher import Watcher
 
-ROUTES = channels, publish, event_stream, websocket, cookies, metrics, health
+ROUTES = channels, publish, event_stream, websocket, cookies, metrics, health, page, views
 DESCRIPTION = """\
 Publish and receive the events of a fabric, and watch it.
 
@@ -56,6 +59,7 @@ def application(
         telemetry={"tracing": False, "metrics": False, "logs": False, "auto_configure": False},
     )
     app.state.options, app.state.sessions, app.state.ending = options, sessions, ending
+    app.state.watcher = Watcher()
     for each in ROUTES:
         app.include_router(each.router)
     for kind in (ActiveBrokerError, RequestValidationError, HTTPException, ClientDisconnect):

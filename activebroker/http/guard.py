@@ -108,7 +108,7 @@ class Guard:
     def _credential(self, scope: Scope, headers: dict[bytes, str]) -> str:
         scheme, _, given = headers.get(b"authorization", "").partition(" ")
         if scheme.lower() == "bearer":
-            return given.strip()
+            return self._sessions.redeem(given.strip())
         cookie = cookie_parser(headers.get(b"cookie", "")).get(cookie_name(scope), "")
         # Another port of this host is the same site, and its images are fetched without an Origin.
         is_own = b"origin" in headers or headers.get(b"sec-fetch-site") != "same-site"

@@ -60,6 +60,10 @@ class Port(Closing):
         self._thread = threading.Thread(target=self._run, name="activebroker http", daemon=True)
         self._thread.start()
 
+    def login_url(self) -> str:
+        """Opens the page with the rights of the key, once. Browsers do not send a fragment."""
+        return f"{self.url}/#ticket={self._sessions.new_ticket()}"
+
     def serves(self, fabric: Fabric) -> None:
         """Act for clients in this fabric, which its owner closes after the port."""
         self._sessions.own.joined = fabric

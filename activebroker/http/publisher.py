@@ -81,7 +81,7 @@ async def publish(session: Session, asked: Publication) -> Published:
 def _once(session: Session, name: str, asked: Publication) -> int:
     assert asked.batch is not None
     channel = typed_channel(session.fabric, asked.channel)
-    rows = _rows(_decoded(asked, channel.type), channel.type)
+    rows = _rows(parsed_body(asked.body, asked.lines, channel.type), channel.type)
     return channel.publish_once(rows, supplier=name, number=asked.batch, keep=True)
 
 
@@ -99,7 +99,7 @@ async def _put(session: Session, slot: Slot, name: str, asked: Publication) -> t
     def parsed() -> list[Batch]:
         if len(asked.body) <= SHORT and (contents := _few(asked.body, type_)) is not None:
             return buffer.batches_of(contents)
-        decoded = _decoded(asked, type_)
+        decoded = parsed_body(asked.body, asked.lines, type_)
         if type_ is JSON and decoded is not None and _are_plain(decoded.columns[0]):
             header = name, buffer.published, time.time_ns()
             return [with_header(JSON, decoded.columns, len(decoded.rows), *header)]
@@ -126,11 +126,11 @@ def _few(body: bytes, type_: EventType) -> list[Any] | None:
         return None
 
 
-def _decoded(asked: Publication, type_: EventType) -> Decoded | None:
+def parsed_body(body: bytes, lines: bool, type_: EventType) -> Decoded | None:
     """None for an empty body. Raises a Refusal."""
     try:
-        splitter = splitter_for("jsonl" if asked.lines else "json", ReadOptions())
-        block = splitter.feed(asked.body, final=True)
+        splitter = splitter_for("jsonl" if lines else "json", ReadOptions())
+        block = splitter.feed(body, final=True)
     except ConnectorFailed:
         text = "The body is not a JSON object, an array of objects or lines of them, up to 16 MiB."
         raise Refusal(400, "EventRefused", text) from None

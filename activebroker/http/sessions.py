@@ -40,6 +40,7 @@ IDLE = 60.0  # seconds without a request after which a member's process, or a su
 NEWS = 0.5  # seconds that the news of an invitation may take to come here
 MAX_COOKIES = 1000  # of one member, or of the key
 COOKIE_SECONDS = 12 * 3600
+TICKET_SECONDS = 600
 
 
 class Session:
@@ -105,6 +106,7 @@ class Sessions:
         self._members: dict[str, Session] = {}  # by public key
         self._secrets: dict[bytes, str] = {}  # the public key for the digest of a valid token
         self._cookies: dict[str, tuple[str, float]] = {}  # each with its credential and its end
+        self._tickets: dict[str, float] = {}  # each with its end
 
     async def of(self, credential: str) -> Session:
         """Raises a Refusal, AccessDenied and Unreachable."""
@@ -139,6 +141,15 @@ class Sessions:
                 raise ended(before.name, Cause.REVOKED)
             if why := (now or before).why_ended(time.time()):
                 raise ended(before.name, why)
+
+    def new_ticket(self) -> str:
+        """It stands for the key in one request. Any thread may call this."""
+        self._tickets[ticket := secrets.token_urlsafe(24)] = time.monotonic() + TICKET_SECONDS
+        return ticket
+
+    def redeem(self, given: str) -> str:
+        """The key for a ticket; any other credential as it is."""
+        return self._key if time.monotonic() < self._tickets.pop(given, 0.0) else given
 
     def new_cookie(self, credential: str) -> str:
         own = [name for name, (each, _) in self._cookies.items() if each == credential]

@@ -111,7 +111,7 @@ class Subscriber:
                     yield self._gap(self._gaps.pop(0))
                 for first in range(0, count := len(whole), ROWS):
                     batch = whole if count <= ROWS else whole.slice(first, min(ROWS, count - first))
-                    for each in _encoded(batch):
+                    for each in encoded(batch):
                         yield each
         except ActiveBrokerError as error:
             yield failure(error)
@@ -171,7 +171,7 @@ def _not_kept(channel: Channel, position: int, kept: range) -> NotInLog:
     )
 
 
-def _encoded(batch: Batch) -> list[Events | Notice]:
+def encoded(batch: Batch) -> list[Events | Notice]:
     texts: list[Any] = json_events(batch)
     positions = None if batch.positions is None else batch.positions.tolist()
     if set(map(type, texts)) == {bytes}:

@@ -19,6 +19,9 @@ def demo(
     no_spark: Annotated[
         bool, typer.Option("--no-spark", help="Run the heavy filter on a broker instead.")
     ] = False,
+    ui: Annotated[
+        bool, typer.Option("--ui", help="Replay slowly, and open the live page in a browser.")
+    ] = False,
 ) -> None:
     """Replay the flights of 2013 through filters that move while events flow, and check all.
 
@@ -36,7 +39,7 @@ def demo(
         ) from error
 
     try:
-        good = show(months=1 if quick else 12, on_ray=not local, on_spark=not no_spark)
+        good = show(months=1 if quick else 12, on_ray=not local, on_spark=not no_spark, ui=ui)
     except KeyboardInterrupt:
         raise typer.Exit(INTERRUPTED) from None
     if not good:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
+from contextlib import suppress
+
 import psutil
 
 
@@ -10,10 +13,19 @@ class Processes:
 
     def __init__(self) -> None:
         self._seen: dict[int, psutil.Process] = {}
+        self._spared: subprocess.Popen[bytes] | None = None
+
+    def spare(self, process: subprocess.Popen[bytes]) -> None:
+        """This one, and all that it starts, are the user's."""
+        self._spared = process
 
     def look(self) -> None:
-        for process in psutil.Process().children(recursive=True):
-            self._seen.setdefault(process.pid, process)
+        spared = self._spared.pid if self._spared and self._spared.poll() is None else None
+        for child in psutil.Process().children():
+            if child.pid != spared:
+                with suppress(psutil.NoSuchProcess):
+                    for process in (child, *child.children(recursive=True)):
+                        self._seen.setdefault(process.pid, process)
 
     @property
     def count(self) -> int:

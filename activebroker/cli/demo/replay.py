@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import threading
 import time
+from itertools import pairwise
 
 from activebroker import Fabric
 from activebroker.cli.demo.flights import Flight, days
 
 CHANNEL = "flights"
+STEADY = 0.2  # seconds; a day that takes longer is published in pieces
 
 
 class Replay:
@@ -53,11 +55,13 @@ class Replay:
     def _run(self) -> None:
         try:
             due = time.monotonic()
+            pieces = max(1, int(self._pace / STEADY))
             for day in self._days:
-                if self._stop.wait(max(0.0, due - time.monotonic())):
-                    return
-                self._supplier.publish_batch(day)
-                due += self._pace
+                for first, end in pairwise(day.num_rows * n // pieces for n in range(pieces + 1)):
+                    if self._stop.wait(max(0.0, due - time.monotonic())):
+                        return
+                    self._supplier.publish_batch(day.slice(first, end - first))
+                    due += self._pace / pieces
             self._supplier.flush()
             self.finished = True
         except Exception as failure:  # noqa: BLE001 - `check` raises it in the main thread

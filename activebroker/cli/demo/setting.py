@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib.metadata import entry_points
 
-from activebroker import Fabric
+from activebroker import Fabric, Http, generate_key
 from activebroker.cli.demo.flights import ORIGINS
 from activebroker.cli.demo.replay import Replay
 from activebroker.cli.demo.supplier import ReplayProcess
@@ -29,9 +29,10 @@ class Setting:
 
 
 @contextmanager
-def in_this_process(months: int, pace: float) -> Iterator[Setting]:
+def in_this_process(months: int, pace: float, http: Http | None = None) -> Iterator[Setting]:
     """Brokers and suppliers are threads."""
-    with Fabric(brokers=BROKERS) as fabric:
+    http = http and replace(http, key=generate_key())  # the demo needs no key file
+    with Fabric(brokers=BROKERS, http=http) as fabric:
         airports: list[Replay] = []
         try:
             airports.extend(Replay(fabric, origin, months, pace) for origin in ORIGINS)
@@ -42,10 +43,10 @@ def in_this_process(months: int, pace: float) -> Iterator[Setting]:
 
 
 @contextmanager
-def on_ray(months: int, pace: float) -> Iterator[Setting]:
+def on_ray(months: int, pace: float, http: Http | None = None) -> Iterator[Setting]:
     """A cluster with a node for each broker; the suppliers are processes outside it."""
     (cluster,) = entry_points(group=CLUSTERS, name="ray")
-    with cluster.load()(BROKERS) as fabric:
+    with cluster.load()(BROKERS, http=http) as fabric:
         airports: list[ReplayProcess] = []
         try:
             for origin in ORIGINS:

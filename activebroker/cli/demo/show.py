@@ -13,7 +13,7 @@ import pandas as pd
 from rich.console import Console
 
 from activebroker import Fabric
-from activebroker.cli.demo import expected, report, setting
+from activebroker.cli.demo import expected, page, report, setting
 from activebroker.cli.demo.board import Board
 from activebroker.cli.demo.consumers import Consumer, gaps
 from activebroker.cli.demo.filters import (
@@ -32,20 +32,21 @@ from activebroker.core.errors import DeadlineExceeded
 
 DAYS = {1: 31, 12: 365}
 SECONDS = {1: 4.0, 12: 30.0}  # that the replay of so many months takes
+WATCHED = {1: 240.0, 12: 1200.0}  # and with --ui
 TICK = 0.1
 QUIET = 60.0  # seconds without any progress after which we wait no longer
 WINDOW, PATTERN = "LateCounts", "LateAgain"  # their last results come when the channel closes
 END = 15.0  # seconds for processes to end
 
 
-def show(months: int, *, on_ray: bool, on_spark: bool) -> bool:
+def show(months: int, *, on_ray: bool, on_spark: bool, ui: bool = False) -> bool:
     """Run the demo; True when all is as computed with pandas and no process is left."""
     begun = time.monotonic()
     console = make_console()
     processes = Processes()
     stack = ExitStack()
     try:
-        run = _Run(console, processes, months, on_ray=on_ray, on_spark=on_spark)
+        run = _Run(console, processes, months, on_ray=on_ray, on_spark=on_spark, ui=ui)
         good = run.all(stack)
     except KeyboardInterrupt:
         console.print("Interrupted: ending what was started.")
@@ -70,17 +71,27 @@ def show(months: int, *, on_ray: bool, on_spark: bool) -> bool:
 
 class _Run:
     def __init__(
-        self, console: Console, processes: Processes, months: int, *, on_ray: bool, on_spark: bool
+        self,
+        console: Console,
+        processes: Processes,
+        months: int,
+        *,
+        on_ray: bool,
+        on_spark: bool,
+        ui: bool,
     ) -> None:
         self._console = console
         self._processes = processes
         self._months = months
         self._on_ray = on_ray
         self._on_spark = on_spark
+        self._http = page.options() if ui else None
 
     def all(self, stack: ExitStack) -> bool:
         self._expect()
         self._set_up(stack)
+        if self._http is not None:
+            self._open_page()
         with self._board:
             switch = self._stream()
         self._traffic.look()
@@ -119,8 +130,8 @@ class _Run:
             started = stack.enter_context(ThreadPoolExecutor(1)).submit(_warm_up, given_up)
             stack.callback(given_up.set)
         open_setting = setting.on_ray if self._on_ray else setting.in_this_process
-        pace = SECONDS[self._months] / DAYS[self._months]
-        self._setting = stack.enter_context(open_setting(self._months, pace))
+        pace = (SECONDS if self._http is None else WATCHED)[self._months] / DAYS[self._months]
+        self._setting = stack.enter_context(open_setting(self._months, pace, self._http))
         if started is not None:
             started.result()
         fabric = self._setting.fabric
@@ -142,6 +153,13 @@ class _Run:
             self._console,
             airports | {name: len(frame) for name, frame in self._expected.items()},
         )
+
+    def _open_page(self) -> None:
+        fabric = self._setting.fabric
+        self._processes.spare(page.open_browser(page.login_url(fabric)))
+        minutes = WATCHED[self._months] / 60
+        self._say(f"The replay takes {minutes:g} minutes; Ctrl-C ends it. This link logs in once:")
+        self._console.print(page.login_url(fabric), soft_wrap=True)
 
     # --- meanwhile ----------------------------------------------------------------------------
 

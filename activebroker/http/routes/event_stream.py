@@ -17,6 +17,7 @@ from activebroker.http.parameters import described, parameters_of
 from activebroker.http.routes.channels import Name
 from activebroker.http.sessions import Client, Session, session_of
 from activebroker.http.subscriber import Events, Subscriber, Wanted, commit
+from activebroker.http.views.sample import Sample
 
 router = APIRouter(tags=["events"])
 HEARTBEAT = 15.0  # seconds; proxies end a silent response
@@ -30,7 +31,7 @@ class Commit(BaseModel):
 class EventStream(Response):
     media_type = "text/event-stream"
 
-    def __init__(self, session: Session, subscriber: Subscriber, ends: ExitStack) -> None:
+    def __init__(self, session: Session, subscriber: Subscriber | Sample, ends: ExitStack) -> None:
         self.status_code, self.background = 200, None
         self.init_headers({"Cache-Control": "no-store", "X-Accel-Buffering": "no"})
         self._session, self._subscriber, self._ends = session, subscriber, ends

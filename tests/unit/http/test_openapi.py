@@ -59,6 +59,8 @@ def try_out(url, operation, mode):
         is_stream = operation.label == "GET /channels/{name}/events"
         if is_stream:  # so that it ends
             case.query = {**(case.query or {}), "follow": "false"}
+        if operation.label == "GET /api/channels/{name}/sample":
+            case.query = {**(case.query or {}), "seconds": "0"}
         case.call_and_validate(url, headers=bearer(KEY), checks=CHECKS, timeout=60)
 
     check()

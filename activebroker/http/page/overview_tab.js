@@ -1,0 +1,113 @@
+// A node's numbers, its predicate, and a filter's source.
+
+import { channelPath, get } from "./api.js";
+import { predicate, pythonLines } from "./code.js";
+import { h } from "./dom.js";
+import { bytes, passing, percent, placeName, rate, whole } from "./format.js";
+import { asking, edgesInto, nodeOf, state } from "./state.js";
+import { isPressed } from "./wires.js";
+
+const sourceOf = asking((channel) => get(channelPath(channel, "source")));
+
+export const section = (title, ...children) => h("section", h("h3", title), children);
+
+export function overviewTab(node) {
+  const edges = edgesInto(node.id);
+  const details = state.overview.details?.id === node.id ? state.overview.details : null;
+  const isFilter = node.kind === "filter";
+  return [
+    node.trouble && h("p.notice", node.trouble),
+    edges.some(isPressed) && h("p.notice", "Back-pressure: it takes events more slowly than they come, and those above it wait."),
+    rates(node, edges),
+    h("div", edges.map((edge, n) => applied(node, edge, details?.own[n], details?.why))),
+    isFilter && details && source(sourceOf(`${node.id} ${details.own} ${node.title}`, node.channel)),
+    details && facts(node, edges, details),
+    h("div", details?.connectors.map(connector)),
+  ];
+}
+
+function rates(node, edges) {
+  const sum = (name) => (edges.every((each) => each[name] === null) ? null : edges.reduce((total, each) => total + each[name], 0));
+  const tiles = edges.length ? [["offered", "Offered", sum("offered_rate")], ["sent", "Sent to it", sum("sent_rate")]] : [];
+  if (node.kind === "filter" || node.kind === "channel") tiles.push(["out", edges.length ? "Forwarded" : "Published", node.rate]);
+  return h(".tiles", tiles.map(([name, label, value]) =>
+    h(".tile", h("small", label), h("b", rate(value)), sparkline(state.history.map((each) => each[name])))));
+}
+
+function sparkline(values) {
+  const top = 1.15 * Math.max(...values, 0.1);
+  const shown = values.length > 1 ? values : [values[0] ?? 0, values[0] ?? 0];
+  const line = shown.map((value, n) => `${(100 * n) / (shown.length - 1)},${23 - (22 * value) / top}`).join("L");
+  return h("svg.spark", { viewBox: "0 0 100 24", preserveAspectRatio: "none", "aria-hidden": true },
+    h("path.under", { d: `M0,24L${line}L100,24z` }), h("path", { d: `M${line}` }));
+}
+
+function applied(node, edge, own, why) {
+  const above = nodeOf(edge.above);
+  const where = above.kind === "channel" ? `the suppliers of ${above.channel}` : Object.keys(above.places).map(placeName).join(", ");
+  const share = passing(edge);
+  const isNarrowed = node.kind === "filter" && own !== undefined && own !== edge.predicate;
+  const chip = (text) => h("p.chip.whole", { class: { plain: text === "TRUE" || text === "FALSE" } }, predicate(text));
+  return section(`Applied at ${where}`,
+    chip(edge.predicate),
+    h("p.muted",
+      share !== null && `${percent(share)} of the events pass. `,
+      node.kind === "filter" && (node.exact ? "It is exact: the filter's Python need not run. " : "The filter's code runs on those. "),
+      edge.via.length > 0 && `Some come by a relay at ${edge.via.join(", ")}. `),
+    isNarrowed && [h("p.muted", edge.predicate === "FALSE" ? `Nothing is sent, since ${why}. Its own predicate is:` : "It includes what is wanted further down. The filter's own predicate is:"), chip(own)],
+    edge.right && h("p.muted", "Its member's right allows only ", h("code", edge.right), "."));
+}
+
+function source({ value, problem }) {
+  if (problem) return section("Source", h("p.muted", problem.message));
+  if (!value || (!value.text && !value.obstacles.length)) return null;
+  const { text, file, first_line: first, conditions, obstacles, is_code: isCode } = value;
+  const lines = text ? pythonLines(text) : [];
+  const isShown = (each) => isCode && each.line >= first && each.line < first + lines.length;
+  const note = (each) => h("p.obstacle", !isShown(each) && each.code && [h("code", each.code), " "], capital(each.message), ". ", each.hint && h("span.muted", `${capital(each.hint)}.`));
+  return section(isCode ? ["Source", h("small", file)] : "Definition",
+    lines.length > 0 && h(".code", lines.map((line, n) => {
+      const here = obstacles.filter((each) => isShown(each) && each.line === first + n);
+      const made = conditions.includes(first + n);
+      return [h(".line", { class: { made, blunted: here.length } }, isCode && h("span.count", first + n), h("code", line)), here.map(note)];
+    })),
+    isCode && lines.length > 0 && h("p.key", conditions.length > 0 && h("span.made", "makes the predicate"), obstacles.some(isShown) && h("span.blunted", "blunts it")),
+    obstacles.filter((each) => !isShown(each)).map(note));
+}
+
+const capital = (text) => text.replace(/^(the|it|what|a|an|this|put|give|derive|make|use|there|any)\b/, (word) => word[0].toUpperCase() + word.slice(1));
+
+function table(rows) {
+  return h("dl", rows.filter((row) => row?.[1]).map(([name, value]) => [h("dt", name), h("dd", value)]));
+}
+
+function facts(node, edges, details) {
+  const isFilter = node.kind === "filter";
+  const sum = (name) => whole(edges.reduce((total, each) => total + each[name], 0));
+  return section("Details", table([
+    ["Type", node.note],
+    ["Processes", node.processes.join(", ")],
+    ["Placed here", details.instead],
+    node.kind === "consumer" && ["Subscriptions", whole(node.count)],
+    edges.length && ["Events", `${sum("sent")} sent of ${sum("offered")}, on its present flows`],
+    isFilter && ["State", details.state_bytes === null ? "no checkpoint" : `${bytes(details.state_bytes)} in the last checkpoint`],
+    isFilter && ["CPU", details.cpu !== null && `${percent(details.cpu)} of a core`],
+    ["Keys", details.keys && whole(details.keys)],
+    ["Waiting events", details.queued && whole(details.queued)],
+    ["Watermark", details.watermark],
+    ["Positions", details.log && `${whole(details.log[0])} to ${whole(details.log[1])}`],
+  ]));
+}
+
+function connector({ kind, url, at, state: doing, error, guarantee, predicate: wanted, read, parsed, written, lag }) {
+  const isSource = kind === "source";
+  return section(isSource ? "Source" : "Sink", table([
+    ["URL", h("code", url)],
+    ["State", `${doing} at ${at}`],
+    ["Error", error],
+    ["Guarantee", guarantee],
+    ["Predicate", wanted && h("code", predicate(wanted))],
+    ["Records", isSource ? `${whole(read)} read, ${whole(parsed)} parsed whole` : `${whole(written)} written`],
+    ["Lag", lag !== null && whole(lag)],
+  ]));
+}

@@ -1,0 +1,84 @@
+// The frame of the page: its header, and what stands below it.
+
+import { h } from "./dom.js";
+import { amount, percent, rate, whole } from "./format.js";
+import { graph } from "./graph.js";
+import { icon } from "./icons.js";
+import { logOut, login } from "./login.js";
+import { panel } from "./panel.js";
+import { replayBar } from "./replay.js";
+import { searchBox } from "./search.js";
+import { changed, select, state } from "./state.js";
+
+const sizes = new ResizeObserver(([entry]) => changed({ width: entry.contentRect.width }));
+
+export function shell() {
+  if (state.identity === null) return login();
+  const { overview, channels, problem } = state;
+  const warnings = problem ? [`${problem} Trying again${overview ? "; these are the last numbers" : ""}.`] : (overview?.warnings ?? []);
+  return h(".shell", { key: "shell", class: { stale: problem } },
+    header(),
+    h(".warnings", { role: "alert" }, warnings.map((each) => h("p", each))),
+    h(".body",
+      h("main", { "aria-label": "The fabric" },
+        h(".area", { created: (area) => sizes.observe(area) },
+          channels ? channelList(channels) : overview && (overview.nodes.length ? graph(overview) : empty(overview)),
+        ),
+        state.replay ? replayBar() : overview?.nodes.length > 0 && legend(),
+      ),
+      panel(),
+    ),
+  );
+}
+
+function header() {
+  const { identity, overview, problem } = state;
+  const totals = overview?.totals;
+  const figure = (value, label, title) => h(".figure", { title }, h("b", value), h("span", label));
+  const plural = (count, noun) => figure(whole(count), count === 1 ? noun : `${noun}s`);
+  const pace = overview?.interval > 1.5 ? `every ${amount(overview.interval)} s` : "live";
+  return h("header",
+    h("h1", h("img", { src: "assets/icon.svg", alt: "", width: 24, height: 24 }), "activebroker"),
+    h(".figures", totals && [
+      figure(rate(totals.published_rate), "published"),
+      figure(totals.spared === null ? "–" : percent(totals.spared), "never sent", "Of all that suppliers could send to their subscribers, the share that predicates rule out"),
+      plural(totals.filters, "filter"),
+      plural(totals.consumers, "consumer"),
+    ]),
+    overview && searchBox(),
+    h("span.pace", { class: { lost: problem }, title: "Larger fabrics are read more rarely" }, problem ? "offline" : pace),
+    identity && h("button.quiet", { onclick: logOut }, identity.member ? `Log out ${identity.member}` : "Log out"),
+  );
+}
+
+function legend() {
+  return h(".legend", { "aria-hidden": true },
+    h("span", h("i.sample.chip", "x > 1"), "a predicate, where it is applied"),
+    h("span", h("i.sample.thick"), h("i.sample.thin"), "events offered → sent"),
+    h("span", h("i.sample.pressed"), "back-pressure"),
+  );
+}
+
+function empty({ brokers }) {
+  return h(".empty",
+    icon("channel"),
+    h("h2", "No channels yet"),
+    h("p.muted", brokers.length ? `Ready: ${brokers.slice(0, 8).join(", ")}. ` : "", "A channel appears here as soon as a program opens it."),
+    h("pre", 'orders = fabric.channel("orders", ab.Json)\nlarge = orders.derive(lambda o: o["cents"] > 100)'),
+  );
+}
+
+function channelList(channels) {
+  const { where } = state.identity;
+  return h(".channels",
+    h("h2", "Your channels"),
+    h("p.muted", channels.length ? "Choose one to see its events. " : "Your token has no role on an open channel. ", "The graph needs the key, or the role admin on all channels."),
+    where && h("p.muted", "You get the rows where ", h("code.chip", where)),
+    h(".grid", channels.map((each) =>
+      h("button.card.channel", { key: each.id, "aria-pressed": each.id === state.selected, onclick: () => select(each.id) },
+        icon("channel"),
+        h("span.lines", h("b", each.title), h("small", each.parent ? `${each.note}, from ${each.parent}` : each.note)),
+      ),
+    )),
+  );
+}

@@ -1,0 +1,96 @@
+// Where a pasted event would be dropped, and by which condition.
+
+import { channelPath, get, post } from "./api.js";
+import { titleOf } from "./cards.js";
+import { predicate } from "./code.js";
+import { h } from "./dom.js";
+import { icon } from "./icons.js";
+import { section } from "./overview_tab.js";
+import { changed, edgesInto, nodeOf, onLeaving, select, state } from "./state.js";
+
+const drafts = new Map(); // by channel: {event, supplier}
+let tab = null; // {problem}
+let coming = null; // an event from the tail
+
+function wayTo(node) {
+  const [edge] = edgesInto(node.id);
+  return edge ? [...wayTo(nodeOf(edge.above)), node] : [node];
+}
+
+export const rootOf = (node) => wayTo(node)[0];
+export const traceLater = (content, supplier) => (coming = { event: JSON.stringify(content, null, 1), supplier });
+
+/** The plainest value that fits a JSON Schema. */
+function blank(schema) {
+  const one = schema.anyOf?.[0] ?? schema;
+  if (one.properties) return Object.fromEntries(Object.entries(one.properties).map(([name, each]) => [name, blank(each)]));
+  if (one.format === "date-time") return new Date().toISOString();
+  return one.enum?.[0] ?? { object: {}, array: [], string: "", integer: 0, number: 0, boolean: false }[[one.type].flat()[0]] ?? null;
+}
+
+async function run(root, draft) {
+  const mine = tab;
+  const answer = await post(channelPath(root.channel, "trace"), { ...draft, focus: state.selected }).then(
+    (trace) => ({ trace, problem: "" }), (error) => ({ trace: null, problem: error.message }));
+  if (mine !== tab) return;
+  mine.problem = answer.problem;
+  changed({ trace: answer.trace });
+}
+
+function open(root) {
+  tab = {};
+  onLeaving(() => ((tab = null), (state.trace = null)));
+  if (coming) run(root, drafts.set(root.channel, coming).get(root.channel));
+  coming = null;
+  if (drafts.has(root.channel)) return;
+  const draft = { event: "", supplier: "" };
+  drafts.set(root.channel, draft);
+  get(`channels/${encodeURIComponent(root.channel)}`).then(({ type }) => {
+    draft.event ||= type.schema?.properties ? JSON.stringify(blank(type.schema), null, 1) : "";
+    changed();
+  }, () => {});
+}
+
+export function traceTab(node) {
+  const root = rootOf(node);
+  if (!tab) open(root);
+  const draft = drafts.get(root.channel);
+  const field = (name) => ({ value: draft[name], spellcheck: "false", oninput: (event) => (draft[name] = event.target.value) });
+  const onsubmit = (event) => (event.preventDefault(), run(root, draft));
+  return [
+    h("form.trace", { onsubmit, onkeydown: (event) => event.key === "Enter" && (event.ctrlKey || event.metaKey) && onsubmit(event) },
+      h("label.muted", { for: "pasted" }, `An event of ${root.channel}, as JSON. It is not published.`),
+      h("textarea", { id: "pasted", rows: 7, required: true, placeholder: '{"cents": 500}', ...field("event") }),
+      h(".bar",
+        h("label.where", h("span", "supplier"), h("input", { placeholder: root.feeders.find((each) => each.kind === "supplier")?.name ?? "", ...field("supplier") })),
+        h("button.primary", "Trace it"))),
+    h("p.problem", { role: "alert" }, tab.problem),
+    h("div", { role: "status" }, state.trace && result(node, state.trace)),
+  ];
+}
+
+function result(node, { hops, sources }) {
+  const way = new Set(wayTo(node).map((each) => each.id));
+  const shown = hops.filter((each) => nodeOf(each.below));
+  const own = shown.filter((each) => way.has(each.below) && way.has(each.above));
+  const others = shown.filter((each) => !own.includes(each) && each.outcome !== "unreached");
+  const list = (some) => h("ol.hops", some.map((each) => hop(each, nameOf(nodeOf(each.below)))));
+  return [
+    sources.length > 0 && section("Sources", h("ol.hops", sources.map((each) => hop(each, each.above)))),
+    own.length > 0 && section(`On its way to ${titleOf(node)}`, list(own)),
+    others.length > 0 && section(own.length ? "Elsewhere" : "Hops", list(others)),
+    !hops.length && h("p.muted", "Nothing subscribes to this channel, so no event leaves its supplier."),
+  ];
+}
+
+const nameOf = (node) => (node.kind === "consumer" ? `Consumer ${node.title} of ${node.channel}` : titleOf(node));
+
+function hop({ outcome, at, reason, conditions, values, provided, reached }, name) {
+  const said = { passes: "passes", dropped: at ? `dropped at ${at}` : "dropped", undecided: "reaches the filter", unreached: "not reached", unknown: "gets another event" }[outcome];
+  return h(`li.${outcome}`, h("span.mark", icon(outcome)),
+    h("div",
+      h("p", h("b", name), " ", h("span.said", said)),
+      conditions.length > 0 && h("p.failed", conditions.map((each) => h("span.chip.dropped", predicate(each))), h("code.muted", values.join(", "))),
+      h("p.muted", reason, outcome === "unknown" && "The filter above makes new events, so this cannot be told.", provided && ` Provided that ${provided} forwards it unchanged.`),
+      reached.map((id) => h("button.link", { onclick: () => select(id, "Trace") }, id.replace(/^\S+ /, "")))));
+}

@@ -1,0 +1,48 @@
+"""The page's files. They are public, and have nothing of the fabric."""
+
+from __future__ import annotations
+
+import hashlib
+from functools import cache
+from importlib.resources import files
+from pathlib import PurePath
+
+from fastapi import APIRouter, Request, Response
+
+from activebroker.http.errors import Refusal
+
+router = APIRouter(tags=["page"], default_response_class=Response)
+TYPES = {
+    ".html": "text/html",
+    ".js": "text/javascript",
+    ".css": "text/css",
+    ".svg": "image/svg+xml",
+}
+
+
+@router.get("/", summary="The live page")
+async def get_page(request: Request) -> Response:
+    return _file(request, "index.html")
+
+
+@router.get("/assets/{name}", summary="A file of the page")
+async def get_asset(request: Request, name: str) -> Response:
+    return _file(request, name)
+
+
+def _file(request: Request, name: str) -> Response:
+    if (found := _files().get(name)) is None:
+        raise Refusal(404, "UnknownRoute", "The page has no such file.")
+    data, tag = found
+    headers = {"ETag": tag, "Cache-Control": "no-cache"}
+    if request.headers.get("if-none-match") == tag:
+        return Response(status_code=304, headers=headers)
+    return Response(data, headers=headers, media_type=TYPES[PurePath(name).suffix])
+
+
+@cache
+def _files() -> dict[str, tuple[bytes, str]]:
+    """By name, so that no request names a path."""
+    folder = files("activebroker.http") / "page"
+    read = ((e.name, e.read_bytes()) for e in folder.iterdir() if PurePath(e.name).suffix in TYPES)
+    return {name: (data, f'"{hashlib.sha256(data).hexdigest()[:16]}"') for name, data in read}

@@ -1,0 +1,135 @@
+"""What the page asks for and does. Only the page is promised these routes."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from functools import partial
+from typing import Annotated
+
+from fastapi import APIRouter, Depends, Query, Request, Response
+from pydantic import BaseModel, Field
+
+from activebroker.core.errors import InvalidOption
+from activebroker.directory.model.parts import SPARK
+from activebroker.http.routes.channels import Name
+from activebroker.http.routes.event_stream import EventStream
+from activebroker.http.sessions import Client, Operator
+from activebroker.http.typed import typed_channel
+from activebroker.http.views.filter_texts import Letters, Source, letters_of, source_of
+from activebroker.http.views.overview import Matches, Overview, overview, search
+from activebroker.http.views.sample import Sample
+from activebroker.http.views.sequence import Sequence, sequence_of
+from activebroker.http.views.trace import Trace, trace
+from activebroker.http.views.watcher import Watcher
+
+router = APIRouter(prefix="/api", tags=["page"])
+Focus = Annotated[str, Query(description="The id of a node that is to be in no group.")]
+Number = Annotated[int, Field(ge=0, lt=2**62)]
+
+
+class Destination(BaseModel):
+    to: list[Annotated[str, Field(min_length=1, max_length=200)]] = Field(
+        min_length=1, max_length=1000, description="A place; or brokers, if it has key groups."
+    )
+
+
+class Chosen(BaseModel):
+    numbers: list[Number] | None = Field(None, max_length=1000, description="None: all.")
+
+
+class Replayed(BaseModel):
+    succeeded: int
+
+
+class Pasted(BaseModel):
+    event: str = Field(max_length=1 << 20, description="Its content, in JSON.")
+    supplier: str = Field("", max_length=200, description="By default the channel's first.")
+    focus: str = ""
+
+
+async def _watcher(request: Request) -> Watcher:
+    watcher: Watcher = request.app.state.watcher
+    return watcher
+
+
+Watching = Annotated[Watcher, Depends(_watcher)]
+
+
+@router.get("/overview", summary="The graph, with its rates")
+async def get_overview(session: Operator, watcher: Watching, focus: Focus = "") -> Overview:
+    return overview(await watcher.topology(session), focus, watcher.wait, watcher.interval)
+
+
+@router.get("/search", summary="Find nodes of the graph, or list those of a group")
+async def search_graph(
+    session: Operator,
+    watcher: Watching,
+    text: Annotated[str, Query(max_length=200)] = "",
+    group: str = "",
+    focus: Focus = "",
+) -> Matches:
+    return await session.run(partial(search, await watcher.topology(session), text, group, focus))
+
+
+@router.get("/channels/{name}/source", summary="A filter's source, and what made its predicate")
+async def get_source(name: Name, session: Operator) -> Source:
+    return await session.run(partial(source_of, session.fabric, name))
+
+
+@router.get("/channels/{name}/errors", summary="A channel's dead letters")
+async def get_errors(name: Name, session: Operator, after: Number = 0) -> Letters:
+    return await session.run(partial(letters_of, session.fabric, name, after))
+
+
+@router.post("/channels/{name}/errors/replay", summary="Pass dead letters to their filter again")
+async def replay_errors(name: Name, session: Operator, body: Chosen) -> Replayed:
+    count = await session.run(lambda: session.fabric.channel(name).errors.replay(body.numbers))
+    return Replayed(succeeded=count)
+
+
+@router.get("/channels/{name}/move", summary="How a filter's last move went, or goes")
+async def get_move(name: Name, session: Operator) -> Sequence:
+    return sequence_of(await session.run(partial(session.fabric.story, name)))
+
+
+@router.post("/channels/{name}/move", summary="Move a filter", status_code=204)
+async def move_filter(name: Name, session: Operator, watcher: Watching, body: Destination) -> None:
+    """It returns when the filter runs at the new place."""
+    if SPARK in body.to:  # that would start Spark in the port's process
+        raise InvalidOption("Only the program that has the Spark session can move a filter there.")
+    to = body.to if len(body.to) > 1 else body.to[0]
+    try:
+        await session.run(lambda: session.fabric.channel(name).move(to))
+    finally:
+        watcher.outdate()
+
+
+@router.post("/channels/{name}/trace", summary="Where an event would be dropped, and why")
+async def trace_event(name: Name, session: Operator, watcher: Watching, body: Pasted) -> Trace:
+    """Only predicates are evaluated, and nothing is published."""
+    type_ = (await session.run(partial(typed_channel, session.fabric, name))).type
+    topology = await watcher.topology(session)
+    if not topology.id_of(name):  # it is newer than the reading
+        watcher.outdate()
+        topology = await watcher.topology(session)
+    tracing = partial(trace, topology, name, type_, body.event, body.supplier, body.focus)
+    return await session.run(tracing)
+
+
+@router.get(
+    "/channels/{name}/sample",
+    summary="Receive a few events a second",
+    response_class=Response,
+    responses={200: {"description": "Server-sent events.", "content": {"text/event-stream": {}}}},
+)
+async def sample_events(
+    name: Name,
+    session: Client,
+    where: str = "",
+    seconds: Annotated[float | None, Query(ge=0, le=86_400, description="End then.")] = None,
+) -> Response:
+    """The messages are those of `/channels/{name}/events`."""
+    with ExitStack() as ends:
+        ends.enter_context(session.stream())
+        opening = partial(Sample, session.fabric, name, where, seconds)
+        return EventStream(session, await session.run(opening, Sample.close), ends.pop_all())

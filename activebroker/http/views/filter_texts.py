@@ -1,0 +1,81 @@
+"""A filter's source with what the analysis has found in it, and its dead letters."""
+
+from __future__ import annotations
+
+from msgspec.structs import asdict
+from pydantic import BaseModel, Field
+
+from activebroker.core.escaping import encodable
+from activebroker.fabric import Fabric
+from activebroker.protocol.letters import Page, ReadLetters
+from activebroker.protocol.requests import DescribeFilter
+from activebroker.protocol.specs import FilterInfo
+
+LETTERS = 50
+
+
+class Obstacle(BaseModel):
+    line: int
+    code: str
+    message: str
+    hint: str
+
+
+class Source(BaseModel):
+    text: str | None = Field(description="Of a window or a pattern, its description.")
+    is_code: bool
+    file: str = ""
+    first_line: int = 1
+    conditions: list[int] = Field([], description="The lines that have made the predicate.")
+    obstacles: list[Obstacle] = Field([], description="What has weakened it.")
+
+
+class Letter(BaseModel):
+    number: int
+    supplier: str
+    seq: int = Field(description="Below 0 if a hook has failed.")
+    origin: str = Field(description="Where a source has read its bad record.")
+    error: str
+    traceback: str
+    content: str = Field(description="A sketch that was made where it failed.")
+    replayable: bool
+
+
+class Letters(BaseModel):
+    kept: int
+    dropped: int
+    letters: list[Letter] = Field(description="The first 50, from the oldest on.")
+
+
+def source_of(fabric: Fabric, channel: str) -> Source:
+    """This blocks. The pickle in the envelope stays bytes."""
+    info: FilterInfo = fabric._membership.request(DescribeFilter(channel))
+    envelope = info.envelope
+    is_code = envelope.alignment is None or not envelope.alignment.stream
+    if (found := envelope.findings) is None:
+        return Source(text=envelope.source, is_code=is_code)
+    return Source(
+        text=envelope.source,
+        is_code=is_code,
+        file=found.file if is_code else "",
+        first_line=found.first_line if is_code else 1,
+        conditions=list(found.conditions) if is_code else [],
+        obstacles=[Obstacle(**asdict(each)) for each in found.obstacles],
+    )
+
+
+def letters_of(fabric: Fabric, channel: str, after: int) -> Letters:
+    """This blocks. No event is decoded."""
+    name = fabric.channel(channel).name
+    page: Page = fabric._membership.request(ReadLetters(name, after)) or Page()
+    texts = "supplier", "origin", "error", "traceback", "content"
+    letters = [
+        Letter(
+            number=each.number,
+            seq=each.seq,
+            replayable=bool(each.type),
+            **{name: encodable(getattr(each, name)) for name in texts},
+        )
+        for each in page.letters[:LETTERS]
+    ]
+    return Letters(kept=page.kept, dropped=page.dropped, letters=letters)

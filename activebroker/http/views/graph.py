@@ -1,0 +1,206 @@
+"""The part of the topology that one page shows. Where there is too much, it has groups."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Literal
+
+from pydantic import BaseModel, Field
+
+from activebroker.http.views.topology import Hop, Kind, Topology, Vertex, text_of
+
+ALONE = 12  # that one vertex feeds; with more, they are grouped
+GROUPS = 6  # of one vertex; with more, only their kinds and places tell groups apart
+ROWS = 60  # after which all the rest is grouped
+NOTABLE = 3  # of a crowd, shown by themselves since something is wrong with them
+SUPPLIERS = 3
+ROOTS = "group of channels"
+
+
+class Feeder(BaseModel):
+    kind: Literal["supplier", "source"]
+    name: str
+    note: str
+    rate: float | None = None
+
+
+class Node(BaseModel):
+    id: str
+    kind: Kind
+    of: Kind | None = Field(None, description="The kind of a group's members.")
+    title: str
+    channel: str = Field(description="Its own; of a relay or consumer, the one that it reads.")
+    note: str = ""
+    places: dict[str, int] = Field(description="Each with its number of key groups, or 0.")
+    processes: list[str] = Field(description="The first few at which it runs.")
+    count: int = Field(1, description="Subscriptions, a relay's subscribers, a group's members.")
+    rate: float | None = Field(None, description="Events a second that it puts out.")
+    exact: bool = False
+    failed: int = 0
+    trouble: str = ""
+    waits: bool = Field(False, description="A first subscriber would start its source or replay.")
+    feeders: list[Feeder] = Field([], description="The first few.")
+    more_feeders: int = 0
+
+
+class Edge(BaseModel):
+    above: str
+    below: str
+    predicate: str = Field(description="What is applied above.")
+    right: str = ""
+    offered: int = Field(description="Events, since its present flows began.")
+    sent: int
+    offered_rate: float | None
+    sent_rate: float | None
+    pressure: float = Field(description="The recent share of time without credit, from 0 to 1.")
+    via: list[str] = Field([], description="The brokers whose relays serve it.")
+
+
+class Outline:
+    """Vertices and groups, from the top down. The vertex `focus` and filters that move are in no
+    group, nor are those above them."""
+
+    def __init__(self, topology: Topology, focus: str = "") -> None:
+        self.vertices: dict[str, Vertex] = {}
+        self.groups: dict[str, list[Vertex]] = {}
+        self.hops: list[tuple[Vertex, str, list[Hop]]] = []  # with the id of what is below
+        status = topology.status
+        moved = [e.channel for e in status.moves[:NOTABLE]]
+        moved += [e.channel for e in status.ended_moves[-1:]]
+        ids = focus, *map(topology.id_of, moved)
+        self._pinned = _with_those_above(
+            topology.vertices[e] for e in ids if e in topology.vertices
+        )
+        rest = []
+        for number, root in enumerate(topology.roots):
+            if root in self._pinned or (number < ALONE and len(self.hops) < ROWS):
+                self._show(root)
+            else:
+                rest.append(root)
+        if rest:
+            self.groups[ROOTS] = rest
+
+    def nodes(self) -> list[Node]:
+        groups = (_group(id, members) for id, members in self.groups.items())
+        return [*map(node_of, self.vertices.values()), *groups]
+
+    def edges(self) -> list[Edge]:
+        return [edge_of(above, below, hops) for above, below, hops in self.hops]
+
+    def _show(self, vertex: Vertex) -> None:
+        self.vertices[vertex.id] = vertex
+        is_full = len(self.hops) >= ROWS
+        alone, crowd = vertex.out, []
+        if len(alone) > (0 if is_full else ALONE):
+            notable = (e for e in alone if e.pressure or e.below.failed or e.below.trouble)
+            kept = {hop for hop, _ in zip(notable, range(NOTABLE), strict=False)}
+            kept |= {e for e in alone if e.below in self._pinned or e.below.id in self.vertices}
+            crowd = [each for each in alone if each not in kept]
+            alone = [each for each in alone if each in kept]
+        groups = _grouped(crowd)
+        if not is_full:
+            alone = alone + [hops[0] for hops in groups.values() if len(hops) == 1]
+            groups = {key: hops for key, hops in groups.items() if len(hops) > 1}
+        for hop in alone:
+            self.hops.append((vertex, hop.below.id, [hop]))
+            if hop.below.id not in self.vertices:
+                self._show(hop.below)
+        for key, hops in groups.items():
+            self.groups[id := f"group {key} {vertex.id}"] = [each.below for each in hops]
+            self.hops.append((vertex, id, hops))
+
+
+def _with_those_above(vertices: Iterable[Vertex]) -> set[Vertex]:
+    found, waiting = set(), list(vertices)
+    while waiting:
+        if (vertex := waiting.pop()) not in found:
+            found.add(vertex)
+            waiting += [hop.above for hop in vertex.into]
+    return found
+
+
+def _grouped(hops: list[Hop]) -> dict[str, list[Hop]]:
+    for by_title in (True, False):
+        groups: dict[tuple[str, ...], list[Hop]] = {}
+        for hop in hops:
+            each = hop.below
+            title = each.title if by_title and each.kind == "filter" else ""
+            groups.setdefault((each.kind, *each.places, title), []).append(hop)
+        if len(groups) <= GROUPS:
+            break
+    return {" ".join(key): members for key, members in groups.items()}
+
+
+def node_of(vertex: Vertex) -> Node:
+    channel, sources = vertex.channel, [e for e in vertex.connectors if e.kind == "source"]
+    suppliers = dict(vertex.suppliers) if vertex.kind == "channel" else {}
+    feeders = []
+    for each in sources:  # its partitions are suppliers
+        its = [name for name in suppliers if f"{name}/".startswith(f"{each.name}/")]
+        rate = total([suppliers.pop(name) for name in its])
+        feeders.append(Feeder(kind="source", name=each.url, note=each.state, rate=rate))
+    del feeders[SUPPLIERS:]
+    for name in list(suppliers)[: SUPPLIERS - len(feeders)]:
+        node, rate = channel.supplier_nodes.get(name, ""), suppliers[name]
+        feeders.append(Feeder(kind="supplier", name=name, note=node, rate=rate))
+    return Node(
+        id=vertex.id,
+        kind=vertex.kind,
+        title=vertex.title,
+        channel=channel.name,
+        note=channel.type,
+        places=vertex.places,
+        processes=vertex.nodes[:NOTABLE],
+        count=vertex.count,
+        rate=vertex.rate,
+        exact=vertex.kind == "filter" and bool(channel.exact),
+        failed=vertex.failed,
+        trouble=vertex.trouble,
+        waits=bool(channel.unstarted) or any(each.state == "waiting" for each in sources),
+        feeders=feeders,
+        more_feeders=len(sources) + len(suppliers) - len(feeders),
+    )
+
+
+def _group(id: str, members: list[Vertex]) -> Node:
+    first, titles = members[0], {each.title for each in members}
+    count = sum(e.count for e in members) if first.kind == "consumer" else len(members)
+    below = sum(len(each.out) for each in members)
+    note = first.title if len(titles) == 1 else f"{below:,} below" if below else ""
+    return Node(
+        id=id,
+        kind="group",
+        of=first.kind,
+        title=f"{count:,} {'more ' * (id == ROOTS)}{first.kind}{'s' * (count > 1)}",
+        channel="",
+        note=note,
+        places=dict.fromkeys(first.places, 0),
+        processes=first.nodes[:NOTABLE],
+        count=count,
+        rate=total(each.rate for each in members),
+        failed=sum(each.failed for each in members),
+    )
+
+
+def edge_of(above: Vertex, below: str, hops: list[Hop]) -> Edge:
+    predicates = {each.wants for each in hops}
+    relays = (relay for each in hops for relay in each.relays.values() if relay is not above)
+    return Edge(
+        above=above.id,
+        below=below,
+        predicate=f"{len(predicates):,} predicates"
+        if len(predicates) > 1
+        else text_of(*predicates),
+        right=hops[0].right if len(hops) == 1 else "",
+        offered=sum(each.offered for each in hops),
+        sent=sum(each.sent for each in hops),
+        offered_rate=total(each.offered_rate for each in hops),
+        sent_rate=total(each.sent_rate for each in hops),
+        pressure=max(each.pressure for each in hops),
+        via=sorted({each.nodes[0] for each in relays})[:NOTABLE],
+    )
+
+
+def total(rates: Iterable[float | None]) -> float | None:
+    known = [each for each in rates if each is not None]
+    return sum(known) if known else None

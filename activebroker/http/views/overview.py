@@ -1,0 +1,170 @@
+"""What a page asks for again and again: its graph, and the numbers of what it has selected."""
+
+from __future__ import annotations
+
+import heapq
+from collections import Counter
+
+from msgspec.structs import asdict
+from pydantic import BaseModel, Field
+
+from activebroker.filters.partitioned.part import MERGER
+from activebroker.http.views.graph import Edge, Node, Outline, edge_of, node_of, total
+from activebroker.http.views.topology import Topology, Vertex, text_of
+
+LISTED = 50
+
+
+class Totals(BaseModel):
+    suppliers: int
+    filters: int
+    consumers: int
+    published_rate: float | None
+    spared: float | None = Field(description="The share that predicates at suppliers keep there.")
+
+
+class Move(BaseModel):
+    move: int
+    node: str
+    channel: str
+    origins: list[str]
+    destinations: list[str]
+    state: str = Field(description="Its phase, or its outcome.")
+    ended: bool
+
+
+class Connector(BaseModel):
+    name: str
+    kind: str
+    url: str
+    at: str
+    state: str
+    error: str
+    guarantee: str
+    predicate: str
+    read: int
+    parsed: int
+    written: int
+    lag: int | None
+
+
+class Details(BaseModel):
+    id: str
+    at: str
+    instead: str = Field(description="Why it is not at the place that was asked for.")
+    own: list[str] = Field(description="Its own predicate, for each parent.")
+    why: str = Field(description="Why it is sent no less.")
+    key_groups: int
+    cpu: float | None = Field(description="Cores.")
+    state_bytes: int | None = Field(description="In the last checkpoint; None without one.")
+    keys: int
+    queued: int = Field(description="Events that wait for it.")
+    watermark: str
+    log: tuple[int, int] | None = Field(description="Its first position, and its next.")
+    connectors: list[Connector]
+
+
+class Overview(BaseModel):
+    wait: float = Field(description="Seconds until there are newer numbers.")
+    interval: float = Field(description="Seconds between two readings of this fabric.")
+    focus: str
+    brokers: list[str]
+    warnings: list[str]
+    totals: Totals
+    nodes: list[Node]
+    edges: list[Edge] = Field(description="From the top down.")
+    moves: list[Move]
+    details: Details | None
+
+
+class Match(BaseModel):
+    node: Node
+    edge: Edge | None
+
+
+class Matches(BaseModel):
+    count: int
+    first: list[Match] = Field(description="Those with failures, then the busiest.")
+
+
+def overview(topology: Topology, focus: str, wait: float, interval: float) -> Overview:
+    outline, status = Outline(topology, focus), topology.status
+    silent = [(name, each.error) for name, each in status.nodes.items() if each.error]
+    warnings = [f"{name} does not answer: {error}" for name, error in silent[:3]]
+    if status.data is not None and status.data.trouble:
+        warnings.append(status.data.trouble)
+    moves = [(each, each.outcome, True) for each in status.ended_moves]
+    vertex = topology.vertices.get(focus)
+    return Overview(
+        wait=wait,
+        interval=interval,
+        focus=focus,
+        brokers=topology.brokers,
+        warnings=warnings,
+        totals=_totals(topology),
+        nodes=outline.nodes(),
+        edges=outline.edges(),
+        moves=[
+            Move(**asdict(each), node=topology.id_of(each.channel), state=state, ended=ended)
+            for each, state, ended in [*moves, *((e, e.phase, False) for e in status.moves[:10])]
+        ],
+        details=None if vertex is None else _details(vertex),
+    )
+
+
+def search(topology: Topology, text: str, group: str, focus: str) -> Matches:
+    """The vertices, of all or of a group, with a text in a name, a place or a predicate."""
+    among = Outline(topology, focus).groups.get(group, []) if group else topology.vertices.values()
+    words = text.casefold().split()
+
+    def fits(each: Vertex) -> bool:
+        predicates = (text_of(hop.wants) for hop in each.into)
+        known = " ".join((each.title, each.channel.name, *each.places, *predicates)).casefold()
+        return all(word in known for word in words)
+
+    def rank(each: Vertex) -> tuple[object, ...]:
+        is_named = each.id == f"channel {text}"
+        return not is_named, -each.failed, each.kind == "consumer", -(each.rate or 0), each.id
+
+    found = list(filter(fits, among)) if words else among
+    first = [
+        Match(node=node_of(e), edge=edge_of(e.into[0].above, e.id, e.into[:1]) if e.into else None)
+        for e in heapq.nsmallest(LISTED, found, rank)
+    ]
+    return Matches(count=len(found), first=first)
+
+
+def _totals(topology: Topology) -> Totals:
+    counts = Counter[str]()
+    for each in topology.vertices.values():
+        counts[each.kind] += each.count
+    hops = [hop for root in topology.roots for hop in root.out]
+    offered = total(each.offered_rate for each in hops)
+    return Totals(
+        suppliers=sum(len(each.suppliers) for each in topology.roots),
+        filters=counts["filter"],
+        consumers=counts["consumer"],
+        published_rate=total(each.rate for each in topology.roots),
+        spared=max(0, 1 - sum(each.sent_rate or 0 for each in hops) / offered) if offered else None,
+    )
+
+
+def _details(vertex: Vertex) -> Details:
+    channel, stages = vertex.channel, vertex.stages
+    is_own = vertex.kind not in ("relay", "consumer")
+    states = [each.state_bytes for each in stages if each.state_bytes is not None]
+    return Details(
+        id=vertex.id,
+        at=channel.at if is_own else "",
+        instead=channel.instead if is_own else "",
+        own=[text_of(hop.own or hop.wants) for hop in vertex.into],
+        why=channel.why if is_own else "",
+        key_groups=len(channel.branches) if channel.role == MERGER else 0,
+        cpu=vertex.cpu,
+        state_bytes=sum(states) if states else None,
+        keys=sum(each.keys for each in stages),
+        queued=sum(each.queue_length + each.waiting_events for each in stages),
+        watermark=next((each.watermark for each in stages if each.watermark), ""),
+        log=next((each.log for each in stages if each.log), None),
+        connectors=[Connector(**asdict(each)) for each in vertex.connectors[:LISTED]],
+    )

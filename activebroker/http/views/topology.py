@@ -1,0 +1,254 @@
+"""A status as the graph that users have built, with its rates.
+
+The hidden channels of a filter (branches, a partitioner, key groups) count as that filter.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from functools import lru_cache
+from typing import Literal
+
+from activebroker.core.errors import UnknownChannel
+from activebroker.directory.model.parts import CONSUMER, SUPPLIER
+from activebroker.filters.partitioned.part import MERGER, PARTITIONER
+from activebroker.http.views.meter import Meter
+from activebroker.matching import Interest
+from activebroker.protocol.specs import LOG
+from activebroker.protocol.status import ChannelStatus, ConnectorStatus, StageStatus, Status
+from predicate_extract import TRUE, Predicate
+
+Kind = Literal["channel", "filter", "log", "sink", "relay", "consumer", "group"]
+
+
+@dataclass(slots=True, eq=False)
+class Hop:
+    """All flows from one vertex to another."""
+
+    above: Vertex
+    below: Vertex
+    wants: str | None  # the predicate that is applied above, in JSON
+    own: str | None = None  # of the filter or the subscription alone
+    right: str = ""
+    offered: int = 0
+    sent: int = 0
+    offered_rate: float | None = 0.0
+    sent_rate: float | None = 0.0
+    pressure: float = 0.0  # the share of the recent readings at which a flow had no credit
+    relays: dict[str, Vertex] = field(default_factory=dict)  # that serve it, by supplier
+
+
+@dataclass(slots=True, eq=False)
+class Vertex:
+    """Of a relay or consumers, `channel` is the one whose events they take."""
+
+    id: str
+    kind: Kind
+    channel: ChannelStatus
+    title: str
+    places: dict[str, int]  # with the number of key groups there, if it has any
+    nodes: list[str]
+    count: int = 1  # of subscriptions
+    into: list[Hop] = field(default_factory=list)
+    out: list[Hop] = field(default_factory=list)
+    stages: list[StageStatus] = field(default_factory=list)
+    connectors: list[ConnectorStatus] = field(default_factory=list)  # its sources, or its sink
+    suppliers: dict[str, float | None] = field(default_factory=dict)  # with their rates
+    rate: float | None = None  # of its own events
+    cpu: float | None = None  # cores
+
+    @property
+    def failed(self) -> int:
+        return sum(e.lost_events for e in self.stages) + sum(e.failed for e in self.connectors)
+
+    @property
+    def trouble(self) -> str:
+        if self.kind in ("relay", "consumer"):
+            return ""
+        troubles = (*(e.failure for e in self.stages), *(e.error for e in self.connectors))
+        return self.channel.waits or self.channel.unstarted or next(filter(None, troubles), "")
+
+
+class Topology:
+    def __init__(self, status: Status, meter: Meter) -> None:
+        self.status = status
+        self.brokers = [each.name for each in status.members if each.broker]
+        self.vertices: dict[str, Vertex] = {}
+        self._open = {each.name: each for each in status.channels if not each.closed}
+        self._hidden = {name for each in self._open.values() for name in each.branches}
+        self._hidden |= {name for name, each in self._open.items() if each.role == PARTITIONER}
+        self._whole: dict[str, Vertex] = {}  # by channel, hidden ones too
+        self._inlets: dict[tuple[str, int], Hop] = {}
+        self._relays: dict[int, Vertex] = {}  # by outlet and stage
+        shown = [self._add(each) for name, each in self._open.items() if name not in self._hidden]
+        for vertex in shown:
+            self._connect(vertex)
+        for vertex in shown:
+            self._place(vertex)
+            self._add_relays(vertex)
+            self._add_consumers(vertex)
+        for each in status.connectors:
+            is_sink = each.kind == "sink"
+            if (owner := self._whole.get(each.name if is_sink else each.channel)) is not None:
+                owner.connectors.append(each)
+                if is_sink:
+                    owner.kind, owner.title = "sink", each.url
+        self.roots = sorted((e for e in shown if e.kind == "channel"), key=lambda e: e.id)
+        self.flows = self._count_flows(meter)
+        self._count_stages(meter)
+
+    def of_channel(self, name: str) -> Vertex:
+        """Raises UnknownChannel."""
+        if (vertex := self._whole.get(name)) is None:
+            raise UnknownChannel(f"There is no open channel {name!r}.", channel=name)
+        return vertex
+
+    def id_of(self, channel: str) -> str:
+        """Empty for one that has ended."""
+        return vertex.id if (vertex := self._whole.get(channel)) else ""
+
+    def _add(self, channel: ChannelStatus) -> Vertex:
+        kind: Kind = "channel" if channel.filter is None else "filter"
+        title = channel.name if channel.filter is None else channel.filter.rpartition(">.")[2]
+        if any(each.engine == LOG for each in channel.stages):
+            kind, title = "log", "Log"
+        parts = list(self._parts(channel))
+        nodes = [each.node for part in parts for each in part.stages if each.node]
+        nodes = sorted({*nodes, *channel.supplier_nodes.values()})
+        vertex = Vertex(f"channel {channel.name}", kind, channel, title, {}, nodes)
+        self.vertices[vertex.id] = vertex
+        self._whole.update(dict.fromkeys((each.name for each in parts), vertex))
+        return vertex
+
+    def _parts(self, channel: ChannelStatus) -> Iterator[ChannelStatus]:
+        """It and its hidden channels."""
+        parts = {channel.name: channel}
+        for part in (waiting := [channel]):
+            for name in part.branches or [part.parent or ""]:
+                if name in self._hidden and name in self._open and name not in parts:
+                    waiting.append(parts.setdefault(name, self._open[name]))
+        return iter(waiting)
+
+    def _connect(self, vertex: Vertex) -> None:
+        for part in self._parts(vertex.channel):
+            above = self._whole.get(part.parent or "")
+            if above is not None and above is not vertex:
+                hop = _hop(above, vertex, part.wants, part.predicate, part.right)
+                self._inlets.update({(each.node, each.id): hop for each in part.stages})
+
+    def _place(self, vertex: Vertex) -> dict[str, int]:
+        """A filter at its "supplier" is where the events of its parent come from."""
+        channel = vertex.channel
+        if vertex.places:
+            return vertex.places
+        if channel.role == MERGER:
+            groups = (self._open[name].at for name in channel.branches if name in self._open)
+            vertex.places = dict(Counter(groups))
+        elif channel.at == SUPPLIER and vertex.into:
+            above = vertex.into[0].above
+            is_merged = above.channel.role == MERGER
+            vertex.places = {above.channel.at: 0} if is_merged else self._place(above)
+        vertex.places = vertex.places or {channel.at or SUPPLIER: 0}
+        return vertex.places
+
+    def _add_relays(self, above: Vertex) -> None:
+        channel = above.channel
+        made = {}
+        for each in channel.relays:
+            place = each.node if each.node in self.brokers else CONSUMER
+            id, title = f"relay {each.outlet} {each.supplier}", f"Relay of {each.supplier}"
+            vertex = Vertex(id, "relay", channel, title, {place: 0}, [each.node])
+            vertex.suppliers, vertex.count = {each.supplier: None}, len(each.subscribers)
+            self.vertices[id] = self._relays[each.outlet] = made[each.supplier, each.node] = vertex
+        for each in channel.relays:
+            vertex = self.vertices[f"relay {each.outlet} {each.supplier}"]
+            is_first = each.feeder in (each.node, channel.supplier_nodes.get(each.supplier))
+            feeder = above if is_first else made.get((each.supplier, each.feeder), above)
+            self._inlets[each.node, each.outlet] = _hop(feeder, vertex, each.wants)
+
+    def _add_consumers(self, above: Vertex) -> None:
+        """One vertex has the equal subscriptions of a process."""
+        hops: dict[tuple[str, str | None, str], Hop] = {}
+        for each in above.channel.subscriptions:
+            if (hop := hops.get(key := (each.node, each.where, each.right))) is None:
+                id = f"consumer {each.inlet} {each.node}"
+                vertex = Vertex(
+                    id, "consumer", above.channel, each.node, {CONSUMER: 0}, [key[0]], 0
+                )
+                self.vertices[id] = vertex
+                hop = hops[key] = _hop(above, vertex, each.where, each.where, each.right)
+            hop.below.count += 1
+            self._inlets[each.node, each.inlet] = hop
+
+    def _count_flows(self, meter: Meter) -> int:
+        sums = {hop: [0.0, 0.0, 0.0] for each in self.vertices.values() for hop in each.into}
+        published: dict[tuple[str, str], float] = {}
+        for node, counters in self.status.nodes.items():
+            for flow in counters.flows:
+                if (hop := self._inlets.get((flow.target, flow.inlet))) is None:
+                    continue
+                key = node, flow.outlet, flow.target, flow.inlet
+                offered, grown = meter.grown((key, 0), flow.offered_events), sums[hop]
+                grown[0] += offered
+                grown[1] += meter.grown((key, 1), flow.sent_events)
+                grown[2] = max(grown[2], flow.stalled)
+                hop.offered += flow.offered_events
+                hop.sent += flow.sent_events
+                if (relay := self._relays.get(flow.outlet)) is not None:
+                    hop.relays[flow.supplier or ""] = relay
+                elif flow.supplier is not None:
+                    stream = flow.channel, flow.supplier
+                    published[stream] = max(published.get(stream, 0), offered)
+        for hop, (offered, sent, stalled) in sums.items():
+            ends = hop.above.id, hop.below.id
+            hop.offered_rate = meter.rate((ends, 0), offered)
+            hop.sent_rate = meter.rate((ends, 1), sent)
+            hop.pressure = meter.mean((ends, 2), stalled)
+        for root in self.roots:
+            for name in root.channel.suppliers:  # without a flow, nothing counts its events
+                count = published.get(stream := (root.channel.name, name))
+                root.suppliers[name] = None if count is None else meter.rate(stream, count)
+            rates = [each for each in root.suppliers.values() if each is not None]
+            root.rate = sum(rates) if rates else None
+        return sum(len(each.flows) for each in self.status.nodes.values())
+
+    def _count_stages(self, meter: Meter) -> None:
+        sums: dict[Vertex, list[float]] = {}
+        for node, counters in self.status.nodes.items():
+            for stage in counters.stages:
+                vertex = self._relays.get(stage.id) or self._whole.get(stage.channel)
+                if vertex is None or vertex.kind == "channel":
+                    continue
+                vertex.stages.append(stage)
+                grown = sums.setdefault(vertex, [0.0, 0.0])
+                if stage.channel == vertex.channel.name:
+                    grown[0] += meter.grown((node, stage.id, 0), stage.emitted_events)
+                grown[1] += meter.grown((node, stage.id, 1), stage.cpu_seconds)
+        for vertex, (emitted, seconds) in sums.items():
+            vertex.rate = meter.rate((vertex.id, 0), emitted)
+            vertex.cpu = meter.rate((vertex.id, 1), seconds)
+
+
+def _hop(
+    above: Vertex, below: Vertex, wants: str | None, own: str | None = None, right: str = ""
+) -> Hop:
+    above.out.append(hop := Hop(above, below, wants, own, right))
+    below.into.append(hop)
+    return hop
+
+
+def predicate_in(wire: str | None) -> Predicate:
+    """TRUE if there is none, or if it is of a later release."""
+    return TRUE if wire is None else Interest(wire).predicate or TRUE
+
+
+@lru_cache(maxsize=1 << 14)
+def text_of(wire: str | None) -> str:
+    """A predicate for people, cut to what they would read."""
+    return shortened(str(predicate_in(wire)))
+
+
+def shortened(text: str, most: int = 2000) -> str:
+    return text if len(text) <= most else f"{text[: most - 1]}…"

@@ -1,0 +1,197 @@
+"""The way that an event would take, by the predicates on it. Nothing is published."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, Literal
+
+from pydantic import BaseModel, Field
+
+from activebroker.core.errors import InvalidOption
+from activebroker.core.escaping import encodable
+from activebroker.events import Batch, EventType
+from activebroker.events.builder import with_header
+from activebroker.http.publisher import parsed_body
+from activebroker.http.views.graph import Outline
+from activebroker.http.views.topology import Hop, Topology, Vertex, predicate_in, shortened
+from activebroker.matching.items import with_items
+from activebroker.matching.operands import Columns, Objects, has_objects
+from activebroker.matching.rights import parsed_right
+from activebroker.records import plain_rows
+from predicate_extract import FALSE, And, Or, Predicate, PredicateFormatError
+
+NAMED = 5  # of a group's members, and of conditions
+
+Outcome = Literal["passes", "dropped", "undecided", "unreached", "unknown"]
+
+
+class Verdict(BaseModel):
+    """`undecided`: it reaches a filter whose code decides. `unknown`: a filter above would have
+    made another event of it."""
+
+    above: str
+    below: str
+    outcome: Outcome
+    at: str = Field("", description="The process or place that drops it.")
+    reason: str = ""
+    conditions: list[str] = Field([], description="Those that it fails.")
+    values: list[str] = Field([], description="Of the fields in these.")
+    provided: str = Field("", description="The filter above that has to forward it unchanged.")
+    reached: list[str] = Field([], description="The first members of a group that it reaches.")
+
+
+class Trace(BaseModel):
+    supplier: str
+    sources: list[Verdict] = Field(description="Whether their parsers would keep it.")
+    hops: list[Verdict] = Field(description="For the edges of the graph, from the top down.")
+
+
+def trace(
+    topology: Topology, channel: str, type: EventType, text: str, supplier: str, focus: str
+) -> Trace:
+    """For an event of a channel, in JSON. Raises a Refusal, InvalidOption and UnknownChannel."""
+    top = topology.of_channel(channel)
+    supplier = supplier or next(iter(top.channel.suppliers), "")
+    found = parsed_body(encodable(text).encode(), False, type)
+    if found is None or len(found.rows) != 1:
+        raise InvalidOption("Give one event, as a JSON object.")
+    batch = with_header(type, found.columns, 1, supplier, 0, time.time_ns())
+    way = _Way(batch)
+    way.follow(top, "")
+    hops = [
+        way.verdicts[each[0]] if below == each[0].below.id else way.of_group(below, each)
+        for _, below, each in Outline(topology, focus or top.id).hops
+        if each[0] in way.verdicts
+    ]
+    return Trace(supplier=supplier, sources=list(way.of_sources(top)), hops=hops)
+
+
+class _Way:
+    def __init__(self, batch: Batch) -> None:
+        self.verdicts: dict[Hop, Verdict] = {}
+        self._batch = batch
+        self._operands = Objects(batch) if has_objects(batch, lambda: True) else Columns(batch)
+        self._row: Any = next(iter(plain_rows(batch)), None)
+
+    def follow(self, vertex: Vertex, provided: str, outcome: Outcome | None = None) -> None:
+        """With an `outcome`, all hops below have that one."""
+        for hop in vertex.out:
+            known = self.verdicts.get(hop)
+            if known is not None and (outcome or known.outcome != "unreached"):
+                continue  # below a filter with several parents
+            verdict = self.verdicts[hop] = (
+                _verdict(hop, outcome) if outcome else self._judge(hop, provided)
+            )
+            below = hop.below
+            if verdict.outcome == "passes":
+                self.follow(below, provided)
+            elif verdict.outcome != "undecided":
+                self.follow(below, "", "unknown" if outcome == "unknown" else "unreached")
+            elif below.channel.type == vertex.channel.type and not below.channel.description:
+                self.follow(below, below.title)
+            else:
+                self.follow(below, "", "unknown")
+
+    def of_group(self, id: str, hops: list[Hop]) -> Verdict:
+        first = self.verdicts[hops[0]]
+        if first.outcome in ("unreached", "unknown"):
+            return first.model_copy(update={"below": id})
+        reached = [e for e in hops if self.verdicts[e].outcome in ("passes", "undecided")]
+        return Verdict(
+            above=first.above,
+            below=id,
+            outcome="passes" if reached else "dropped",
+            reason=f"It reaches {len(reached):,} of {len(hops):,}.",
+            provided=first.provided,
+            reached=[each.below.id for each in reached[:NAMED] if each.below.kind != "consumer"],
+        )
+
+    def of_sources(self, top: Vertex) -> Iterator[Verdict]:
+        for each in top.connectors:
+            if each.kind == "source" and each.predicate:
+                verdict = Verdict(above=each.url, below=top.id, outcome="passes")
+                with suppress(PredicateFormatError):
+                    if self._result(wanted := Predicate.parse(each.predicate)) is False:
+                        why = "No subscriber wants it, so the source leaves it out."
+                        verdict = self._dropped(verdict, wanted, each.at, why)
+                yield verdict
+
+    def _judge(self, hop: Hop, provided: str) -> Verdict:
+        verdict, below, supplier = _verdict(hop, "passes"), hop.below, self._batch.supplier
+        verdict.provided = provided
+        if below.kind == "relay" and supplier not in below.suppliers:
+            return _verdict(hop, "unreached")
+        at = self._first_to_drop(hop)
+        whose = "subscription" if below.kind == "consumer" else below.kind
+        checks = [
+            (predicate_in(hop.own), f"The {whose}'s predicate does not hold."),
+            (predicate_in(hop.wants), "No subscriber below wants it, and that is pushed up here."),
+        ]
+        if hop.right:
+            right = with_items(parsed_right(hop.right), self._batch.type)
+            if self._result(right) is not True:
+                return self._dropped(verdict, right, at, "The member's right does not allow it.")
+        for predicate, why in checks:
+            if self._result(predicate) is False:
+                is_idle = predicate == FALSE and not below.out and below.kind == "filter"
+                why = "Nobody subscribes to this filter, so it is sent nothing." if is_idle else why
+                return self._dropped(verdict, predicate, at, why)
+        raises = self._result(checks[0][0]) is None
+        if below.kind == "filter" and (raises or not below.channel.exact):
+            verdict.outcome = "undecided"
+            verdict.reason = (
+                "The predicate raises on it, so the filter gets it, and its code decides."
+                if raises
+                else "The predicate is not exact: the filter's code decides."
+            )
+        return verdict
+
+    def _first_to_drop(self, hop: Hop) -> str:
+        """A relay is sent only what one of its subscribers wants."""
+        supplier, relay = self._batch.supplier, hop.relays.get(self._batch.supplier)
+        while relay is not None and relay.kind == "relay":
+            if self._result(predicate_in(relay.into[0].wants)) is not False:
+                return relay.nodes[0]
+            relay = relay.into[0].above
+        if hop.above.kind == "channel":
+            return f"supplier {supplier}" if supplier else "the supplier"
+        return ", ".join(hop.above.nodes[:NAMED])
+
+    def _dropped(self, verdict: Verdict, predicate: Predicate, at: str, why: str) -> Verdict:
+        failed = [each for each in self._blamed(predicate) if each != FALSE][:NAMED]
+        verdict.outcome, verdict.at, verdict.reason = "dropped", at, why
+        verdict.conditions = [shortened(str(each), 300) for each in failed]
+        for field in dict.fromkeys(field for each in failed for field in each.fields()):
+            with suppress(LookupError, AttributeError, TypeError):
+                value = json.dumps(field.read_row(self._row), ensure_ascii=False)
+                name = field if field.path else "the event"
+                verdict.values.append(shortened(f"{name} is {value}", 100))
+        return verdict
+
+    def _blamed(self, predicate: Predicate) -> Iterator[Predicate]:
+        """The conditions that make a predicate false: of AND the first, and of OR all."""
+        match predicate:
+            case And(parts):
+                for part in parts:
+                    if self._result(part) is False:
+                        yield from self._blamed(part)
+                        return
+            case Or(parts):
+                for part in parts[:NAMED]:
+                    yield from self._blamed(part)
+            case _:
+                yield predicate
+
+    def _result(self, predicate: Predicate) -> bool | None:
+        """As an outlet finds it; None where it raises."""
+        if isinstance(self._operands, Objects):
+            return self._operands.answers(predicate).get(0, False)
+        mask = self._operands.mask(predicate)
+        return None if mask.raised is not None and mask.raised[0] else bool(mask.true[0])
+
+
+def _verdict(hop: Hop, outcome: Outcome) -> Verdict:
+    return Verdict(above=hop.above.id, below=hop.below.id, outcome=outcome)

@@ -1,0 +1,54 @@
+"""One reading of the fabric for all open pages, taken more rarely the larger the fabric is."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from functools import partial
+
+from activebroker.fabric import Fabric
+from activebroker.http.sessions import Session
+from activebroker.http.views.meter import Meter
+from activebroker.http.views.topology import Topology
+
+SHORTEST = 1.0  # seconds between two readings
+ROWS = 1000  # channels and flows that may be read in each second
+FORGOTTEN = 5  # intervals after which a reading is too old for rates
+TIMEOUT = 10.0
+
+
+class Watcher:
+    """For the thread of the event loop. Nothing is read while no page asks."""
+
+    def __init__(self) -> None:
+        self._lock = asyncio.Lock()
+        self._topology: Topology | None = None
+        self._meter: Meter | None = None
+        self._at = self._due = 0.0
+        self.interval = SHORTEST
+
+    @property
+    def wait(self) -> float:
+        """Seconds until there is a new reading."""
+        return max(0.0, self._due - time.monotonic())
+
+    def outdate(self) -> None:
+        self._due = 0.0
+
+    async def topology(self, session: Session) -> Topology:
+        """Raises as `Fabric.status` does."""
+        async with self._lock:
+            if self._topology is None or not self.wait:
+                self._topology = await session.run(partial(self._read, session.fabric))
+            return self._topology
+
+    def _read(self, fabric: Fabric) -> Topology:
+        status, now = fabric._membership.status(TIMEOUT), time.monotonic()
+        is_recent = now - self._at < FORGOTTEN * self.interval
+        meter = Meter(self._meter if is_recent else None, now - self._at)
+        topology = Topology(status, meter)
+        self.interval = max(SHORTEST, (len(status.channels) + topology.flows) / ROWS)
+        self._meter, self._at = meter, now
+        # The first reading has no rates, so the second comes sooner.
+        self._due = now + (self.interval if meter.seconds else self.interval**0.5)
+        return topology
