@@ -10,6 +10,8 @@ from pathlib import Path
 
 import psutil
 import pytest
+from brokers_for_tests import until
+from http_for_tests import bearer, client
 
 from activebroker.cli.demo import expected
 
@@ -109,3 +111,31 @@ def test_a_difference_is_found() -> None:
     assert not expected.compare(right, changed).good
     twice = right.iloc[[0, *range(len(right))]]
     assert not expected.compare(right, twice).in_order
+
+
+@pytest.mark.slow
+def test_the_page_opens_logged_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # A browser that stays open: the demo neither waits for it nor ends it.
+    (browser := tmp_path / "browser").write_text(
+        f'#!/bin/sh\necho $$ "$1" > {tmp_path}/new; mv {tmp_path}/new {tmp_path}/opened\n'
+        "exec sleep 100\n"
+    )
+    browser.chmod(0o700)
+    monkeypatch.setenv("BROWSER", str(browser))
+    with demo("--quick", "--local", "--no-spark", "--ui") as process:
+        assert process.stdout is not None
+        printed = next(line.strip() for line in process.stdout if line.startswith("http://"))
+        until((tmp_path / "opened").exists, "the browser is started")
+        pid, opened = (tmp_path / "opened").read_text().split()
+        try:
+            for link in (opened, printed):
+                url, _, ticket = link.partition("/#ticket=")
+                with client(url, None) as http:
+                    http.post("/session", headers=bearer(ticket)).raise_for_status()
+                    assert http.get("/api/overview").json()["totals"]["filters"] == 5
+            os.killpg(process.pid, signal.SIGINT)
+            rest, _ = process.communicate(timeout=60)
+            assert process.returncode == 130 and "Traceback" not in rest, rest
+            assert psutil.Process(int(pid)).status() != psutil.STATUS_ZOMBIE
+        finally:
+            os.kill(int(pid), signal.SIGKILL)

@@ -174,6 +174,12 @@ def test_the_core_with_the_oldest_releases_that_it_allows(wheel: Path, tmp_path:
     fresh.python(EXAMPLE + NUMBERS)
 
 
+def test_the_page_is_in_the_wheel(wheel: Path) -> None:
+    files = {each.relative_to(ROOT).as_posix() for each in ROOT.glob("activebroker/http/page/*")}
+    with zipfile.ZipFile(wheel) as packed:
+        assert "activebroker/http/page/index.html" in files <= set(packed.namelist())
+
+
 def test_the_licence_is_in_the_wheel(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as packed:
         (name,) = [name for name in packed.namelist() if name.endswith("licenses/LICENSE")]

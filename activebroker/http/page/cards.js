@@ -9,29 +9,25 @@ import { select, state } from "./state.js";
 import { isPressed } from "./wires.js";
 
 const positioned = ({ x, y, width }) => ({ left: x, top: y, width });
-const isOdd = (name) => name.startsWith("<");
-
-/** A lambda has no name but that of its channel. */
-export const titleOf = (node) => (node.kind === "filter" && isOdd(node.title) ? node.channel : node.title);
 
 /** A path or a URL says most at its end. */
 const lastOf = (url) => url.split("?")[0].split("/").findLast(Boolean) ?? url;
 
 function caption(node, edge, column) {
   if (node.kind === "consumer") return `${rate(edge.sent_rate)}${node.count > 1 ? ` to ${whole(node.count)}` : ""}`;
-  if (node.kind === "relay") return `serves ${whole(node.count)}`;
+  if (node.kind === "relay") return counted(node.count, "subscriber");
   if (node.kind === "sink" || node.kind === "log") return `${rate(edge?.sent_rate)} written`;
-  if (node.kind === "group") return node.note || rate(edge?.sent_rate ?? node.rate);
+  if (node.kind === "group") return [node.note, rate(node.rate ?? edge?.sent_rate)].filter(Boolean).join(" · ");
   if (node.kind === "channel") return node.rate === null ? node.note : `${node.note} · ${rate(node.rate)}`;
   if (node.places[column]) return counted(node.places[column], "key group");
-  return `${node.exact ? "exact" : "Python"} · ${rate(node.rate)} out`;
+  return `${node.runs} · ${rate(node.rate)}`;
 }
 
 /** `outcomes` are those of a traced event on the edges into it. */
 export function card(box, edge, outcomes, move) {
   const { node, column } = box;
   const isGroup = node.kind === "group";
-  const title = node.kind === "sink" ? lastOf(node.title) : titleOf(node);
+  const title = node.kind === "sink" ? lastOf(node.title) : node.title;
   const faded = outcomes.length > 0 && !outcomes.some((each) => each === "passes" || each === "undecided");
   const isChosen = isGroup ? state.search?.group === node.id : state.selected === node.id;
   const fed = edge ? `, sent ${predicateText(edge.predicate)}: ${rate(edge.sent_rate)} of ${rate(edge.offered_rate)}` : "";
@@ -54,7 +50,7 @@ export function card(box, edge, outcomes, move) {
 
 export function ghost(box, { phase }) {
   return h(".card.ghost", { key: box.id, style: positioned(box) },
-    icon("filter"), h("span.lines", h("b", titleOf(box.node)), h("small", phase === "prepare" ? "loading its code" : "events wait here")));
+    icon("filter"), h("span.lines", h("b", box.node.title), h("small", phase === "prepare" ? "loading its code" : "events wait here")));
 }
 
 export function feeder(box) {

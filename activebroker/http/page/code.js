@@ -9,7 +9,7 @@ const PYTHON = new RegExp([
   String.raw`(?<number>\b\d[\d_.]*\b|\b(?:None|True|False)\b)`,
   String.raw`(?<keyword>\b(?:and|as|assert|break|case|class|continue|def|del|elif|else|except|finally|for|from|if|import|in|is|lambda|match|not|or|pass|raise|return|try|while|with|yield)\b)`,
 ].join("|"), "g");
-const PREDICATE = /(?<value>'(?:''|[^'])*')|(?<operator>\b(?:AND|OR|NOT|IS|NULL|IN|LIKE|DEFINED)\b)/g;
+const PREDICATE = /(?<value>'(?:''|[^'])*')|(?<operator>\b(?:AND|OR|NOT|IS|NULL|IN|DEFINED)\b)/g;
 
 /** [kind, text] for all of a text. */
 function* tokens(text, pattern) {

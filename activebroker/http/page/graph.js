@@ -3,12 +3,12 @@
 import { card, feeder, gate, ghost } from "./cards.js";
 import { h } from "./dom.js";
 import { icon } from "./icons.js";
-import { CARD, CONSUMER, SUPPLIER, layout } from "./layout.js";
+import { CARD_HEIGHT, CONSUMER, SUPPLIER, layout } from "./layout.js";
 import { placedByMoves } from "./replay.js";
 import { changed, isCalm, state } from "./state.js";
 import { isPressed, sentPath, through, wires } from "./wires.js";
 
-const SMALLEST = 0.74; // zoom; beyond that the graph scrolls
+const SMALLEST = 0.8; // zoom; beyond that the graph scrolls
 const GLIDE = 900; // ms
 
 const glides = new Map(); // by box: {from, to, begun}
@@ -29,7 +29,7 @@ export function graph(overview) {
 
   function looks(edge) {
     const outcome = verdictOf(edge)?.outcome;
-    const isLit = outcome ? outcome === "passes" || outcome === "undecided" : !state.trace && lit.has(edge.below);
+    const isLit = outcome ? outcome === "passes" || outcome === "undecided" : !state.trace && (lit.has(edge.below) || edge.relays.includes(state.selected));
     const faded = Boolean(outcome) && !isLit;
     const ended = placed.get(edge.below)?.phase === "swap";
     return {
@@ -50,7 +50,7 @@ export function graph(overview) {
   const swaps = drawn.routes.filter((each) => each.gate && placed.get(each.to)?.phase === "swap").map((each) => swap(each, at));
   const pushes = state.trace || placed.size ? [] : drawn.routes.filter((each) => each.shape === "row" && each.to === state.selected && each.edge.predicate !== "TRUE");
   const height = `max(${drawn.height}px, 100%)`;
-  return h(".graph", { key: "graph", role: "group", "aria-label": "Graph", onkeydown, style: { width: drawn.width, height, zoom: String(zoom) } },
+  return h(`.graph.${drawn.size}`, { key: "graph", role: "group", "aria-label": "Graph", onkeydown, style: { width: drawn.width, height, zoom: String(zoom) } },
     h(".columns", drawn.columns.map((each) => column(each, boxes))),
     h("svg.wires", { width: drawn.width, height: drawn.height, "aria-hidden": true },
       h("g", wires(drawn.routes, at, looks)),
@@ -65,7 +65,7 @@ export function graph(overview) {
 
 function column({ name, isBroker, x, width }, boxes) {
   const isOuter = name === SUPPLIER || name === CONSUMER;
-  const cards = [...boxes.values()].filter((each) => each.kind === "card" && each.column === name);
+  const cards = [...boxes.values()].filter((each) => each.kind === "card" && each.column === name && name in each.node.places);
   const processes = [...new Set(cards.flatMap((each) => each.node.processes))];
   const note = !isOuter ? isBroker && "broker" : processes.slice(0, 3).join(", ") + (processes.length > 3 ? ", …" : "");
   return h(".column", { key: name, class: { broker: !isOuter }, style: { left: x, width } },
@@ -74,18 +74,18 @@ function column({ name, isBroker, x, width }, boxes) {
 
 /** An arrow from a filter to where its predicate is applied. */
 function pushed(gateBox, to) {
-  const [from, tip, top] = [to.x + 40, gateBox.x + gateBox.width - 60, to.y - CARD.height / 2];
+  const [from, tip, top] = [to.x + 30, gateBox.x + gateBox.width - 24, to.y - CARD_HEIGHT / 2 - 2];
   return h("g.pushed",
-    h("path", { d: through([from, top], [from, top - 12], [tip, top - 12], [tip, top + 2]) }),
+    h("path", { d: through([from, top + 2], [from, top - 12], [tip, top - 12], [tip, top + 2]) }),
     h("path.tip", { d: `M${tip - 4},${top - 3}l4,6l4,-6` }),
-    h("text", { x: (from + tip) / 2, y: top - 8 }, "pushed upstream"));
+    h("text", from - tip > 130 ? { x: (from + tip) / 2, y: top - 8 } : { x: from + 52, y: top - 6 }, "pushed upstream"));
 }
 
 /** The two flows of a move's first phase. */
 function swap({ shape, gate: gateId, to }, at) {
   const [from, origin, next] = [at(gateId), at(to), at(`ghost ${to}`) ?? at(to)];
-  const [x, over] = [from.x + from.width + 10, next.y - CARD.height / 2 - 12];
-  const begin = through([from.x + 20, from.y], [x, from.y], [x, over], [next.x + 60, over], [next.x + 60, over + 12]);
+  const [x, over] = [from.x + from.width + 8, next.y - CARD_HEIGHT / 2 - 16];
+  const begin = through([from.x + 20, from.y], [x, from.y], [x, over], [next.x + 60, over], [next.x + 60, over + 16]);
   return { begin, end: sentPath(shape, from, origin) };
 }
 

@@ -3,17 +3,14 @@
 
 export const SUPPLIER = "supplier";
 export const CONSUMER = "consumer";
-export const CARD = { width: 176, height: 48 };
+export const CARD_HEIGHT = 48;
 export const TRUNK = 20; // from the left of a card to the line that feeds those below it
 
-const PAD = 20;
-const GAP = 10; // between columns
+// Widths: `gap` is between columns, `wire` between two boxes, `end` of a consumer.
+const ROOMY = { name: "roomy", pad: 20, gap: 10, wire: 26, indent: 42, card: 176, end: 148, gate: 262, laterGate: 200, feeder: 96 };
+const COMPACT = { name: "compact", pad: 12, gap: 6, wire: 14, indent: 34, card: 128, end: 78, gate: 214, laterGate: 160, feeder: 77 };
 const TOP = 70;
-const ROW = 72;
-const INDENT = 42;
-const GATE = { first: 262, later: 200 };
-const END = 148; // the width of a consumer
-const FEEDER = { width: 98, source: 200, gap: 8, row: 62 };
+const ROW = 80;
 const IDLE_BROKERS = 4; // with more brokers, only those with something to show get a column
 
 // Columns never narrow, or all would shift whenever a filter leaves one.
@@ -25,6 +22,11 @@ const isEnd = (node) => node.kind === "consumer" || node.kind === "sink" || node
 /** `placed` has nodes that are shown at other places: by id, {places, ghost}. Boxes have the left
  * and the middle of what they hold. */
 export function layout(overview, placed, available) {
+  const roomy = arranged(overview, placed, available, ROOMY);
+  return roomy.width * 0.94 <= available ? roomy : arranged(overview, placed, available, COMPACT);
+}
+
+function arranged(overview, placed, available, size) {
   const nodes = new Map(overview.nodes.map((each) => [each.id, each]));
   const below = Map.groupBy(overview.edges, (each) => each.above);
   const placesOf = (node) => placed.get(node.id)?.places ?? Object.keys(node.places);
@@ -41,10 +43,10 @@ export function layout(overview, placed, available) {
 
   // `trunks` has, by column, the innermost card whose line passes this row.
   function cardAt(node, column, trunks, id, kind = "card") {
-    const first = column === SUPPLIER ? PAD + INDENT + GATE.first + 26 : PAD;
+    const first = column === SUPPLIER ? size.pad + size.indent + size.gate + size.wire : size.pad;
     const isLast = column === CONSUMER && isEnd(node);
-    const left = trunks[column] && !isLast ? trunks[column].left + INDENT : first;
-    return put(id, { kind, node, column, left, isLast, width: isLast ? END : CARD.width });
+    const left = trunks[column] && !isLast ? trunks[column].left + size.indent : first;
+    return put(id, { kind, node, column, left, isLast, width: isLast && node.kind === "consumer" ? size.end : size.card });
   }
 
   function place(node, trunks) {
@@ -72,11 +74,11 @@ export function layout(overview, placed, available) {
     for (const edge of edges.filter((each) => each !== inline)) {
       const node = nodes.get(edge.below);
       y += ROW;
-      const width = isRoot ? GATE.first : GATE.later;
-      const gate = put(`gate ${edge.above} ${edge.below}`, { kind: "gate", edge, depth, column: card.column, left: card.left + INDENT, width });
+      const width = isRoot ? size.gate : size.laterGate;
+      const gate = put(`gate ${edge.above} ${edge.below}`, { kind: "gate", edge, depth, column: card.column, left: card.left + size.indent, width });
       const shape = boxes.has(node.id) ? "joins" : isRight(node) ? "row" : "under";
       routes.push({ shape, edge, from: card.id, gate: gate.id, to: node.id });
-      if (shape === "under") y += ROW + 4;
+      if (shape === "under") y += ROW - 2;
       if (shape !== "joins") descend(place(node, trunks), trunks, depth + 1);
     }
   }
@@ -84,19 +86,19 @@ export function layout(overview, placed, available) {
   const fed = new Set(overview.edges.map((each) => each.below));
   for (const node of overview.nodes.filter((each) => !fed.has(each.id))) {
     const feeders = [...node.feeders, ...(node.more_feeders ? [{ kind: "more", count: node.more_feeders }] : [])];
-    let left = PAD;
+    let left = size.pad;
     y += feeders.length ? 14 : 22;
     feeders.forEach((feeder, n) => {
-      const width = feeder.kind === "source" ? FEEDER.source : feeder.kind === "more" ? 64 : FEEDER.width;
+      const width = feeder.kind === "source" ? size.feeder * 2 + 8 : feeder.kind === "more" ? 56 : size.feeder;
       const box = put(`feeder ${n} ${node.id}`, { kind: "feeder", feeder, column: SUPPLIER, left, width });
       routes.push({ shape: "feeds", from: box.id, to: node.id, feeder });
-      left += width + FEEDER.gap;
+      left += width + 8;
     });
-    y += feeders.length ? FEEDER.row + 6 : 0;
-    descend(put(node.id, { kind: "card", node, column: SUPPLIER, left: PAD, width: INDENT + GATE.first }), {}, 0);
-    y += ROW - 6;
+    y += feeders.length ? 70 : 0;
+    descend(put(node.id, { kind: "card", node, column: SUPPLIER, left: size.pad, width: size.indent + size.gate }), {}, 0);
+    y += ROW - 8;
   }
-  return { ...spread(columns, boxes, available), boxes, routes, height: y };
+  return { ...spread(columns, boxes, available, size), boxes, routes, height: y, size: size.name };
 }
 
 function columnsOf({ brokers }, places) {
@@ -107,23 +109,23 @@ function columnsOf({ brokers }, places) {
 }
 
 /** Give each column its width, with a share of what is left over, and each box its `x`. */
-function spread(columns, boxes, available) {
+function spread(columns, boxes, available, size) {
   const all = [...boxes.values()];
   const right = (some) => Math.max(0, ...some.map((each) => each.left + each.width));
-  const inner = widen("inner", right(all.filter((each) => each.column === CONSUMER && !each.isLast)));
-  for (const each of all.filter((box) => box.isLast)) each.left = inner ? inner + 26 : PAD;
+  const inner = widen(size.name, right(all.filter((each) => each.column === CONSUMER && !each.isLast)));
+  for (const each of all.filter((box) => box.isLast)) each.left = inner ? inner + size.wire : size.pad;
   for (const column of columns) {
-    const least = column.name === CONSUMER ? END : CARD.width;
-    column.width = widen(`column ${column.name}`, Math.max(PAD + least, right(all.filter((each) => each.column === column.name))) + PAD);
+    const least = column.name === CONSUMER ? Math.max(size.end, 106) : size.card;
+    column.width = widen(`${size.name} ${column.name}`, Math.max(size.pad + least, right(all.filter((each) => each.column === column.name))) + size.pad);
   }
-  const needed = columns.reduce((sum, each) => sum + each.width + GAP, GAP);
+  const needed = columns.reduce((sum, each) => sum + each.width + size.gap, size.gap);
   const extra = Math.max(0, available - needed) / columns.length;
-  let x = GAP;
+  let x = size.gap;
   for (const column of columns) {
     const shift = column.name === SUPPLIER ? 0 : extra / 2;
     for (const each of all.filter((box) => box.column === column.name)) each.x = Math.round(x + shift + each.left);
     Object.assign(column, { x, width: column.width + extra });
-    x += column.width + GAP;
+    x += column.width + size.gap;
   }
   return { columns, width: x };
 }

@@ -33,7 +33,7 @@ export function login() {
     h("form", { onsubmit },
       h("img", { src: "assets/icon.svg", alt: "", width: 44, height: 44 }),
       h("h1", "activebroker"),
-      h("p.muted", "Watch predicates travel upstream and filters move."),
+      h("p.muted", "Log in to watch this fabric."),
       h("label", { for: "credential" }, "Key or token"),
       h("input", { id: "credential", type: "password", required: true, autocomplete: "off", created: (input) => input.focus() }),
       h("p.problem", { role: "alert" }, state.loginProblem),

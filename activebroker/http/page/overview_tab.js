@@ -52,8 +52,8 @@ function applied(node, edge, own, why) {
     chip(edge.predicate),
     h("p.muted",
       share !== null && `${percent(share)} of the events pass. `,
-      node.kind === "filter" && (node.exact ? "It is exact: the filter's Python need not run. " : "The filter's code runs on those. "),
-      edge.via.length > 0 && `Some come by a relay at ${edge.via.join(", ")}. `),
+      node.kind === "filter" && (node.runs === "exact" ? "It is exact: the filter's Python need not run. " : "The filter runs on those. "),
+      edge.via.length > 0 && `For suppliers that have a relay, it is applied at ${edge.via.join(", ")}. `),
     isNarrowed && [h("p.muted", edge.predicate === "FALSE" ? `Nothing is sent, since ${why}. Its own predicate is:` : "It includes what is wanted further down. The filter's own predicate is:"), chip(own)],
     edge.right && h("p.muted", "Its member's right allows only ", h("code", edge.right), "."));
 }
@@ -64,7 +64,7 @@ function source({ value, problem }) {
   const { text, file, first_line: first, conditions, obstacles, is_code: isCode } = value;
   const lines = text ? pythonLines(text) : [];
   const isShown = (each) => isCode && each.line >= first && each.line < first + lines.length;
-  const note = (each) => h("p.obstacle", !isShown(each) && each.code && [h("code", each.code), " "], capital(each.message), ". ", each.hint && h("span.muted", `${capital(each.hint)}.`));
+  const note = (each) => h("p.obstacle", !isShown(each) && each.code && [h("code", each.code), " "], each.message, each.hint && h("span.muted", `remedy: ${each.hint}`));
   return section(isCode ? ["Source", h("small", file)] : "Definition",
     lines.length > 0 && h(".code", lines.map((line, n) => {
       const here = obstacles.filter((each) => isShown(each) && each.line === first + n);
@@ -74,8 +74,6 @@ function source({ value, problem }) {
     isCode && lines.length > 0 && h("p.key", conditions.length > 0 && h("span.made", "makes the predicate"), obstacles.some(isShown) && h("span.blunted", "blunts it")),
     obstacles.filter((each) => !isShown(each)).map(note));
 }
-
-const capital = (text) => text.replace(/^(the|it|what|a|an|this|put|give|derive|make|use|there|any)\b/, (word) => word[0].toUpperCase() + word.slice(1));
 
 function table(rows) {
   return h("dl", rows.filter((row) => row?.[1]).map(([name, value]) => [h("dt", name), h("dd", value)]));
@@ -90,7 +88,7 @@ function facts(node, edges, details) {
     ["Placed here", details.instead],
     node.kind === "consumer" && ["Subscriptions", whole(node.count)],
     edges.length && ["Events", `${sum("sent")} sent of ${sum("offered")}, on its present flows`],
-    isFilter && ["State", details.state_bytes === null ? "no checkpoint" : `${bytes(details.state_bytes)} in the last checkpoint`],
+    isFilter && ["State", details.state_bytes === null ? "no checkpoint" : !details.state_bytes ? "none" : `${bytes(details.state_bytes)} in the last checkpoint`],
     isFilter && ["CPU", details.cpu !== null && `${percent(details.cpu)} of a core`],
     ["Keys", details.keys && whole(details.keys)],
     ["Waiting events", details.queued && whole(details.queued)],

@@ -1,6 +1,5 @@
 // The panel beside the graph, with the tabs of the selected node.
 
-import { titleOf } from "./cards.js";
 import { h } from "./dom.js";
 import { errorsTab } from "./errors_tab.js";
 import { placeName } from "./format.js";
@@ -45,7 +44,7 @@ export function panel() {
     openTab(tabs[next]);
     event.currentTarget.children[next].focus();
   }
-  return frame(selected, node.kind, titleOf(node), subtitle(node),
+  return frame(selected, node.kind, node.title, subtitle(node),
     h(".tabs", { role: "tablist", onkeydown }, tabs.map((name) =>
       h("button", { key: name, id: `tab-${name}`, role: "tab", "aria-selected": name === open, tabindex: name === open ? 0 : -1, onclick: () => name !== open && openTab(name) },
         name, name === "Errors" && node.failed > 0 && h("i.dot", { "aria-hidden": true })))),

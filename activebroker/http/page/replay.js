@@ -63,10 +63,10 @@ export function placedByMoves({ moves, brokers, nodes }) {
   return placed;
 }
 
-export function explanation({ story, phase, from, to }) {
-  const [origin, destination] = [placeName(from), placeName(to)];
+function explanation({ story, phase, from, to, isDrawn }) {
+  const [origin, destination] = isDrawn ? [from, to].map(placeName) : [story.origins[0], story.destinations[0]];
   if (phase === "prepare") return `The code is loaded at ${destination}. Events still flow to ${origin}.`;
-  if (phase === "swap") return `Between two events, each supplier ends its flow to ${origin} and begins one to ${destination}.`;
+  if (phase === "swap") return `Between two events, each flow to ${origin} ends, and one to ${destination} begins.`;
   if (phase === "hand-over") return `All end markers have arrived. The state and the waiting events go to ${destination}.`;
   if (story.outcome !== "completed") return `The move has ${story.outcome === "failed" ? "failed" : "been rolled back"}: ${story.reason}`;
   return `It runs at ${destination}. The move took ${duration(story.seconds)}; no event was lost, repeated or reordered.`;

@@ -1,7 +1,6 @@
 // Finds nodes that the graph does not show, and lists the members of a group.
 
 import { get } from "./api.js";
-import { titleOf } from "./cards.js";
 import { predicate } from "./code.js";
 import { h } from "./dom.js";
 import { placeName, rate, whole } from "./format.js";
@@ -56,11 +55,11 @@ export function matches({ found, problem }) {
       h("li", { key: node.id }, h("button", { onclick: () => select(node.id) },
         icon(node.kind),
         h("span.lines",
-          h("b", node.kind === "filter" ? node.channel : titleOf(node)),
+          h("b", node.kind === "filter" ? node.channel : node.title),
           h("small", edge ? h("code", predicate(edge.predicate)) : node.note)),
         h("span.lines.end",
           h("span", { class: { problem: node.failed } }, node.failed ? `${whole(node.failed)} failed` : rate(edge ? edge.sent_rate : node.rate)),
-          h("small", edge && Object.keys(node.places).map(placeName).join(", "))),
+          h("small", edge && `at ${Object.keys(node.places).map(placeName).join(", ")}`)),
       )))),
   ];
 }

@@ -39,7 +39,7 @@ function header() {
   const pace = overview?.interval > 1.5 ? `every ${amount(overview.interval)} s` : "live";
   return h("header",
     h("h1", h("img", { src: "assets/icon.svg", alt: "", width: 24, height: 24 }), "activebroker"),
-    h(".figures", totals && [
+    h(".figures", overview?.nodes.length > 0 && [
       figure(rate(totals.published_rate), "published"),
       figure(totals.spared === null ? "–" : percent(totals.spared), "never sent", "Of all that suppliers could send to their subscribers, the share that predicates rule out"),
       plural(totals.filters, "filter"),

@@ -1,7 +1,6 @@
 // Where a pasted event would be dropped, and by which condition.
 
 import { channelPath, get, post } from "./api.js";
-import { titleOf } from "./cards.js";
 import { predicate } from "./code.js";
 import { h } from "./dom.js";
 import { icon } from "./icons.js";
@@ -73,17 +72,20 @@ function result(node, { hops, sources }) {
   const way = new Set(wayTo(node).map((each) => each.id));
   const shown = hops.filter((each) => nodeOf(each.below));
   const own = shown.filter((each) => way.has(each.below) && way.has(each.above));
-  const others = shown.filter((each) => !own.includes(each) && each.outcome !== "unreached");
-  const list = (some) => h("ol.hops", some.map((each) => hop(each, nameOf(nodeOf(each.below)))));
+  const others = shown.filter((each) => !own.includes(each) && each.outcome !== "unreached" && each.outcome !== "unknown");
+  const list = (some) => h("ol.hops", some.map((each) => hop(each, nameOf(each))));
   return [
     sources.length > 0 && section("Sources", h("ol.hops", sources.map((each) => hop(each, each.above)))),
-    own.length > 0 && section(`On its way to ${titleOf(node)}`, list(own)),
+    own.length > 0 && section(`On its way to ${node.title}`, list(own)),
     others.length > 0 && section(own.length ? "Elsewhere" : "Hops", list(others)),
     !hops.length && h("p.muted", "Nothing subscribes to this channel, so no event leaves its supplier."),
   ];
 }
 
-const nameOf = (node) => (node.kind === "consumer" ? `Consumer ${node.title} of ${node.channel}` : titleOf(node));
+function nameOf({ above, below }) {
+  const { kind, title } = nodeOf(below);
+  return kind === "consumer" ? `${title}, a consumer of ${nodeOf(above).title},` : title;
+}
 
 function hop({ outcome, at, reason, conditions, values, provided, reached }, name) {
   const said = { passes: "passes", dropped: at ? `dropped at ${at}` : "dropped", undecided: "reaches the filter", unreached: "not reached", unknown: "gets another event" }[outcome];

@@ -1,7 +1,7 @@
 // The lines of the graph. Their width grows with the logarithm of their rate.
 
 import { h } from "./dom.js";
-import { CARD, TRUNK } from "./layout.js";
+import { CARD_HEIGHT, TRUNK } from "./layout.js";
 
 const BEND = 12;
 export const isPressed = (edge) => edge.pressure > 0.3;
@@ -25,11 +25,11 @@ export function sentPath(shape, gate, to) {
   const start = [gate.x + 20, gate.y];
   if (shape === "row") return through(start, [to.x, to.y]);
   if (shape === "under") {
-    const between = to.y - CARD.height / 2 - 12;
+    const between = to.y - CARD_HEIGHT / 2 - 10;
     return through(start, [start[0], between], [to.x + TRUNK, between], [to.x + TRUNK, to.y]);
   }
   const side = to.x - 14;
-  const back = side < gate.x + gate.width ? [[start[0], gate.y + 42], [side, gate.y + 42]] : [[side, gate.y]];
+  const back = side < gate.x + gate.width ? [[start[0], gate.y + 46], [side, gate.y + 46]] : [[side, gate.y]];
   const inlet = to.y + (to.y > gate.y ? -12 : 12);
   return through(start, ...back, [side, inlet], [to.x, inlet]);
 }
@@ -53,5 +53,5 @@ export function wires(routes, at, looks) {
   });
   const isRaised = (each) => Number(Boolean(each.classes?.lit || each.classes?.pressed));
   return lines.sort((a, b) => isRaised(a) - isRaised(b)).map(({ key, d, rate, classes }) =>
-    h("path.wire", { key, d, "stroke-width": widthOf(rate).toFixed(1), class: { idle: !rate, ...classes } }));
+    h("path.wire", { key, d, "stroke-width": (classes?.pressed ? Math.max(4, widthOf(rate)) : widthOf(rate)).toFixed(1), class: { idle: !rate, ...classes } }));
 }

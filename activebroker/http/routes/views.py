@@ -16,7 +16,7 @@ from activebroker.http.routes.event_stream import EventStream
 from activebroker.http.sessions import Client, Operator
 from activebroker.http.typed import typed_channel
 from activebroker.http.views.filter_texts import Letters, Source, letters_of, source_of
-from activebroker.http.views.overview import Matches, Overview, overview, search
+from activebroker.http.views.overview import Matches, Overview, search
 from activebroker.http.views.sample import Sample
 from activebroker.http.views.sequence import Sequence, sequence_of
 from activebroker.http.views.trace import Trace, trace
@@ -57,7 +57,7 @@ Watching = Annotated[Watcher, Depends(_watcher)]
 
 @router.get("/overview", summary="The graph, with its rates")
 async def get_overview(session: Operator, watcher: Watching, focus: Focus = "") -> Overview:
-    return overview(await watcher.topology(session), focus, watcher.wait, watcher.interval)
+    return await watcher.overview(session, focus)
 
 
 @router.get("/search", summary="Find nodes of the graph, or list those of a group")

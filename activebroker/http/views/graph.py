@@ -7,7 +7,9 @@ from typing import Literal
 
 from pydantic import BaseModel, Field
 
+from activebroker.directory.model.parts import SPARK
 from activebroker.http.views.topology import Hop, Kind, Topology, Vertex, text_of
+from activebroker.protocol.status import ChannelStatus
 
 ALONE = 12  # that one vertex feeds; with more, they are grouped
 GROUPS = 6  # of one vertex; with more, only their kinds and places tell groups apart
@@ -35,7 +37,7 @@ class Node(BaseModel):
     processes: list[str] = Field(description="The first few at which it runs.")
     count: int = Field(1, description="Subscriptions, a relay's subscribers, a group's members.")
     rate: float | None = Field(None, description="Events a second that it puts out.")
-    exact: bool = False
+    runs: str = Field("", description="Of a filter: exact, Python, Spark, or its operator.")
     failed: int = 0
     trouble: str = ""
     waits: bool = Field(False, description="A first subscriber would start its source or replay.")
@@ -54,6 +56,7 @@ class Edge(BaseModel):
     sent_rate: float | None
     pressure: float = Field(description="The recent share of time without credit, from 0 to 1.")
     via: list[str] = Field([], description="The brokers whose relays serve it.")
+    relays: list[str] = Field([], description="The ids of the first of those.")
 
 
 class Outline:
@@ -63,7 +66,7 @@ class Outline:
     def __init__(self, topology: Topology, focus: str = "") -> None:
         self.vertices: dict[str, Vertex] = {}
         self.groups: dict[str, list[Vertex]] = {}
-        self.hops: list[tuple[Vertex, str, list[Hop]]] = []  # with the id of what is below
+        self.hops: list[tuple[str, str, list[Hop]]] = []  # after the ids of both ends
         status = topology.status
         moved = [e.channel for e in status.moves[:NOTABLE]]
         moved += [e.channel for e in status.ended_moves[-1:]]
@@ -78,7 +81,7 @@ class Outline:
             else:
                 rest.append(root)
         if rest:
-            self.groups[ROOTS] = rest
+            self._show_group(ROOTS, rest)
 
     def nodes(self) -> list[Node]:
         groups = (_group(id, members) for id, members in self.groups.items())
@@ -90,7 +93,7 @@ class Outline:
     def _show(self, vertex: Vertex) -> None:
         self.vertices[vertex.id] = vertex
         is_full = len(self.hops) >= ROWS
-        alone, crowd = vertex.out, []
+        alone, crowd = sorted(vertex.out, key=lambda hop: hop.below.kind != "relay"), []
         if len(alone) > (0 if is_full else ALONE):
             notable = (e for e in alone if e.pressure or e.below.failed or e.below.trouble)
             kept = {hop for hop, _ in zip(notable, range(NOTABLE), strict=False)}
@@ -102,12 +105,20 @@ class Outline:
             alone = alone + [hops[0] for hops in groups.values() if len(hops) == 1]
             groups = {key: hops for key, hops in groups.items() if len(hops) > 1}
         for hop in alone:
-            self.hops.append((vertex, hop.below.id, [hop]))
+            self.hops.append((vertex.id, hop.below.id, [hop]))
             if hop.below.id not in self.vertices:
                 self._show(hop.below)
+        self._show_groups(vertex.id, groups)
+
+    def _show_groups(self, above: str, groups: dict[str, list[Hop]]) -> None:
         for key, hops in groups.items():
-            self.groups[id := f"group {key} {vertex.id}"] = [each.below for each in hops]
-            self.hops.append((vertex, id, hops))
+            self.hops.append((above, id := f"group {key} {above}", hops))
+            self._show_group(id, list(dict.fromkeys(each.below for each in hops)))
+
+    def _show_group(self, id: str, members: list[Vertex]) -> None:
+        self.groups[id] = members
+        if len(self.hops) < 2 * ROWS:
+            self._show_groups(id, _grouped([hop for each in members for hop in each.out]))
 
 
 def _with_those_above(vertices: Iterable[Vertex]) -> set[Vertex]:
@@ -146,14 +157,14 @@ def node_of(vertex: Vertex) -> Node:
     return Node(
         id=vertex.id,
         kind=vertex.kind,
-        title=vertex.title,
+        title=title_of(vertex),
         channel=channel.name,
         note=channel.type,
         places=vertex.places,
         processes=vertex.nodes[:NOTABLE],
         count=vertex.count,
         rate=vertex.rate,
-        exact=vertex.kind == "filter" and bool(channel.exact),
+        runs=_runs(channel) if vertex.kind == "filter" else "",
         failed=vertex.failed,
         trouble=vertex.trouble,
         waits=bool(channel.unstarted) or any(each.state == "waiting" for each in sources),
@@ -162,11 +173,25 @@ def node_of(vertex: Vertex) -> Node:
     )
 
 
+def title_of(vertex: Vertex) -> str:
+    """A lambda, a window and a pattern have no name but that of their channel."""
+    channel = vertex.channel
+    if vertex.kind == "filter" and (channel.description or vertex.title.startswith("<")):
+        parent = vertex.into[0].above.channel.name if vertex.into else ""
+        return channel.name.removeprefix(f"{parent}.")
+    return vertex.title
+
+
+def _runs(channel: ChannelStatus) -> str:
+    if channel.description:
+        return channel.filter or ""
+    return "exact" if channel.exact else "Spark" if channel.at == SPARK else "Python"
+
+
 def _group(id: str, members: list[Vertex]) -> Node:
     first, titles = members[0], {each.title for each in members}
     count = sum(e.count for e in members) if first.kind == "consumer" else len(members)
-    below = sum(len(each.out) for each in members)
-    note = first.title if len(titles) == 1 else f"{below:,} below" if below else ""
+    note = first.title.strip("<>") if len(titles) == 1 and first.kind == "filter" else ""
     return Node(
         id=id,
         kind="group",
@@ -182,11 +207,11 @@ def _group(id: str, members: list[Vertex]) -> Node:
     )
 
 
-def edge_of(above: Vertex, below: str, hops: list[Hop]) -> Edge:
+def edge_of(above: str, below: str, hops: list[Hop]) -> Edge:
     predicates = {each.wants for each in hops}
-    relays = (relay for each in hops for relay in each.relays.values() if relay is not above)
+    relays = {relay for each in hops for relay in each.relays.values() if relay.id != above}
     return Edge(
-        above=above.id,
+        above=above,
         below=below,
         predicate=f"{len(predicates):,} predicates"
         if len(predicates) > 1
@@ -198,6 +223,7 @@ def edge_of(above: Vertex, below: str, hops: list[Hop]) -> Edge:
         sent_rate=total(each.sent_rate for each in hops),
         pressure=max(each.pressure for each in hops),
         via=sorted({each.nodes[0] for each in relays})[:NOTABLE],
+        relays=sorted(each.id for each in relays)[:ALONE],
     )
 
 

@@ -20,7 +20,7 @@ class Totals(BaseModel):
     filters: int
     consumers: int
     published_rate: float | None
-    spared: float | None = Field(description="The share that predicates at suppliers keep there.")
+    spared: float | None = Field(description="The share that the first predicates rule out.")
 
 
 class Move(BaseModel):
@@ -87,7 +87,7 @@ class Matches(BaseModel):
     first: list[Match] = Field(description="Those with failures, then the busiest.")
 
 
-def overview(topology: Topology, focus: str, wait: float, interval: float) -> Overview:
+def overview(topology: Topology, focus: str, interval: float) -> Overview:
     outline, status = Outline(topology, focus), topology.status
     silent = [(name, each.error) for name, each in status.nodes.items() if each.error]
     warnings = [f"{name} does not answer: {error}" for name, error in silent[:3]]
@@ -96,7 +96,7 @@ def overview(topology: Topology, focus: str, wait: float, interval: float) -> Ov
     moves = [(each, each.outcome, True) for each in status.ended_moves]
     vertex = topology.vertices.get(focus)
     return Overview(
-        wait=wait,
+        wait=interval,
         interval=interval,
         focus=focus,
         brokers=topology.brokers,
@@ -128,7 +128,9 @@ def search(topology: Topology, text: str, group: str, focus: str) -> Matches:
 
     found = list(filter(fits, among)) if words else among
     first = [
-        Match(node=node_of(e), edge=edge_of(e.into[0].above, e.id, e.into[:1]) if e.into else None)
+        Match(
+            node=node_of(e), edge=edge_of(e.into[0].above.id, e.id, e.into[:1]) if e.into else None
+        )
         for e in heapq.nsmallest(LISTED, found, rank)
     ]
     return Matches(count=len(found), first=first)
@@ -138,7 +140,7 @@ def _totals(topology: Topology) -> Totals:
     counts = Counter[str]()
     for each in topology.vertices.values():
         counts[each.kind] += each.count
-    hops = [hop for root in topology.roots for hop in root.out]
+    hops = [hop for root in topology.roots for hop in root.out if hop.below.kind != "relay"]
     offered = total(each.offered_rate for each in hops)
     return Totals(
         suppliers=sum(len(each.suppliers) for each in topology.roots),

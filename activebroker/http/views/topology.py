@@ -197,7 +197,7 @@ class Topology:
                 hop.offered += flow.offered_events
                 hop.sent += flow.sent_events
                 if (relay := self._relays.get(flow.outlet)) is not None:
-                    hop.relays[flow.supplier or ""] = relay
+                    hop.relays.update(dict.fromkeys(relay.suppliers, relay))
                 elif flow.supplier is not None:
                     stream = flow.channel, flow.supplier
                     published[stream] = max(published.get(stream, 0), offered)

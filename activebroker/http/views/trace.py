@@ -37,10 +37,12 @@ class Verdict(BaseModel):
     outcome: Outcome
     at: str = Field("", description="The process or place that drops it.")
     reason: str = ""
-    conditions: list[str] = Field([], description="Those that it fails.")
-    values: list[str] = Field([], description="Of the fields in these.")
+    conditions: list[str] = Field(default_factory=list, description="Those that it fails.")
+    values: list[str] = Field(default_factory=list, description="Of the fields in these.")
     provided: str = Field("", description="The filter above that has to forward it unchanged.")
-    reached: list[str] = Field([], description="The first members of a group that it reaches.")
+    reached: list[str] = Field(
+        default_factory=list, description="The first members of a group that it reaches."
+    )
 
 
 class Trace(BaseModel):
@@ -59,20 +61,23 @@ def trace(
     if found is None or len(found.rows) != 1:
         raise InvalidOption("Give one event, as a JSON object.")
     batch = with_header(type, found.columns, 1, supplier, 0, time.time_ns())
-    way = _Way(batch)
+    edges = Outline(topology, focus or top.id).hops
+    way = _Way(batch, {top.id, *(below for _, below, _ in edges)})
     way.follow(top, "")
-    hops = [
-        way.verdicts[each[0]] if below == each[0].below.id else way.of_group(below, each)
-        for _, below, each in Outline(topology, focus or top.id).hops
-        if each[0] in way.verdicts
-    ]
+    hops = []
+    for above, below, every in edges:
+        if own := [each for each in every if each in way.verdicts]:
+            is_group = below != own[0].below.id
+            hops.append(way.of_group(above, below, own) if is_group else way.verdicts[own[0]])
     return Trace(supplier=supplier, sources=list(way.of_sources(top)), hops=hops)
 
 
 class _Way:
-    def __init__(self, batch: Batch) -> None:
+    """Conditions are named only for the vertices that are `shown`."""
+
+    def __init__(self, batch: Batch, shown: set[str]) -> None:
         self.verdicts: dict[Hop, Verdict] = {}
-        self._batch = batch
+        self._batch, self._shown = batch, shown
         self._operands = Objects(batch) if has_objects(batch, lambda: True) else Columns(batch)
         self._row: Any = next(iter(plain_rows(batch)), None)
 
@@ -95,18 +100,18 @@ class _Way:
             else:
                 self.follow(below, "", "unknown")
 
-    def of_group(self, id: str, hops: list[Hop]) -> Verdict:
-        first = self.verdicts[hops[0]]
-        if first.outcome in ("unreached", "unknown"):
-            return first.model_copy(update={"below": id})
+    def of_group(self, above: str, below: str, hops: list[Hop]) -> Verdict:
+        outcomes = {self.verdicts[each].outcome for each in hops}
+        if outcomes <= {"unreached", "unknown"}:
+            return Verdict(above=above, below=below, outcome=min(outcomes))
         reached = [e for e in hops if self.verdicts[e].outcome in ("passes", "undecided")]
         return Verdict(
-            above=first.above,
-            below=id,
+            above=above,
+            below=below,
             outcome="passes" if reached else "dropped",
             reason=f"It reaches {len(reached):,} of {len(hops):,}.",
-            provided=first.provided,
-            reached=[each.below.id for each in reached[:NAMED] if each.below.kind != "consumer"],
+            provided=next(filter(None, (self.verdicts[each].provided for each in reached)), ""),
+            reached=[each.below.id for each in reached if each.below.kind == "filter"][:NAMED],
         )
 
     def of_sources(self, top: Vertex) -> Iterator[Verdict]:
@@ -161,8 +166,10 @@ class _Way:
         return ", ".join(hop.above.nodes[:NAMED])
 
     def _dropped(self, verdict: Verdict, predicate: Predicate, at: str, why: str) -> Verdict:
-        failed = [each for each in self._blamed(predicate) if each != FALSE][:NAMED]
         verdict.outcome, verdict.at, verdict.reason = "dropped", at, why
+        if verdict.below not in self._shown:
+            return verdict
+        failed = [each for each in self._blamed(predicate) if each != FALSE][:NAMED]
         verdict.conditions = [shortened(str(each), 300) for each in failed]
         for field in dict.fromkeys(field for each in failed for field in each.fields()):
             with suppress(LookupError, AttributeError, TypeError):

@@ -1,0 +1,205 @@
+"""The page in a real Chromium."""
+
+import re
+from contextlib import contextmanager
+
+import pytest
+from browser_for_tests import chromium
+from http_for_tests import KEY, embedded, served
+from page_for_tests import Large, Numbered, Order, Shy, take
+from playwright.sync_api import expect
+
+from activebroker.http.views import watcher
+
+MARKUP = "<img src=x onerror=alert(1)>\"'</pre><b>&amp;"
+expect.set_options(timeout=30_000)
+
+
+@pytest.fixture(scope="module")
+def browser():
+    with chromium() as browser:
+        yield browser
+
+
+@pytest.fixture(autouse=True)
+def brisk(monkeypatch):
+    monkeypatch.setattr(watcher, "SHORTEST", 0.3)
+
+
+@contextmanager
+def opened(browser, url, credential=KEY):
+    """It fails if a script raises, breaks the page's policy, or asks another site."""
+    with browser.new_context(reduced_motion="reduce") as context:
+        page, faults = context.new_page(), []
+        page.on("pageerror", lambda error: faults.append(error.stack))
+        page.on("dialog", lambda dialog: (faults.append(dialog.message), dialog.dismiss()))
+        page.on("console", lambda said: "Security" in said.text and faults.append(said.text))
+        page.on("request", lambda e: e.url.startswith(url.split("#")[0]) or faults.append(e.url))
+        page.goto(url)
+        if credential:
+            page.get_by_label("Key or token").fill(credential)
+            page.keyboard.press("Enter")
+        yield page
+        assert not faults
+
+
+def card(page, name):
+    return page.get_by_role("button", name=re.compile(f"^{name}"))
+
+
+def open_tab(page, name, tab):
+    card(page, name).click()
+    page.get_by_role("tab", name=tab).click()
+
+
+def column_of(page, locator):
+    """The heading of the column over which something is drawn."""
+    x = locator.bounding_box()["x"]
+    columns = [each for each in page.locator(".column").all() if each.bounding_box()["x"] <= x]
+    return columns[-1].locator("b").inner_text()
+
+
+def test_a_filter_is_moved_and_its_phases_are_shown(browser):
+    with embedded() as fabric, opened(browser, fabric.url) as page:
+        expect(page.get_by_text("No channels yet")).to_be_visible()
+        orders = fabric.channel("orders", Order)
+        numbered = orders.derive(Numbered, at="atlanta")
+        events, shop = numbered.subscribe(), orders.supplier("shop")
+        shop.publish_batch([Order("DE", 0), Order("US", 0), Order("DE", 0)])
+        card(page, "filter Numbered at atlanta").click()
+        assert column_of(page, page.locator(".gate", has_text="country")) == "Suppliers"
+        expect(page.locator(".line.made")).to_contain_text('country != "DE"')
+        expect(page.locator(".line.blunted")).to_contain_text("self.count += 1")
+
+        page.get_by_role("tab", name="Move").click()
+        page.get_by_label("dallas", exact=True).check()
+        page.get_by_role("button", name="Move", exact=True).click()
+        page.get_by_role("button", name="Phase 1: swap").click()
+        expect(page.locator(".marker")).to_have_text(["end", "begin"])
+        assert column_of(page, card(page, "filter Numbered")) == "atlanta"
+        assert column_of(page, page.locator(".ghost")) == "dallas"
+        expect(page.locator(".sequence .phase.now")).to_contain_text("end marker")
+        page.get_by_role("button", name="Phase 2: hand-over").click()
+        expect(page.locator(".sequence .phase.now")).to_contain_text("state, buffer")
+        assert column_of(page, card(page, "filter Numbered at dallas")) == "dallas"
+
+        assert fabric.story(numbered)["destinations"] == ["dallas"]
+        shop.publish(Order("DE", 0))
+        assert [each.cents for each in take(events, 3)] == [1, 2, 3]
+
+
+def test_a_channel_is_tailed_and_a_dropped_event_explained_by_keyboard(browser):
+    with embedded() as fabric, opened(browser, fabric._policies[0].login_url(), None) as page:
+        orders = fabric.channel("orders", Order)
+        orders.derive(Large, at="dallas").subscribe()
+        shop, press, type = orders.supplier("shop"), page.keyboard.press, page.keyboard.type
+        expect(card(page, "consumer")).to_be_visible()
+        assert "ticket" not in page.url
+
+        card(page, "channel orders").focus()
+        press("ArrowDown")
+        expect(card(page, "filter Large")).to_be_focused()
+        press("ArrowUp")
+        press("Enter")
+        expect(page.get_by_role("complementary")).to_be_focused()
+        for key in ("Tab", "Tab", "ArrowRight"):
+            press(key)
+        page.get_by_label("where").fill("nothing > 1")
+        press("Enter")
+        expect(page.get_by_role("tabpanel").get_by_role("alert")).to_contain_text("nothing")
+        press("Control+a")
+        type("country = 'FR'\n")
+        expect(page.locator(".gate", has_text="country = 'FR'")).to_be_visible()
+        shop.publish_batch([Order("DE", 1), Order("FR", 2**62 + 1), Order("FR", 3)])
+        expect(page.locator(".events code")).to_have_text(
+            ['country: "FR" cents: 3', f'country: "FR" cents: {2**62 + 1}']
+        )
+
+        page.get_by_role("tab", name="Tail").press("ArrowRight")
+        page.get_by_label("An event of orders").fill('{"country": "DE", "cents": 7}')
+        press("Control+Enter")
+        dropped = page.locator(".hops li", has_text="Large")
+        expect(dropped).to_contain_text("dropped at supplier shop")
+        expect(dropped).to_contain_text("cents > 100cents is 7")
+        expect(page.locator(".gate .dropped", has_text="cents > 100")).to_be_visible()
+        expect(card(page, "consumer")).to_have_count(1)  # the tail has ended
+        press("Escape")
+        expect(card(page, "channel orders")).to_be_focused()
+
+
+def test_markup_quotes_and_line_breaks_stay_text(browser):
+    text = f"{MARKUP}\nsecond line"
+    with embedded([MARKUP]) as fabric, opened(browser, fabric.url) as page:
+        orders = fabric.channel(f"o{MARKUP}", Order)
+        events = orders.derive(Shy, at=MARKUP, name=f"s{MARKUP}/?#%").subscribe()
+        orders.derive(lambda o: o.country == text).subscribe()
+        shop = orders.supplier(MARKUP)
+        shop.publish(Order(text, 1))
+
+        def check(selector, wanted):
+            expect(page.locator(selector).first).to_contain_text(wanted)
+            assert page.locator("img").count() == 1  # the logo
+            assert not page.locator("pre b, code b, b b, [onerror]").count()
+
+        for selector in (".card.channel", ".card.feeder", ".column.broker"):
+            check(selector, MARKUP)
+        check(".gate:has-text('country')", "<img src=x onerror=alert(1)>")
+        card(page, "filter Shy").click()
+        check(".code", "<b>in the source</b>")
+        page.get_by_role("tab", name="Errors").click()
+        check(".letter summary", MARKUP)
+        assert f"ValueError: {text}" in page.locator(".traceback").inner_text()
+        page.get_by_role("button", name="Replay all").click()
+        assert take(events, 1) == [Order(text, 1)]
+        check(".content", "No dead letters")
+        page.get_by_role("tab", name="Tail").click()
+        check(".content", "None has come yet")
+        shop.publish(Order(text, 2))
+        check(".events", r"</pre><b>&amp;\nsecond line")
+        page.get_by_role("button", name="Trace", exact=True).click()
+        check(".hops", "the filter's code decides")
+        page.get_by_label("Search").fill("<img")
+        check(".matches", MARKUP)
+
+
+def test_a_member_gets_its_channels_until_its_token_or_the_broker_ends(browser):
+    with served() as fabric:
+        shop = fabric.channel("orders", Order).supplier()
+        fabric.channel("secrets", Order)
+        token = fabric.invite("ada", role="subscribe", channels="orders", where="country = 'DE'")
+        with opened(browser, fabric.url, "wrong ä") as page:
+            expect(page.get_by_role("alert")).to_contain_text("not the key or a token")
+            page.get_by_label("Key or token").fill(token)
+            page.keyboard.press("Enter")
+            expect(page.locator(".card b")).to_have_text(["orders"])
+            page.locator(".card").click()
+            expect(page.get_by_text("None has come yet")).to_be_visible()
+            shop.publish_batch([Order("US", 1), Order("DE", 2)])
+            expect(page.locator(".events code")).to_have_text(['country: "DE" cents: 2'])
+            fabric.revoke("ada")
+            expect(page.get_by_text("revoked")).to_be_visible()
+            page.keyboard.press("Escape")
+            page.get_by_label("Key or token").fill(KEY)
+            page.keyboard.press("Enter")
+            expect(card(page, "channel secrets")).to_be_visible()
+            fabric.close()
+            expect(page.get_by_text("these are the last numbers")).to_be_visible()
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_ten_thousand_filters_are_a_few_groups(browser):
+    with embedded() as fabric:
+        orders = fabric.channel("orders", Order)
+        for n in range(10_000):
+            place = ("atlanta", "dallas")[n % 2]
+            orders.derive(lambda o, n=n: o.cents == n, at=place, name=f"price.{n}")
+        with opened(browser, fabric.url) as page:
+            card(page, "group 5,000 filters at dallas").click()
+            expect(page.locator(".matches li")).to_have_count(50)
+            page.get_by_label("Search").fill("price.7777")
+            expect(page.locator(".matches li")).to_have_count(1)
+            page.locator(".matches button").click()
+            expect(card(page, "filter price.7777 at dallas")).to_be_visible()
+            expect(card(page, "group 4,999 filters")).to_be_visible()
+            assert page.locator("*").count() < 500
