@@ -109,7 +109,8 @@ async def stream_events(
         opening = partial(
             Subscriber, session.fabric, channel, wanted, last_event_id, session.vitals.count_dropped
         )
-        return EventStream(session, await session.run(opening, Subscriber.close), ends.pop_all())
+        subscriber = await session.run(opening, Subscriber.close)
+        return EventStream(session, subscriber, ends.pop_all())
 
 
 @router.put(

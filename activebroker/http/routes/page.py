@@ -6,8 +6,9 @@ import hashlib
 from functools import cache
 from importlib.resources import files
 from pathlib import PurePath
+from typing import Annotated
 
-from fastapi import APIRouter, Request, Response
+from fastapi import APIRouter, Path, Request, Response
 
 from activebroker.http.errors import Refusal
 
@@ -26,7 +27,9 @@ async def get_page(request: Request) -> Response:
 
 
 @router.get("/assets/{name}", summary="A file of the page")
-async def get_asset(request: Request, name: str) -> Response:
+async def get_asset(
+    request: Request, name: Annotated[str, Path(pattern=r"^[a-z_.]+$")]
+) -> Response:
     return _file(request, name)
 
 

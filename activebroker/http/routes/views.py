@@ -23,7 +23,7 @@ from activebroker.http.views.trace import Trace, trace
 from activebroker.http.views.watcher import Watcher
 
 router = APIRouter(prefix="/api", tags=["page"])
-Focus = Annotated[str, Query(description="The id of a node that is to be in no group.")]
+Focus = Annotated[str, Query(max_length=10_000, description="A node that is to be in no group.")]
 Number = Annotated[int, Field(ge=0, lt=2**62)]
 
 
@@ -132,4 +132,5 @@ async def sample_events(
     with ExitStack() as ends:
         ends.enter_context(session.stream())
         opening = partial(Sample, session.fabric, name, where, seconds)
-        return EventStream(session, await session.run(opening, Sample.close), ends.pop_all())
+        sample = await session.run(opening, Sample.close)
+        return EventStream(session, sample, ends.pop_all())

@@ -26,8 +26,8 @@ class Source(BaseModel):
     is_code: bool
     file: str = ""
     first_line: int = 1
-    conditions: list[int] = Field([], description="The lines that have made the predicate.")
-    obstacles: list[Obstacle] = Field([], description="What has weakened it.")
+    conditions: list[int] = Field(default=[], description="The lines that have made the predicate.")
+    obstacles: list[Obstacle] = Field(default=[], description="What has weakened it.")
 
 
 class Letter(BaseModel):

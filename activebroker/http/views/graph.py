@@ -29,19 +29,23 @@ class Feeder(BaseModel):
 class Node(BaseModel):
     id: str
     kind: Kind
-    of: Kind | None = Field(None, description="The kind of a group's members.")
+    of: Kind | None = Field(default=None, description="The kind of a group's members.")
     title: str
     channel: str = Field(description="Its own; of a relay or consumer, the one that it reads.")
     note: str = ""
     places: dict[str, int] = Field(description="Each with its number of key groups, or 0.")
     processes: list[str] = Field(description="The first few at which it runs.")
-    count: int = Field(1, description="Subscriptions, a relay's subscribers, a group's members.")
-    rate: float | None = Field(None, description="Events a second that it puts out.")
-    runs: str = Field("", description="Of a filter: exact, Python, Spark, or its operator.")
+    count: int = Field(
+        default=1, description="Subscriptions, a relay's subscribers, a group's members."
+    )
+    rate: float | None = Field(default=None, description="Events a second that it puts out.")
+    runs: str = Field(default="", description="Of a filter: exact, Python, Spark, or its operator.")
     failed: int = 0
     trouble: str = ""
-    waits: bool = Field(False, description="A first subscriber would start its source or replay.")
-    feeders: list[Feeder] = Field([], description="The first few.")
+    waits: bool = Field(
+        default=False, description="A first subscriber would start its source or replay."
+    )
+    feeders: list[Feeder] = Field(default=[], description="The first few.")
     more_feeders: int = 0
 
 
@@ -55,8 +59,8 @@ class Edge(BaseModel):
     offered_rate: float | None
     sent_rate: float | None
     pressure: float = Field(description="The recent share of time without credit, from 0 to 1.")
-    via: list[str] = Field([], description="The brokers whose relays serve it.")
-    relays: list[str] = Field([], description="The ids of the first of those.")
+    via: list[str] = Field(default=[], description="The brokers whose relays serve it.")
+    relays: list[str] = Field(default=[], description="The ids of the first of those.")
 
 
 class Outline:

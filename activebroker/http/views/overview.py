@@ -11,6 +11,7 @@ from pydantic import BaseModel, Field
 from activebroker.filters.partitioned.part import MERGER
 from activebroker.http.views.graph import Edge, Node, Outline, edge_of, node_of, total
 from activebroker.http.views.topology import Topology, Vertex, text_of
+from activebroker.protocol.status import EndedMove, MoveStatus
 
 LISTED = 50
 
@@ -93,7 +94,7 @@ def overview(topology: Topology, focus: str, interval: float) -> Overview:
     warnings = [f"{name} does not answer: {error}" for name, error in silent[:3]]
     if status.data is not None and status.data.trouble:
         warnings.append(status.data.trouble)
-    moves = [(each, each.outcome, True) for each in status.ended_moves]
+    moves: list[EndedMove | MoveStatus] = [*status.ended_moves, *status.moves[:LISTED]]
     vertex = topology.vertices.get(focus)
     return Overview(
         wait=interval,
@@ -104,10 +105,7 @@ def overview(topology: Topology, focus: str, interval: float) -> Overview:
         totals=_totals(topology),
         nodes=outline.nodes(),
         edges=outline.edges(),
-        moves=[
-            Move(**asdict(each), node=topology.id_of(each.channel), state=state, ended=ended)
-            for each, state, ended in [*moves, *((e, e.phase, False) for e in status.moves[:10])]
-        ],
+        moves=[_move(topology, each) for each in moves],
         details=None if vertex is None else _details(vertex),
     )
 
@@ -134,6 +132,12 @@ def search(topology: Topology, text: str, group: str, focus: str) -> Matches:
         for e in heapq.nsmallest(LISTED, found, rank)
     ]
     return Matches(count=len(found), first=first)
+
+
+def _move(topology: Topology, move: EndedMove | MoveStatus) -> Move:
+    state = move.outcome if isinstance(move, EndedMove) else move.phase
+    ended = isinstance(move, EndedMove)
+    return Move(**asdict(move), node=topology.id_of(move.channel), state=state, ended=ended)
 
 
 def _totals(topology: Topology) -> Totals:

@@ -35,11 +35,13 @@ class Verdict(BaseModel):
     above: str
     below: str
     outcome: Outcome
-    at: str = Field("", description="The process or place that drops it.")
+    at: str = Field(default="", description="The process or place that drops it.")
     reason: str = ""
     conditions: list[str] = Field(default_factory=list, description="Those that it fails.")
     values: list[str] = Field(default_factory=list, description="Of the fields in these.")
-    provided: str = Field("", description="The filter above that has to forward it unchanged.")
+    provided: str = Field(
+        default="", description="The filter above that has to forward it unchanged."
+    )
     reached: list[str] = Field(
         default_factory=list, description="The first members of a group that it reaches."
     )
