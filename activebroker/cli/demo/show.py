@@ -220,23 +220,26 @@ class _Run:
         late, off, strong, window, pattern = self._consumers.values()
         airports = self._setting.airports
         node = "Ray node" if self._on_ray else "broker"
-        self._console.print(
-            report.filters(
-                [
-                    (late.channel, "each supplier", "Arrow columns: no Python runs"),
-                    (off.channel, f"consumer, then {node} atlanta", "Python"),
-                    (strong.channel, "Spark", "Spark")
-                    if self._on_spark
-                    else (strong.channel, f"{node} dallas", "Python (--no-spark)"),
-                    (window.channel, f"{node} atlanta", "a window, on columns"),
-                    (pattern.channel, f"{node} dallas", "a pattern, for the rows that matter"),
-                ]
+        is_scripted = self._http is None  # from the page, any filter may have been moved
+        if is_scripted:
+            self._console.print(
+                report.filters(
+                    [
+                        (late.channel, "each supplier", "Arrow columns: no Python runs"),
+                        (off.channel, f"consumer, then {node} atlanta", "Python"),
+                        (strong.channel, "Spark", "Spark")
+                        if self._on_spark
+                        else (strong.channel, f"{node} dallas", "Python (--no-spark)"),
+                        (window.channel, f"{node} atlanta", "a window, on columns"),
+                        (pattern.channel, f"{node} dallas", "a pattern, for the rows that matter"),
+                    ]
+                )
             )
-        )
         missed = self._traffic.missed({each.origin: each.total for each in airports})
         self._console.print(report.links(self._traffic.flows(), missed))
-        pauses = gaps(off.arrivals, switch.begun, switch.ended)
-        self._console.print(report.switch_over(OffTheMean.__name__, switch, pauses))
+        if is_scripted:
+            pauses = gaps(off.arrivals, switch.begun, switch.ended)
+            self._console.print(report.switch_over(OffTheMean.__name__, switch, pauses))
         verdicts = [
             (name, expected.compare(self._expected[name], consumer.frame()))
             for name, consumer in self._consumers.items()

@@ -35,7 +35,7 @@ export function card(box, edge, outcomes, move) {
   const tag = move?.phase === "hand-over" ? h("span.tag.moving", "state + buffer")
     : outcomes.includes("undecided") ? h("span.tag.warning", "its code decides")
     : node.failed ? h("span.tag.failure", `${amount(node.failed)} failed`)
-    : node.trouble ? h("span.tag.warning", "needs attention")
+    : node.trouble ? h("span.tag.warning", node.waits ? "waiting" : "needs attention")
     : box.isLast && edge && isPressed(edge) && h("span.tag.warning", "back-pressure");
   return h(`button.card.${node.kind}`, {
     key: box.id,

@@ -86,7 +86,10 @@ function swap({ shape, gate: gateId, to }, at) {
   const [from, origin, next] = [at(gateId), at(to), at(`ghost ${to}`) ?? at(to)];
   const [x, over] = [from.x + from.width + 8, next.y - CARD_HEIGHT / 2 - 16];
   const begin = through([from.x + 20, from.y], [x, from.y], [x, over], [next.x + 60, over], [next.x + 60, over + 16]);
-  return { begin, end: sentPath(shape, from, origin) };
+  // Where the origin is next to its predicate, the end marker has room only below it.
+  const isNear = shape === "under" || origin.x - from.x - from.width < 50;
+  const below = isNear ? `V${origin.y + CARD_HEIGHT / 2 + 2}H${origin.x + 70}` : "";
+  return { begin, end: sentPath(shape, from, origin) + below };
 }
 
 function leadingTo({ edges }, id) {

@@ -20,7 +20,7 @@ export function overviewTab(node) {
     edges.some(isPressed) && h("p.notice", "Back-pressure: it takes events more slowly than they come, and those above it wait."),
     rates(node, edges),
     h("div", edges.map((edge, n) => applied(node, edge, details?.own[n], details?.why))),
-    isFilter && details && source(sourceOf(`${node.id} ${details.own} ${node.title}`, node.channel)),
+    isFilter && details && node.id === `channel ${node.channel}` && source(sourceOf(`${node.id} ${details.own} ${node.title}`, node.channel)),
     details && facts(node, edges, details),
     h("div", details?.connectors.map(connector)),
   ];
@@ -62,7 +62,7 @@ function source({ value, problem }) {
   if (problem) return section("Source", h("p.muted", problem.message));
   if (!value || (!value.text && !value.obstacles.length)) return null;
   const { text, file, first_line: first, conditions, obstacles, is_code: isCode } = value;
-  const lines = text ? pythonLines(text) : [];
+  const lines = !text ? [] : isCode ? pythonLines(text) : text.split("\n");
   const isShown = (each) => isCode && each.line >= first && each.line < first + lines.length;
   const note = (each) => h("p.obstacle", !isShown(each) && each.code && [h("code", each.code), " "], each.message, each.hint && h("span.muted", `remedy: ${each.hint}`));
   return section(isCode ? ["Source", h("small", file)] : "Definition",

@@ -34,7 +34,7 @@ export function play(node, story, overview = state.overview) {
   };
   const guess = story.outcome === "completed" ? { from: placeOf(story.origins), to: here[0] } : { from: here[0], to: placeOf(story.destinations) };
   const phases = Object.keys(PHASES).filter((phase) => phase === "done" || story.steps.some((each) => each.phase === phase));
-  const isDrawn = node.kind === "filter" && story.channel === node.channel && here.length === 1;
+  const isDrawn = node.kind === "filter" && node.id === `channel ${story.channel}` && here.length === 1;
   changed({ replay: { id: node.id, story, phases, isDrawn, ...(routes.get(story.move) ?? guess) } });
   show(phases[0], true);
 }
@@ -65,8 +65,8 @@ export function placedByMoves({ moves, brokers, nodes }) {
 
 function explanation({ story, phase, from, to, isDrawn }) {
   const [origin, destination] = isDrawn ? [from, to].map(placeName) : [story.origins[0], story.destinations[0]];
-  if (phase === "prepare") return `The code is loaded at ${destination}. Events still flow to ${origin}.`;
-  if (phase === "swap") return `Between two events, each flow to ${origin} ends, and one to ${destination} begins.`;
+  if (phase === "prepare") return `The code is loaded at ${destination}. The filter still runs at ${origin}.`;
+  if (phase === "swap") return `Between two events, each flow to the old place ends with a marker, and one to ${destination} begins.`;
   if (phase === "hand-over") return `All end markers have arrived. The state and the waiting events go to ${destination}.`;
   if (story.outcome !== "completed") return `The move has ${story.outcome === "failed" ? "failed" : "been rolled back"}: ${story.reason}`;
   return `It runs at ${destination}. The move took ${duration(story.seconds)}; no event was lost, repeated or reordered.`;

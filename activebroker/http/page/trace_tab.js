@@ -7,7 +7,7 @@ import { icon } from "./icons.js";
 import { section } from "./overview_tab.js";
 import { changed, edgesInto, nodeOf, onLeaving, select, state } from "./state.js";
 
-const drafts = new Map(); // by channel: {event, supplier}
+const drafts = new Map(); // by channel: {event, supplier, isTraced}
 let tab = null; // {problem}
 let coming = null; // an event from the tail
 
@@ -28,8 +28,9 @@ function blank(schema) {
 }
 
 async function run(root, draft) {
-  const mine = tab;
-  const answer = await post(channelPath(root.channel, "trace"), { ...draft, focus: state.selected }).then(
+  const [mine, { event, supplier }] = [tab, draft];
+  draft.isTraced = true;
+  const answer = await post(channelPath(root.channel, "trace"), { event, supplier, focus: state.selected }).then(
     (trace) => ({ trace, problem: "" }), (error) => ({ trace: null, problem: error.message }));
   if (mine !== tab) return;
   mine.problem = answer.problem;
@@ -39,8 +40,9 @@ async function run(root, draft) {
 function open(root) {
   tab = {};
   onLeaving(() => ((tab = null), (state.trace = null)));
-  if (coming) run(root, drafts.set(root.channel, coming).get(root.channel));
+  if (coming) drafts.set(root.channel, { ...coming, isTraced: true });
   coming = null;
+  if (drafts.get(root.channel)?.isTraced) run(root, drafts.get(root.channel));
   if (drafts.has(root.channel)) return;
   const draft = { event: "", supplier: "" };
   drafts.set(root.channel, draft);

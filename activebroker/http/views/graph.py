@@ -9,6 +9,7 @@ from pydantic import BaseModel, Field
 
 from activebroker.directory.model.parts import SPARK
 from activebroker.http.views.topology import Hop, Kind, Topology, Vertex, text_of
+from activebroker.observe.catalogue import SEQUENCER
 from activebroker.protocol.status import ChannelStatus
 
 ALONE = 12  # that one vertex feeds; with more, they are grouped
@@ -31,7 +32,7 @@ class Node(BaseModel):
     kind: Kind
     of: Kind | None = Field(default=None, description="The kind of a group's members.")
     title: str
-    channel: str = Field(description="Its own; of a relay or consumer, the one that it reads.")
+    channel: str = Field(description="Its own, or that of a relay, sequencer or consumer.")
     note: str = ""
     places: dict[str, int] = Field(description="Each with its number of key groups, or 0.")
     processes: list[str] = Field(description="The first few at which it runs.")
@@ -162,7 +163,7 @@ def node_of(vertex: Vertex) -> Node:
         id=vertex.id,
         kind=vertex.kind,
         title=title_of(vertex),
-        channel=channel.name,
+        channel=(channel.parent or "") if channel.filter == SEQUENCER else channel.name,
         note=channel.type,
         places=vertex.places,
         processes=vertex.nodes[:NOTABLE],

@@ -12,6 +12,7 @@ from functools import lru_cache
 from typing import Literal
 
 from activebroker.core.errors import UnknownChannel
+from activebroker.core.escaping import encodable
 from activebroker.directory.model.parts import CONSUMER, SUPPLIER
 from activebroker.filters.partitioned.part import MERGER, PARTITIONER
 from activebroker.http.views.meter import Meter
@@ -251,4 +252,4 @@ def text_of(wire: str | None) -> str:
 
 
 def shortened(text: str, most: int = 2000) -> str:
-    return text if len(text) <= most else f"{text[: most - 1]}…"
+    return encodable(text if len(text) <= most else f"{text[: most - 1]}…")

@@ -144,6 +144,12 @@ def test_pages_share_a_reading_whose_interval_grows_with_the_fabric(http, orders
     assert overview(http, "another page")["nodes"] == first["nodes"]
 
 
+def test_a_constant_that_utf8_lacks_is_shown(http, orders):
+    orders.derive(lambda o: o.country == "\ud800", name="odd").subscribe()
+    assert "ud800" in overview(http)["edges"][0]["predicate"]
+    assert "ud800" in traced(http, country="DE", cents=1)["odd"]["conditions"][0]
+
+
 def test_a_rate_outlives_the_counters_that_it_is_made_of():
     first = Meter()
     assert first.rate("edge", first.grown("old flow", 500)) is None
@@ -190,6 +196,13 @@ def test_a_move_has_a_sequence_diagram(http, orders):
         *("proceed", "swap flows", "end marker", "begin marker"),
         *("capture state", "state, buffer", "started"),
     ]
+
+
+def test_a_sequencer_is_moved_by_the_name_of_its_channel(fabric, http):
+    fabric.channel("chat", Order, order="causal")
+    name = overview(http)["by_title"]["sequencer"]["channel"]
+    assert http.post(api(name, "move"), json={"to": ["dallas"]}).status_code == 204
+    assert list(overview(http)["by_title"]["sequencer"]["places"]) == ["dallas"]
 
 
 def test_a_sample_is_bounded_and_stalls_no_supplier(fabric, http, monkeypatch):
