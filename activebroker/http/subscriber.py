@@ -6,8 +6,10 @@ A name is only a stored position, so that a client can commit at any broker.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Callable
 from datetime import datetime
+from functools import partial
 from typing import Any, Literal, NamedTuple
 
 import msgspec
@@ -29,10 +31,12 @@ from activebroker.fabric.requests.conditions import where_of
 from activebroker.fabric.requests.since import since_of
 from activebroker.http.errors import problem_of
 from activebroker.http.typed import typed_channel
+from activebroker.http.wakeups import Wakeups
 from activebroker.records import json_events
 from activebroker.runtime import Gap
 
 ROWS = 512  # events that are encoded before other clients have their turn
+BATCH = 16  # events that a batch itself counts for
 
 
 class Wanted(BaseModel):
@@ -103,16 +107,26 @@ class Subscriber:
     def close(self) -> None:
         self._subscription.close()
 
-    async def messages(self) -> AsyncIterator[Events | Notice]:
+    async def messages(self, wakeups: Wakeups) -> AsyncIterator[Events | Notice]:
         """The last is the notice "end" or "failure"."""
+        queue, arrived = self._subscription._queue, asyncio.Event()
         try:
-            async for whole in self._subscription.batches():
-                while self._gaps:
-                    yield self._gap(self._gaps.pop(0))
-                for first in range(0, count := len(whole), ROWS):
-                    batch = whole if count <= ROWS else whole.slice(first, min(ROWS, count - first))
+            queue.attend = partial(wakeups.wake, arrived)
+            while True:
+                arrived.clear()
+                ended, cost = queue.ended, 0
+                while (batch := queue.batch(ROWS)) is not None:
+                    while self._gaps:
+                        yield self._gap(self._gaps.pop(0))
                     for each in encoded(batch):
                         yield each
+                    if (cost := cost + BATCH + batch.num_rows) >= ROWS:
+                        await asyncio.sleep(cost := 0)
+                if ended:
+                    break
+                await arrived.wait()
+            if queue.error is not None:
+                raise queue.error.with_traceback(None)
         except ActiveBrokerError as error:
             yield failure(error)
         else:

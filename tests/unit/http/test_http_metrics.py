@@ -129,6 +129,28 @@ def test_a_channel_loses_its_counts_only_when_it_is_long_unused_and_there_is_no_
     assert list(accounts.all) == [totals.OTHER, "used", "late"]
 
 
+def test_keys_late_events_stops_sources_and_data_directories_are_counted(tmp_path):
+    class Strict(Halves):
+        on_error = "stop"
+
+    (file := tmp_path / "ticks.jsonl").write_text('{"n": 1}\nnot JSON\n{"n": 2}\n')
+    port = ab.Http("127.0.0.1:0", key=KEY)
+    with ab.Fabric(["a"], data=tmp_path / "data", http=port) as fabric, client(fabric.url) as http:
+        ticks, read = fabric.channel("ticks", Tick), fabric.channel("read", Tick)
+        ticks.derive(Strict, at="a", name="strict")
+        counts = Aggregate(Tumbling(100), key="n", time="n", count=Count())
+        ticks.derive(counts, at="a", name="counts").subscribe()
+        ticks.supplier().publish_batch([Tick(n) for n in (11, 12, 13, 1, 14)])
+        scraped(http, "filter_stops_total", 1, channel="strict")
+        scraped(http, "filter_late_events_total", 1, channel="counts")
+        scraped(http, "filter_keys", 4, channel="counts")
+        with read.subscribe():
+            read.add_source(file, name="file").wait()
+            metrics = scraped(http, "connector_failed_records_total", 1, connector="file")
+        assert metrics("connector_records_total", connector="file") == 3
+        assert (metrics("data_directories", state="current"), metrics("data_writable")) == (1, 1)
+
+
 def test_names_stay_text(fabric, http):
     name = f'{ODD}"}} 1\n# TYPE evil counter\nevil{{a="\\n<b>\\'
     publish(fabric.channel(name, Tick), [1, 2])
