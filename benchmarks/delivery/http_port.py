@@ -7,6 +7,9 @@ The broker with the port, the clients and the supplier are processes.
 - `streams`: 1,000 clients have a predicate each. A supplier publishes 10,000 events a second, in a
   batch every 10 ms, each for one client. Latency is from the time at which the batch was due to the
   line in the client.
+- `watch`: a supplier publishes batches of 100 as fast as it can, through ten filters at the broker.
+  In every other period of two seconds, a client asks for the page's overview and for the metrics
+  once a second. The browser itself is taken to be on another machine.
 
     uv run python -m benchmarks.delivery.http_port [--seconds S] [PART ...]
 """
@@ -26,9 +29,11 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
+from http.client import HTTPConnection
 from itertools import takewhile
 from multiprocessing.connection import Connection
 from pathlib import Path
+from threading import Thread
 from typing import Any
 
 import msgspec
@@ -41,7 +46,7 @@ from rich.console import Console
 from rich.table import Table
 
 import activebroker as ab
-from benchmarks.lib.processes import PATIENCE, Quote, quotes, workers
+from benchmarks.lib.processes import PATIENCE, Quote, quote_table, quotes, workers
 
 CLIENTS, RATE, TICK = 1000, 10_000, 0.01
 KEY = "benchmark".ljust(40, "0")
@@ -60,6 +65,7 @@ def broker() -> Iterator[tuple[str, int, int]]:
     """`activebroker broker --http`: its address, its HTTP port and its process id."""
     program = Path(sys.executable).with_name("activebroker")
     command = [program, "broker", "--listen", "tcp://127.0.0.1:*", "--http", "127.0.0.1:0"]
+    command += ["--name", "broker"]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL, "text": True}
     with subprocess.Popen(command, env=os.environ | {"ACTIVEBROKER_KEY": KEY}, **pipes) as process:
         try:
@@ -223,7 +229,63 @@ def streams(seconds: float) -> Table:
     return table
 
 
-PARTS = {"post": post, "streams": streams}
+# --- watching -----------------------------------------------------------------------------------
+
+
+def flood(pipe: Connection, address: str) -> None:
+    """Says, whenever it is asked, how many events its subscriptions have got."""
+    with ab.connect(address, KEY) as fabric:
+        channel, counts = fabric.channel("quotes", Quote), [0] * 10
+
+        def count(number: int, events: ab.Subscription) -> None:
+            for batch in events.batches():
+                counts[number] += len(batch)
+
+        for n in range(len(counts)):
+            own = channel.derive(lambda quote, n=n: quote.number % 10 == n, at="broker")
+            Thread(target=count, args=(n, own.subscribe()), daemon=True).start()
+        table, floods = quote_table(100), True
+        with channel.supplier() as supplier:
+            while True:
+                while floods and not pipe.poll():
+                    supplier.publish_batch(table)
+                if (floods := pipe.recv()) is None:
+                    return
+                pipe.send(sum(counts))
+
+
+def watch(seconds: float) -> Table:
+    with broker() as (address, port, pid), workers() as start:
+        load, process = start("load", flood, address), psutil.Process(pid)
+        connection = HTTPConnection("127.0.0.1", port)
+
+        def period(floods: bool, watches: bool) -> tuple[float, float]:
+            """Events, and the broker's CPU seconds, in one second."""
+            load.tell(floods)
+            before, began, used = load.hear(), time.monotonic(), sum(process.cpu_times()[:2])
+            for second in (1, 2):
+                for path in ("/api/overview", "/metrics") * watches:
+                    connection.request("GET", path, headers={"Authorization": f"Bearer {KEY}"})
+                    assert (response := connection.getresponse()).status == 200 and response.read()
+                time.sleep(max(0.0, began + second - time.monotonic()))
+            load.tell(floods)
+            events, took = load.hear() - before, time.monotonic() - began
+            return events / took, (sum(process.cpu_times()[:2]) - used) / took
+
+        period(True, True)
+        rounds = range(2 * round(seconds))
+        rates = np.array([[period(True, each)[0] for each in (False, True)] for _ in rounds])
+        period(False, False)
+        idle = np.mean([[period(False, each)[1] for each in (False, True)] for _ in "123"], axis=0)
+    costs = 100 * (1 - rates[:, 1] / rates[:, 0])
+    table = Table("a page and a scrape each second", "without", "with")
+    table.add_row("events a second", *(f"{each:,.0f}" for each in rates.mean(axis=0)))
+    table.add_row("CPU of the broker without events", *(f"{100 * each:.1f} %" for each in idle))
+    table.caption = f"cost: {costs.mean():.1f} % ± {costs.std(ddof=1) / len(costs) ** 0.5:.1f}"
+    return table
+
+
+PARTS = {"post": post, "streams": streams, "watch": watch}
 
 
 def main() -> None:
