@@ -19,7 +19,6 @@ from activebroker.fabric.shutdown import Closing
 from activebroker.http.app import application
 from activebroker.http.connections import BACKLOG, Connection, listening
 from activebroker.http.sessions import IDLE, Sessions
-from activebroker.http.wakeups import Wakeups
 from activebroker.runtime import Runtime
 
 log = logging.getLogger(__name__)
@@ -58,7 +57,6 @@ class Port(Closing):
         self.url = f"{'https' if config.ssl else 'http'}://{host}:{port}"
         self._server = uvicorn.Server(config)
         self._loop = _new_loop()
-        self.app.state.wakeups = Wakeups(self._loop)
         self._thread = threading.Thread(target=self._run, name="activebroker http", daemon=True)
         self._thread.start()
 

@@ -31,7 +31,7 @@ from activebroker.fabric.requests.conditions import where_of
 from activebroker.fabric.requests.since import since_of
 from activebroker.http.errors import problem_of
 from activebroker.http.typed import typed_channel
-from activebroker.http.wakeups import Wakeups
+from activebroker.http.wakeups import wakeups_of
 from activebroker.records import json_events
 from activebroker.runtime import Gap
 
@@ -107,11 +107,11 @@ class Subscriber:
     def close(self) -> None:
         self._subscription.close()
 
-    async def messages(self, wakeups: Wakeups) -> AsyncIterator[Events | Notice]:
+    async def messages(self) -> AsyncIterator[Events | Notice]:
         """The last is the notice "end" or "failure"."""
         queue, arrived = self._subscription._queue, asyncio.Event()
         try:
-            queue.attend = partial(wakeups.wake, arrived)
+            queue.attend = partial(wakeups_of(asyncio.get_running_loop()).wake, arrived)
             while True:
                 arrived.clear()
                 ended, cost = queue.ended, 0

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from contextlib import suppress
+from functools import lru_cache
 
 
 class Wakeups:
@@ -29,3 +30,8 @@ class Wakeups:
         self._is_told = False
         while self._due:
             self._due.popleft().set()
+
+
+@lru_cache(maxsize=8)  # a second one for a loop does no harm
+def wakeups_of(loop: asyncio.AbstractEventLoop) -> Wakeups:
+    return Wakeups(loop)

@@ -44,7 +44,7 @@ class EventStream(Response):
             return directly({"type": "http.response.body", "body": data, "more_body": True})
 
         async def events() -> None:
-            async for each in self._subscriber.messages(scope["app"].state.wakeups):
+            async for each in self._subscriber.messages():
                 if not isinstance(each, Events):
                     await write(b"event: %b\ndata: %b\n\n" % (each.kind.encode(), each.text()))
                 elif each.positions is None:

@@ -90,7 +90,7 @@ class Exchange:
     async def _forward(self, subscriber: Subscriber) -> None:
         if isinstance(subscriber.start, int):
             await self._send({"type": "start", "after": subscriber.start - 1})
-        async for each in subscriber.messages(self._socket.app.state.wakeups):
+        async for each in subscriber.messages():
             for text in each.texts if isinstance(each, Events) else [each.text()]:
                 await self._socket.send_text(text.decode())
 
