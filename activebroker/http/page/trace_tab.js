@@ -8,7 +8,7 @@ import { section } from "./overview_tab.js";
 import { changed, edgesInto, nodeOf, onLeaving, select, state } from "./state.js";
 
 const drafts = new Map(); // by channel: {event, supplier, isTraced}
-let tab = null; // {problem}
+let tab = null; // {problem, isBusy}
 let coming = null; // an event from the tail
 
 function wayTo(node) {
@@ -29,11 +29,12 @@ function blank(schema) {
 
 async function run(root, draft) {
   const [mine, { event, supplier }] = [tab, draft];
-  draft.isTraced = true;
+  draft.isTraced = mine.isBusy = true;
+  changed();
   const answer = await post(channelPath(root.channel, "trace"), { event, supplier, focus: state.selected }).then(
     (trace) => ({ trace, problem: "" }), (error) => ({ trace: null, problem: error.message }));
   if (mine !== tab) return;
-  mine.problem = answer.problem;
+  Object.assign(mine, { problem: answer.problem, isBusy: false });
   changed({ trace: answer.trace });
 }
 
@@ -64,7 +65,7 @@ export function traceTab(node) {
       h("textarea", { id: "pasted", rows: 7, required: true, placeholder: '{"cents": 500}', ...field("event") }),
       h(".bar",
         h("label.where", h("span", "supplier"), h("input", { placeholder: root.feeders.find((each) => each.kind === "supplier")?.name ?? "", ...field("supplier") })),
-        h("button.primary", "Trace it"))),
+        h("button.primary", tab.isBusy ? "Tracing…" : "Trace it"))),
     h("p.problem", { role: "alert" }, tab.problem),
     h("div", { role: "status" }, state.trace && result(node, state.trace)),
   ];
