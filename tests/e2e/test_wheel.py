@@ -37,6 +37,7 @@ USES = {
     "mqtt": "import activebroker.io.mqtt, paho.mqtt.client",
     "nats": "import activebroker.io.nats, nats",
     "confinement": "from activebroker.workers.confinement import unavailable as u; assert not u()",
+    "http": "import activebroker as a; a.Fabric(http=a.Http('127.0.0.1:0', key=a.generate_key()))",
 }
 
 

@@ -48,7 +48,10 @@ function open(root) {
   const draft = { event: "", supplier: "" };
   drafts.set(root.channel, draft);
   get(`channels/${encodeURIComponent(root.channel)}`).then(({ type }) => {
+    const box = document.getElementById("pasted");
+    if (box && box === document.activeElement) return; // somebody is about to paste
     draft.event ||= type.schema?.properties ? JSON.stringify(blank(type.schema), null, 1) : "";
+    if (box && drafts.get(rootOf(nodeOf(state.selected) ?? root).channel) === draft) box.value = draft.event;
     changed();
   }, () => {});
 }
