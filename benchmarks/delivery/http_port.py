@@ -130,16 +130,22 @@ def posted(port: int, lines: int, seconds: float) -> int:
 
 
 def consume(pipe: Connection, address: str) -> None:
+    """Says how many events have come, when it is told how many were published."""
     with ab.connect(address, KEY) as fabric:
-        batches = fabric.channel("quotes", Quote).subscribe(timeout=1.0).batches()
+        events, got = fabric.channel("quotes", Quote).subscribe(), [0]
+        Thread(target=count, args=(events, got, 0), daemon=True).start()
         pipe.send("ready")
-        while pipe.recv():
-            count = 0
-            try:
-                for batch in batches:
-                    count += len(batch)
-            except TimeoutError:
-                pipe.send(count)
+        while (published := pipe.recv()) is not None:
+            end = time.monotonic() + 10
+            while got[0] < published and time.monotonic() < end:
+                time.sleep(0.01)
+            came, got[0] = got[0], 0
+            pipe.send(came)
+
+
+def count(events: ab.Subscription, counts: list[int], number: int) -> None:
+    for batch in events.batches():
+        counts[number] += len(batch)
 
 
 def post(seconds: float) -> Table:
@@ -155,10 +161,9 @@ def post(seconds: float) -> Table:
         (consumer := start("consumer", consume, address)).hear()
         own = rates["activebroker"] = []
         for lines, length in ((10, 0.5), *((each, seconds) for each in sizes)):
-            consumer.tell(True)
-            count = posted(port, lines, length)
-            assert consumer.hear() == count
-            own.append(count / length)
+            consumer.tell(published := posted(port, lines, length))
+            assert (came := consumer.hear()) == published, (came, published)
+            own.append(published / length)
         del own[0]
     for name, each in rates.items():
         cells = (f"{rate:,.0f} ({mine / rate:.2f})" for rate, mine in zip(each, own, strict=True))
@@ -236,14 +241,9 @@ def flood(pipe: Connection, address: str) -> None:
     """Says, whenever it is asked, how many events its subscriptions have got."""
     with ab.connect(address, KEY) as fabric:
         channel, counts = fabric.channel("quotes", Quote), [0] * 10
-
-        def count(number: int, events: ab.Subscription) -> None:
-            for batch in events.batches():
-                counts[number] += len(batch)
-
         for n in range(len(counts)):
             own = channel.derive(lambda quote, n=n: quote.number % 10 == n, at="broker")
-            Thread(target=count, args=(n, own.subscribe()), daemon=True).start()
+            Thread(target=count, args=(own.subscribe(), counts, n), daemon=True).start()
         table, floods = quote_table(100), True
         with channel.supplier() as supplier:
             while True:
