@@ -35,7 +35,7 @@ STEPS = ("derive timed", "publish timed", "move timed")
 # The bits of `times` in "derive timed". Its `choice` is the kind, and its `object` is the number of
 # the suppliers of each root that it declares.
 SELECTS, ABOVE, BELOW, IDLES, CLOSES, TIGHT = (1 << bit for bit in range(6))
-IDLE_TIMEOUT, NAME = 0.5, "timed"
+IDLE_TIMEOUT, NAME, PANES = 0.5, "timed", "timed.PartialAggregate"
 LONGEST_RECOVERY = 60.0  # seconds
 
 
@@ -80,6 +80,7 @@ class Timed:
             self._derive(host, step)
         elif self._consumer is not None:
             name, to = self._names[step.object % len(self._names)], self._place(step.place)
+            name = NAME if name == PANES else name  # as `Channel.move` does
             move = Move(name, to, host.name, users.options.patience)
             if name == NAME and self._settings.kind == timed.KEY_GROUPS:
                 first, *others = dict.fromkeys([pick(users.brokers, step.place) or "", HUB])
@@ -91,7 +92,7 @@ class Timed:
         return places[number % len(places)]
 
     def _derive(self, host: Host, step: Step) -> None:
-        users, kind, has = self._users, step.choice % len(timed.KINDS), step.times.__and__
+        users, kind, has = self._users, step.choice % (timed.PARTIAL + 1), step.times.__and__
         if kind == timed.JOIN and users.options.roots < 2:
             kind = timed.KEYED
         prefixes = ("x/", "y/") if kind == timed.JOIN else ("",)
@@ -110,7 +111,10 @@ class Timed:
             brokers = tuple(users.brokers[:2])
             own = replace(own, at=brokers[0], partitioning=Partitioning(brokers, 3))
         requests = [own]
-        if parent != "x":
+        if kind == timed.PARTIAL:
+            panes = Derive("x", PANES, timed.packed_panes(self._settings), "supplier", host.name)
+            requests = [panes, replace(own, channel=PANES)]
+        elif parent != "x":
             place = users.lasting(("supplier", at, at)[step.host % 3], users.channels[0])
             requests.insert(0, Derive("x", parent, envelope_of(Below), place, host.name))
         if has(BELOW):
@@ -217,6 +221,7 @@ class Timed:
             yield f"error: the consumer of {NAME} ended with {consumer.intake.error!r}"
         if consumer.intake.error is not None or allowance.gaps(consumer, ""):
             return
+        is_partial = self._settings.kind == timed.PARTIAL
         letters: list[Letter] = []
         dropped: list[int] = []  # large events soon fill the room for dead letters
 
@@ -224,7 +229,9 @@ class Timed:
             dropped.append(0 if page is None else page.dropped)
             if page is None or page.letters:
                 letters.extend(() if page is None else page.letters)
-                request = ReadLetters(NAME, letters[-1].number if letters else 0)
+                request = ReadLetters(
+                    PANES if is_partial else NAME, letters[-1].number if letters else 0
+                )
                 self._users.ask("reads dead letters", self._world.asker, request, read)
 
         read()
@@ -235,7 +242,8 @@ class Timed:
         self._world.counts["timed results"] += len(self._results())
         if not cut and not (any(dropped) and self._users.options.blob >= HEAVY):
             yield from self._compared(late)
-            yield from self._prompt(set(late))
+            if not is_partial:  # a supplier's time comes only with its panes
+                yield from self._prompt(set(late))
             self._world.counts["timed runs compared"] += 1
 
     def leave(self) -> None:
@@ -266,7 +274,10 @@ class Timed:
 
     def _compared(self, late: Counter[str]) -> Iterator[str]:
         kind, wanted = self._settings.kind, {each.trace for each in self._in_time(set())}
-        own = {trace for each in self._streams.values() for trace in each.late()} & wanted
+        own = {trace for each in self._streams.values() for trace in each.late()}
+        if kind == timed.PARTIAL:  # its `where` comes after the watermark
+            wanted |= own
+        own &= wanted
         if wrong := [each for each, count in late.items() if count > 1 or each not in wanted]:
             yield f"late: dead letters twice, or for unwanted events: {wrong}"
         if own - set(late) or (self._is_exact() and set(late) - own):

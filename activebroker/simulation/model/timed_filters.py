@@ -17,11 +17,12 @@ from activebroker.filters.event_time.settings import Watermark
 from activebroker.filters.shipping.join_branches import Branches, pack_join
 from activebroker.patterns import Pattern
 from activebroker.simulation.model.filters import ITEM, KEY, Item
-from activebroker.windows import Aggregate, Collect, Session, Tumbling
+from activebroker.windows import Aggregate, Collect, Count, Session, Sum, Tumbling
 
 UNIT = 16  # of time; suppliers have residues of their own, unless their times are to tie
 LATENESS, SIZE, WITHIN, DELAY = 2 * UNIT, 5 * UNIT, 6 * UNIT, 3 * UNIT
 KEYED, JOIN, WINDOWS, PATTERN, KEY_GROUPS, SESSIONS = KINDS = range(6)
+PARTIAL = 6  # windows of which each supplier aggregates its part
 Result = tuple[Any, ...]
 
 
@@ -68,7 +69,11 @@ class Below(FIFOFilter):
 def packed(settings: Settings) -> tuple[Envelope, Branches, Envelope]:
     """The filter, its branches, and a filter for below it."""
     spec, branches = FilterSpec.of(_filter(settings)), Branches()
-    if settings.kind == JOIN:
+    if settings.kind == PARTIAL:
+        panes = FilterSpec.of(_halves(settings)[0]).output_type(ITEM)
+        spec = FilterSpec.of(_halves(settings)[1])
+        envelope, output = pack(spec, panes, analyse(spec, panes), key=KEY), spec.output_type(panes)
+    elif settings.kind == JOIN:
         envelope, output, branches = pack_join(spec, [("x", ITEM), ("y", ITEM)], key=KEY)
     else:
         spec = spec.partitioned() if settings.kind == KEY_GROUPS else spec
@@ -77,7 +82,18 @@ def packed(settings: Settings) -> tuple[Envelope, Branches, Envelope]:
     return envelope, branches, pack(below, output, analyse(below, output), key=KEY)
 
 
-def _filter(settings: Settings) -> object:
+@lru_cache(maxsize=256)
+def packed_panes(settings: Settings) -> Envelope:
+    """Of `PARTIAL`: the filter at the suppliers."""
+    spec = FilterSpec.of(_halves(settings)[0])
+    return pack(spec, ITEM, analyse(spec, ITEM), key=KEY)
+
+
+def _halves(settings: Settings) -> Any:
+    return _filter(settings).halves(ITEM)
+
+
+def _filter(settings: Settings) -> Any:
     if settings.kind in (KEYED, JOIN):
         own = {"watermark": settings.watermark, "unwanted": 1 if settings.selects else -1}
         return type("Numbering", (Numbering,), own | {"__module__": "types"})
@@ -86,6 +102,9 @@ def _filter(settings: Settings) -> object:
         first = Pattern(within=WITHIN, **options).begin("first", lambda item: item.group == 0)
         return first.followed_by("second", lambda item: item.group == 2)
     where = '"group" != 1' if settings.selects else None
+    if settings.kind == PARTIAL:
+        options |= {"partial": True, "count": Count(), "sum": Sum("n")}
+        return Aggregate(Tumbling(SIZE), key="group", where=where, **options)
     shape = Session(DELAY) if settings.kind == SESSIONS else Tumbling(SIZE)
     return Aggregate(shape, key="group", where=where, all=Collect("trace"), **options)
 
@@ -103,6 +122,8 @@ def result_in(kind: int, content: Any) -> Result:
         return content.n, content.group, content.trace
     if kind == PATTERN:
         return content.second.n, content.first.trace, content.second.trace
+    if kind == PARTIAL:
+        return content.end, content.group, content.count, content.sum
     return content.end, content.group, *content.all
 
 
@@ -115,6 +136,10 @@ def expected(kind: int, items: Sequence[Item]) -> list[Result]:
             if first.group == 0
         )
         return [(b.n, a.trace, b.trace) for a, b in pairs if b and b.n - a.n < WITHIN]
+    if kind == PARTIAL:
+        times = {each.trace: each.n for each in items}
+        whole = expected(WINDOWS, items)
+        return [(end, key, len(all), sum(map(times.__getitem__, all))) for end, key, *all in whole]
     if kind == SESSIONS:
         sessions: list[list[Item]] = []
         for item in sorted(items, key=lambda each: each.group):

@@ -9,7 +9,7 @@ from dataclasses import replace
 from activebroker.simulation.actors.event_time import ABOVE, BELOW, CLOSES, IDLES, SELECTS, TIGHT
 from activebroker.simulation.durable.scenarios import durable
 from activebroker.simulation.model.scenario import HEAVY, Fault, Scenario, Step
-from activebroker.simulation.model.timed_filters import JOIN, KINDS
+from activebroker.simulation.model.timed_filters import JOIN, KINDS, PARTIAL, WINDOWS
 
 EVENT_TIME = 24  # times `AIMED`: the first of its seeds
 SHARES = {SELECTS: 0.6, ABOVE: 0.25, BELOW: 0.35, IDLES: 0.5, CLOSES: 0.3, TIGHT: 0.12}
@@ -34,6 +34,9 @@ def with_event_time(rng: random.Random, scenario: Scenario) -> Scenario:
     bits = sum(bit for bit, share in SHARES.items() if rng.random() < share)
     count = pick((1, 2, 2, 3))  # suppliers of each root
     declared = pick((0, 0, 1, count))
+    if is_partial := kind == WINDOWS and scenario.seed % 5 in (0, 1):
+        # All suppliers count from the start, and stay: the panes of others may be late, or lost.
+        kind, declared, bits = PARTIAL, count, bits & (SELECTS | BELOW)
 
     def number() -> int:
         return rng.randrange(64)
@@ -58,7 +61,7 @@ def with_event_time(rng: random.Random, scenario: Scenario) -> Scenario:
         return max(begin, next(near, rng.uniform(begin, end)))
 
     for _ in range(0 if stored else pick((0, 1, 1, 1, 2))):
-        dies = rng.random() < 0.1 and not bits & TIGHT
+        dies = rng.random() < 0.1 and not bits & TIGHT and not is_partial
         host, due = source if dies else 1 + rng.randrange(options.brokers), sometime()
         if rng.random() < 0.4:  # what it sends last does not arrive everywhere
             faults.append(Fault(max(begin, due - turn), "cut", host, number(), 2.0, False))
@@ -71,7 +74,7 @@ def with_event_time(rng: random.Random, scenario: Scenario) -> Scenario:
     steps += [publish(begin) for _ in range(pick((0, 3)))]
     for _ in range(pick((0, 1, 1, 2))):
         steps += [Step(at := sometime(), "move timed", 0, number(), 0, number()), publish(at)]
-    for _ in range(pick((0, 0, 1, 2))):
+    for _ in range(pick((0, 0, 1, 2)) * (not is_partial)):
         steps += [opening(at := sometime(), number()), replace(publish(at + turn), object=-1)]
     for _ in range(pick((0, 0, 1))):
         steps.append(Step(sometime(), "close supplier", 0, number()))

@@ -9,6 +9,7 @@ from activebroker.filters.aligned.aligner import Aligner
 from activebroker.filters.aligned.waiting import Waiting
 from activebroker.node.backlogs import Backlogs
 from activebroker.node.dataplane.stage.watermarks import Aligning
+from activebroker.simulation.model.timed_filters import PARTIAL
 from activebroker.simulation.run import run
 from activebroker.simulation.scenarios.event_time import EVENT_TIME
 from activebroker.simulation.scenarios.generator import draw
@@ -98,3 +99,12 @@ def test_a_supplier_whose_progress_takes_its_last_credit_is_resumed():
 @pytest.mark.parametrize("seed", [7_450_479, 7_451_288, 7_451_368])
 def test_rare_scenarios_with_key_groups_and_overdue_moves_are_clean(seed):
     assert run(draw(FIRST + seed), record=False).violations == ()
+
+
+@pytest.mark.slow(sample=2)
+@pytest.mark.parametrize("seed", [16, 76, 80, 181])
+def test_partial_aggregation_is_drawn_and_clean(seed):
+    scenario = draw(FIRST + seed)
+    assert [each.choice for each in scenario.steps if each.do == "derive timed"] == [PARTIAL]
+    outcome = run(scenario, record=False)
+    assert (outcome.violations, outcome.counts["timed runs compared"]) == ((), 1)
