@@ -148,7 +148,7 @@ def test_keys_late_events_stops_sources_and_data_directories_are_counted(tmp_pat
             read.add_source(file, name="file").wait()
             metrics = scraped(http, "connector_failed_records_total", 1, connector="file")
         assert metrics("connector_records_total", connector="file") == 3
-        assert (metrics("data_directories", state="current"), metrics("data_writable")) == (1, 1)
+        assert scraped(http, "data_directories", 1, state="current")("data_writable") == 1
 
 
 def test_names_stay_text(fabric, http):
