@@ -8,13 +8,17 @@ from typing import Any, TypeVar
 from pydantic import BaseModel, ValidationError
 from starlette.requests import HTTPConnection
 
-from activebroker.core.errors import InvalidOption
+from activebroker.core.errors import InvalidOption, suggestion
 
 M = TypeVar("M", bound=BaseModel)
 
 
 def parameters_of(connection: HTTPConnection, model: type[M]) -> M:
-    """Raises InvalidOption."""
+    """Raises InvalidOption, also for an unknown one: it may be a misspelt `batch` or `where`."""
+    for name in connection.query_params:
+        if name not in model.model_fields:
+            hint = suggestion(name, model.model_fields)
+            raise InvalidOption(f"There is no parameter {name!r} here.{hint}")
     try:
         return model.model_validate(dict(connection.query_params))
     except ValidationError as error:

@@ -163,6 +163,7 @@ def test_an_event_that_json_cannot_hold_is_reported(fabric, http):
         ({"since": "yesterday"}, 400, "since 'yesterday' is not understood"),
         ({"since": 0}, 400, "log"),
         ({"name": "books"}, 400, "log"),
+        ({"wher": "cents > 1"}, 400, "Did you mean 'where'"),
         ({"when_slow": "wait"}, 400, "when_slow"),
     ],
 )
@@ -215,6 +216,7 @@ def test_a_numbered_batch_is_published_once(http, logged, post):
     assert [each["published"] for each in answers] == [2, 0, 2, 0]
     assert logged.positions() == range(4)
     assert "supplier" in post(orders(1), 400, batch=3)["message"]
+    assert "Did you mean 'batch'" in post(orders(1), 400, supplier="till", bacth=1)["message"]
 
 
 def test_a_name_resumes_where_it_has_committed_also_in_python(http, logged, post):
