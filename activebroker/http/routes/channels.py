@@ -12,6 +12,7 @@ from activebroker.events import ANY, EventType
 from activebroker.events.columns.json_text import Json
 from activebroker.fabric import Channel
 from activebroker.http.sessions import Client
+from activebroker.http.typed import known_channel
 from activebroker.protocol.requests import ListChannels
 from activebroker.protocol.specs import ChannelInfo
 from activebroker.records.json_schema import json_schema
@@ -68,7 +69,7 @@ async def list_channels(
 
 @router.get("/channels/{name}", summary="Describe a channel")
 async def get_channel(name: Name, session: Client) -> Description:
-    return _described(await session.run(lambda: session.fabric.channel(name)))
+    return _described(await session.run(lambda: known_channel(session.fabric, name)))
 
 
 @router.put("/channels/{name}", summary="Create a channel of JSON objects, unless it exists")

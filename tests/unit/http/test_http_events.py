@@ -174,6 +174,8 @@ def test_a_bad_subscription_is_refused_before_the_stream(http, channel, paramete
 
 def test_unknown_and_untyped_channels_are_refused(fabric, http):
     fabric.channel("pickles", object)
+    for path in ("/channels/nowhere", events_of("nowhere")):
+        assert "PUT /channels/NAME" in http.get(path).json()["message"]
     for name, status in (("nowhere", 404), ("pickles", 403)):
         assert http.get(events_of(name)).status_code == status
         assert http.post(events_of(name), json={}).status_code == status
