@@ -62,8 +62,10 @@ def json_events(batch: Batch) -> list[bytes | Exception]:
     supplier = dumps(supplier_in(batch.supplier)).replace(b"%", b"%%")
     form = b'{"content":%b,"supplier":' + supplier + b',"seq":%d,"time":%d,"position":'
     form += b"null%b}" if batch.positions is None else b"%d}"
-    positions = repeat(b"") if batch.positions is None else batch.positions.tolist()
-    rows = zip(json_messages(batch), batch.seqs.tolist(), batch.times.tolist(), positions)  # noqa: B905
+    positions = [b""] * len(batch) if batch.positions is None else batch.positions.tolist()
+    rows = zip(
+        json_messages(batch), batch.seqs.tolist(), batch.times.tolist(), positions, strict=True
+    )
     # In JSON a line break is white space, never a part of a string.
     return [
         (form % row).translate(None, b"\r\n") if isinstance(row[0], bytes) else row[0]

@@ -28,7 +28,7 @@ class Parameters(BaseModel):
         max_length=200,
         description="Filters keep their state by this name. By default the port's own.",
     )
-    ack: bool = Field(False, description="Wait until no crash can lose the events.")
+    ack: bool = Field(False, description="Wait for the channel's log, and filters at brokers.")
     batch: int | None = Field(
         None,
         ge=0,
