@@ -31,7 +31,7 @@ from activebroker.backup.manifest import (
 )
 from activebroker.core.decoding import decode
 from activebroker.core.errors import ActiveBrokerError, DataUnavailable, LogDamaged
-from activebroker.directory.records.format import CHANNEL, Declaration
+from activebroker.directory.persistence.format import CHANNEL, Declaration
 from activebroker.log import committed
 from activebroker.log.disk import make_directory, sync_directory, sync_file
 from activebroker.log.lock import Lock

@@ -10,9 +10,9 @@ from activebroker.core.errors import Closed, DeadlineExceeded, InvalidSubscripti
 from activebroker.core.generics import T_co
 from activebroker.core.timeouts import CLOSE_TIMEOUT, REQUEST_TIMEOUT
 from activebroker.events import Batch, Event, Unreadable
-from activebroker.fabric.callbacks.dispatcher import Calling
+from activebroker.fabric.callbacks.dispatcher import CallbackTask
 from activebroker.fabric.failures import FailureLog
-from activebroker.fabric.requests.switch import Source, Switching
+from activebroker.fabric.requests.switch import Source, SwitchRequest
 from activebroker.fabric.session.membership import Membership
 from activebroker.fabric.session.process_bound import Bound
 from activebroker.fabric.shutdown import Closing, time_left
@@ -61,14 +61,14 @@ class Subscription(Closing, Bound, Generic[T_co]):
         self.errors = FailureLog()
         self._membership = membership
         self._inlet = events.inlet  # the first one
-        self._switching = Switching(membership, source, events)
+        self._switching = SwitchRequest(membership, source, events)
         self._queue = events
         self._queue.unreadable = self._lost
         self._closed = False
         self._calling = (
             None
             if callback is None
-            else Calling(events, callback, lambda: self.timeout, self.close)
+            else CallbackTask(events, callback, lambda: self.timeout, self.close)
         )
 
     @property

@@ -10,7 +10,7 @@ from decimal import Decimal
 from typing import Any, TypeVar, final
 
 from activebroker.core.errors import InvalidFilter
-from activebroker.filters.state.blocks import COMPARING, READING, WRITING, Writing
+from activebroker.filters.state.blocks import COMPARING, READING, WRITING, SnapshotWriter
 from activebroker.filters.state.journal import Journal
 
 K = TypeVar("K")
@@ -109,7 +109,7 @@ class StateDict(MutableMapping[K, V]):
             return StateDict, (self._data,)
         return _read, (self._write(writing), len(self))
 
-    def _write(self, writing: Writing) -> str:
+    def _write(self, writing: SnapshotWriter) -> str:
         journal = self._journal
         if journal is None or not journal.intact or not writing.has(journal):
             self._keep(journal := Journal(self._data))

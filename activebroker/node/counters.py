@@ -60,7 +60,7 @@ def counters(
                 stall="" if stage.aligning is None else stage.aligning.stalls.text,
                 waiting_events=standing.waiting,
                 usage=stage.usage,
-                state_bytes=stage.saving.state_bytes(plane.blocks.here),
+                state_bytes=stage.checkpointer.state_bytes(plane.blocks.here),
             )
             for stage in plane.stages.values()
             for standing in [Standing() if stage.aligning is None else stage.aligning.standing]

@@ -30,7 +30,7 @@ from activebroker.protocol.messages import Body
 from activebroker.protocol.specs import Had, Offset, Offsets, later
 
 
-class Departing:
+class Departure:
     """A node's departure from a fabric that it has lost."""
 
     def __init__(
@@ -180,7 +180,7 @@ class Departing:
             unacknowledged=self._unacknowledged,
             received={inlet.id: dict(inlet.received) for inlet in inlets if inlet.direct},
             filtered={
-                stage.spec.channel: later(stage.inlet.since, stage.saving.inputs)
+                stage.spec.channel: later(stage.inlet.since, stage.checkpointer.inputs)
                 for stage in stages
                 if stage.inlet.direct
             },

@@ -147,7 +147,7 @@ class Moves:
                 state,
                 buffer,
                 error,
-                dict(stage.saving.inputs),
+                dict(stage.checkpointer.inputs),
                 dict(stage.outlet.offsets),
                 Ties(
                     dict(stage.inlet.sources),
@@ -340,7 +340,7 @@ class Moves:
                     self._stages.keeping.restore(at.stage, state)
                 case protocol.MergeBuffer(got):
                     at.stage.take_over(got.inputs, got.outputs)
-                    at.stage.saving.urge()
+                    at.stage.checkpointer.urge()
                     self._stages.owe(at.stage, got.ties)
                     at.know(got.ties.have)
                     self._stages.merge(at.stage, list(got.buffer), got.ended, got.lost)
@@ -371,9 +371,9 @@ class Moves:
         """Whether this node is prepared in all its parts: it may be origin and destination at
         once, and answers for both together."""
         old, new = self._origins.get(move), self._destinations.get(move)
-        saving = old is not None and old.machine.state is OriginState.SAVING
+        checkpointer = old is not None and old.machine.state is OriginState.SAVING
         loading = new is not None and new.machine.state is DestinationState.LOADING
-        return not saving and not loading
+        return not checkpointer and not loading
 
     def _tell(self, to: str, message: Message) -> None:
         match message:

@@ -40,7 +40,7 @@ from activebroker.node.dataplane.plane import (
     SwitchAdvanced,
 )
 from activebroker.node.dataplane.stages import Stages
-from activebroker.node.departure import Departing
+from activebroker.node.departure import Departure
 from activebroker.node.effects import (
     CancelTimer,
     Effect,
@@ -200,7 +200,7 @@ class Node:
         self.orders = Orders(
             self.plane, self.outlets, self.inlets, self.stages, self.moves, self.peers
         )
-        self.departing = Departing(
+        self.departing = Departure(
             self.plane, self.outlets, self.inlets, self.stages, self.peers, before
         )
         self.routers = Routers(context, self.peers)

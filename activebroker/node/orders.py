@@ -17,7 +17,7 @@ from activebroker.node.counters import counters
 from activebroker.node.dataplane.inlets import Inlets
 from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import FilterChanged, Plane
-from activebroker.node.dataplane.stage.checkpointer import SavingState
+from activebroker.node.dataplane.stage.checkpointer import CheckpointState
 from activebroker.node.dataplane.stage.dead_letter_replay import ENDED
 from activebroker.node.dataplane.stage.log_stage import LogStage
 from activebroker.node.dataplane.stage.stage import Stage
@@ -181,7 +181,7 @@ class Orders:
                 self._plane.blocks.put(blocks)
                 if stage is not None and stage.state is StageState.SNAPSHOTTING:
                     stage.snapshot_taken(state)
-                    stage.saving.pace(cpu_seconds, divisible)
+                    stage.checkpointer.pace(cpu_seconds, divisible)
                     self._stages.keeping.taken(stage)
                 else:
                     self._moves.captured(stage_id, state)
@@ -189,11 +189,15 @@ class Orders:
                 refusal = StateRefused(stage.spec.channel, stage_id, failures[0].error)
                 self._context.send(self._context.directory, refusal, ())
             case StateFailed(_, failures) if stage is not None:
-                if not stage.saving.fails:  # else it was reported, and a move has asked once more
+                if (
+                    not stage.checkpointer.fails
+                ):  # else it was reported, and a move has asked once more
                     self._report(stage, failures, len(failures))
                     stage.posting.add([(each, None) for each in failures], 0, {}, {})
-                saving = stage.saving.state is SavingState.TAKING or stage.changing is not None
-                stage.saving.fails |= saving
+                checkpointer = (
+                    stage.checkpointer.state is CheckpointState.TAKING or stage.changing is not None
+                )
+                stage.checkpointer.fails |= checkpointer
             case StageChanged(_, state, error, blocks) if stage is not None:
                 self._plane.blocks.put(blocks)
                 self._stages.changed(stage, state, error)

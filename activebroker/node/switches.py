@@ -59,7 +59,7 @@ class Switches:
                 self.go_on()
             case OpenGate(id):
                 stage = self._plane.stages.get(id)
-                done(stage and stage.marking.open(stage.saving.inputs), None)
+                done(stage and stage.marking.open(stage.checkpointer.inputs), None)
             case EndSwitch(commit):
                 done(self._end(commit), None)
             case AdmitSupplier(id, supplier):

@@ -108,16 +108,16 @@ from activebroker.runtime.publish.buffer import PublishBuffer
 from activebroker.runtime.publish.drain import drained, progress
 from activebroker.runtime.publish.supplies import PartitionBuffer, Supplies
 from activebroker.runtime.replies import Replies
+from activebroker.runtime.threads.helper import PortionHelper
+from activebroker.runtime.threads.pool import POOL
+from activebroker.runtime.threads.stage_workers import IN_THREADS, Workers
+from activebroker.runtime.threads.work_division import Crew
 from activebroker.runtime.timers import Timers
-from activebroker.runtime.workers.helper import Helping
-from activebroker.runtime.workers.pool import POOL
-from activebroker.runtime.workers.stage_workers import IN_THREADS, Workers
-from activebroker.runtime.workers.work_division import Crew
 from activebroker.storage import DataDirectory
 from activebroker.transport import Arrival, Claim, Complaints, Told, Transport
 from activebroker.transport.hello import Refusal
 from activebroker.workers.policy import Policy
-from activebroker.workers.spill_table import Spilling
+from activebroker.workers.spill_table import SpillTable
 
 log = logging.getLogger(__name__)
 
@@ -183,7 +183,7 @@ class Runtime:
         self.dismissed = False  # whether its process is to leave the fabric, and to end
         before = None if succession is None else succession.before
         era = time.time_ns() // 1000  # nobody makes parts of a fabric faster than that grows
-        self._blocks = Spilling()  # of its copy of the directory
+        self._blocks = SpillTable()  # of its copy of the directory
         if helpers:  # their work is divided by a runner that asks this node
             limits = structs.replace(limits, threads=True)
         engines = self._engines(engines, helpers)
@@ -229,7 +229,7 @@ class Runtime:
         self._timers = Timers()
         self._subscriptions = Subscriptions(self.registry, self._timers)
         self._complaints = Complaints(log)
-        self._helping = Helping(helpers, key, self.registry, self.post)
+        self._helping = PortionHelper(helpers, key, self.registry, self.post)
         self._thread = threading.Thread(target=self._run, name=f"node {self.name}", daemon=True)
         try:
             self._thread.start()

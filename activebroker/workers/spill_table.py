@@ -18,7 +18,7 @@ ON_DISK = "/var/tmp"  # /tmp is often in memory
 Page = tuple[int, int]  # its offset in the file, and how many of its bytes are used
 
 
-class Spilling(MutableMapping[str, bytes]):
+class SpillTable(MutableMapping[str, bytes]):
     """Any thread may use it. If the file cannot be written, entries stay in memory; one that cannot
     be read is missing. Both are logged.
 

@@ -62,7 +62,7 @@ from activebroker.workers.messages import (
     Setup,
 )
 from activebroker.workers.retirement import LANE, retire
-from activebroker.workers.spill_table import Spilling
+from activebroker.workers.spill_table import SpillTable
 from activebroker.workers.surroundings import Follower, Surroundings
 
 MOST_FILES = 512  # of a confined worker
@@ -91,7 +91,7 @@ def serve(control: socket.socket) -> NoReturn:
             with suppress(OSError):
                 end.close()
 
-    table = {} if setup.grant.confined else Spilling()
+    table = {} if setup.grant.confined else SpillTable()
     residents = Residents(unpack, {"python": python_runner}, _Fetching(table, setup.block_bytes))
     os.register_at_fork(after_in_child=forked)
     connection.to_broker(Reply())

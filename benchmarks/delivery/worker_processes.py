@@ -31,7 +31,7 @@ from activebroker.node.execution.executor import python_runner
 from activebroker.node.inputs import Input, StageMeasured
 from activebroker.protocol.specs import StageSpec
 from activebroker.runtime import warm_up
-from activebroker.runtime.workers.stage_workers import Workers
+from activebroker.runtime.threads.stage_workers import Workers
 from benchmarks.lib.processes import Quote, quotes
 from benchmarks.lib.tables import Figures
 

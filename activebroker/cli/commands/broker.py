@@ -17,8 +17,8 @@ from typing import Annotated, get_type_hints
 import typer
 
 from activebroker.cli.commands.broker_connectors import (
+    ConnectorStarter,
     Declared,
-    Declaring,
     has_secrets,
     take_declared,
 )
@@ -290,7 +290,9 @@ def broker(
                     node = broker.node
                     if declaring is not None:
                         declaring.stop()
-                    declaring = Declaring(declared, name, node.transport.address or listen, key)
+                    declaring = ConnectorStarter(
+                        declared, name, node.transport.address or listen, key
+                    )
                     declaring.start()
                 # No endless wait: a signal that another thread happens to receive ends none.
                 time.sleep(LOOK_UP)

@@ -137,7 +137,7 @@ def _from(folder: Path, path: str) -> str:
     return str(folder / Path(path).expanduser()) + "/" * path.endswith("/")
 
 
-class Declaring(threading.Thread):
+class ConnectorStarter(threading.Thread):
     """Adds sources and sinks at a broker, each as soon as its channel exists."""
 
     def __init__(self, declared: Sequence[Declared], broker: str, address: str, key: str) -> None:

@@ -15,7 +15,7 @@ from activebroker.core.decoding import decode
 from activebroker.core.errors import ActiveBrokerError, shortened
 from activebroker.core.names import member_of
 from activebroker.directory.engine.context import Context, Done
-from activebroker.directory.records.format import AUDIT
+from activebroker.directory.persistence.format import AUDIT
 from activebroker.protocol.members import AuditEntry
 from activebroker.protocol.requests import CloseChannel, Derive, Join, Move, Reconfigure
 

@@ -29,7 +29,7 @@ from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.request_queue import Obstacle, RequestQueue
 from activebroker.directory.engine.steps import Change
 from activebroker.directory.model.channels import Derived, JoinBranch
-from activebroker.directory.records.format import MEMBER
+from activebroker.directory.persistence.format import MEMBER
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.matching.rights import parsed_right
 from activebroker.protocol.members import (

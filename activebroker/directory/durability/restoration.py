@@ -22,7 +22,7 @@ from activebroker.directory.model.channels import (
 from activebroker.directory.model.partitioned import KeyGroup, Partitioner
 from activebroker.directory.model.parts import SUPPLIER
 from activebroker.directory.model.shared_objects import Home
-from activebroker.directory.records.format import (
+from activebroker.directory.persistence.format import (
     ABSENT,
     BASE,
     CHANNEL,
@@ -40,7 +40,7 @@ from activebroker.directory.records.format import (
     Progress,
     Subscriber,
 )
-from activebroker.directory.records.table import Records
+from activebroker.directory.persistence.table import Records
 from activebroker.events import ANY, describe
 from activebroker.filters import Envelope
 from activebroker.filters.partitioned.part import KEY_GROUP, PARTITIONER

@@ -9,7 +9,7 @@ from activebroker.directory.durability.resumption import Resumption
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.steps import Change
 from activebroker.directory.model.names import serving
-from activebroker.directory.records.format import CHANNEL
+from activebroker.directory.persistence.format import CHANNEL
 from activebroker.protocol.requests import (
     ChangeRequest,
     CloseSupplier,

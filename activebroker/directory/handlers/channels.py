@@ -70,9 +70,9 @@ from activebroker.directory.model.redeployment import (
 from activebroker.directory.model.rights import check_right, restricted, right_of
 from activebroker.directory.model.shared_objects import Home
 from activebroker.directory.model.type_versions import add_version, share_versions, widest
+from activebroker.directory.persistence.format import CHANNEL
 from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.placement.leases import Leases
-from activebroker.directory.records.format import CHANNEL
 from activebroker.directory.recovery.hook_horizons import extend_horizons
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.directory.relays.routed_channels import Routing

@@ -32,7 +32,7 @@ from activebroker.directory.model.channels import Root
 from activebroker.directory.model.dead_letter_ledger import Ledger
 from activebroker.directory.model.names import broker_named, brokers, channel_named
 from activebroker.directory.model.redeployment import beside_connector, connector_stays
-from activebroker.directory.records.format import CURSOR, SOURCE, StoredSource
+from activebroker.directory.persistence.format import CURSOR, SOURCE, StoredSource
 from activebroker.filters.event_time import placeholders
 from activebroker.protocol.letters import Failed
 from activebroker.protocol.sources import (

@@ -11,12 +11,12 @@ from activebroker.core.errors import DeadlineExceeded
 from activebroker.events import Batch, Event
 from activebroker.fabric.callbacks.signature import unawaited
 from activebroker.runtime import EventQueue
-from activebroker.runtime.workers.pool import POOL
+from activebroker.runtime.threads.pool import POOL
 
 log = logging.getLogger(__name__)
 
 
-class Calling:
+class CallbackTask:
     """Takes events as they come, on a thread that other callbacks and filters share.
 
     `timeout` returns how long to wait for the next event; `close` is called when the callback

@@ -39,7 +39,7 @@ class Source(Protocol):
     ) -> Source: ...
 
 
-class Switching:
+class SwitchRequest:
     def __init__(self, membership: Membership, source: Source, queue: EventQueue) -> None:
         self._membership = membership
         self._queue = queue

@@ -39,7 +39,7 @@ from activebroker.fabric.broker.spark_brokers import SparkPlaces
 from activebroker.fabric.broker.startup import leave
 from activebroker.fabric.dead_letters import DeadLetters
 from activebroker.fabric.session.arguments import check_request
-from activebroker.fabric.session.reconnect import Rejoining
+from activebroker.fabric.session.reconnect import Reconnector
 from activebroker.fabric.session.stall_detection import Stalls
 from activebroker.fabric.shutdown import (
     Closing,
@@ -115,10 +115,10 @@ class Membership:
         self._spark = SparkPlaces(self, host)
         self._members = Members(reconnect)
         self._closed = False
-        self._rejoining: Rejoining | None = None
+        self._rejoining: Reconnector | None = None
         try:
             if reconnect:
-                self._rejoining = Rejoining(self._program, self._join, self._use)
+                self._rejoining = Reconnector(self._program, self._join, self._use)
             else:
                 self._use(self._join())
         except BaseException:

@@ -33,7 +33,7 @@ T = TypeVar("T")
 _steady: ContextVar[object] = ContextVar("activebroker steady", default=None)
 
 
-class Rejoining:
+class Reconnector:
     """Gives a program a runtime, and another one when the node has departed.
 
     `join(succession)` starts a runtime, `use(runtime)` is called with the one to use from now on.

@@ -38,7 +38,7 @@ class OperatorRunner(AlignedRunner):
         self._absent = AbsentFields(operator, inputs)
 
     def consumer(self, lane: str) -> Consumer:
-        return Evaluating(self, lane or self._name)
+        return EvaluationConsumer(self, lane or self._name)
 
     def fail(self, error: BaseException, stream: str, seq: int, content: str) -> None:
         self._fail(self.result, error, stream, seq, content)
@@ -125,7 +125,7 @@ class OperatorRunner(AlignedRunner):
         self._late.add(self.result, batch.supplier, seq, describe)
 
 
-class Evaluating:
+class EvaluationConsumer:
     """The consumer that runs an evaluation."""
 
     def __init__(self, runner: OperatorRunner, supplier: str) -> None:
@@ -165,7 +165,7 @@ class Evaluating:
         with self._runner.payload.namespace.in_use():
             self._evaluator.restore(loads(state))
 
-    def succeed(self, old: Evaluating, migration: Migration) -> None:
+    def succeed(self, old: EvaluationConsumer, migration: Migration) -> None:
         check_successor(old._runner.payload, self._runner.payload)
         self._evaluator.restore(migration.copied(old._evaluator.snapshot()))
 

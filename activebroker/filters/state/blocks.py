@@ -60,7 +60,7 @@ class Ahead:
 
 
 @dataclass(slots=True)
-class Writing:
+class SnapshotWriter:
     """A snapshot under way. Of earlier blocks it may use those that are `known`."""
 
     known: Collection[str]
@@ -93,7 +93,7 @@ class Writing:
         return next(reversed(journal.blocks))
 
 
-WRITING: ContextVar[Writing | None] = ContextVar("writing", default=None)
+WRITING: ContextVar[SnapshotWriter | None] = ContextVar("writing", default=None)
 READING: ContextVar[Callable[[str], Journal] | None] = ContextVar("reading", default=None)
 FETCHING: ContextVar[Get] = ContextVar("fetching")
 COMPARING: ContextVar[bool] = ContextVar("comparing", default=False)  # two snapshots, no more
@@ -149,7 +149,7 @@ class States:
             if journal.intact and not journal.hot and journal.fills(LARGE):
                 if len(self._early) >= EARLY:
                     return
-                writing = Writing((), self._names, self._size, cleans=True, made=self._early)
+                writing = SnapshotWriter((), self._names, self._size, cleans=True, made=self._early)
                 try:
                     journal.write(writing.put, self._size, early=True)
                 except BaseException as error:  # noqa: BLE001 - user code; the next snapshot reports it
@@ -161,7 +161,7 @@ class States:
         """Take a snapshot that may refer to the blocks that are `known`. The `last` one
         before a move is in a hurry. Raises what `snapshot` raises."""
         early, self._early = self._early, {}
-        writing = Writing(known, self._names, self._size, cleans=not last, made=dict(early))
+        writing = SnapshotWriter(known, self._names, self._size, cleans=not last, made=dict(early))
         with set_to(WRITING, writing):
             snapshots = snapshot()
         before, self._cut = self._cut, {}
@@ -210,7 +210,7 @@ class States:
             restore(snapshots)
 
 
-def _cut(data: bytes, before: Mapping[str, bytes], writing: Writing) -> dict[str, bytes]:
+def _cut(data: bytes, before: Mapping[str, bytes], writing: SnapshotWriter) -> dict[str, bytes]:
     """A snapshot as blocks; those of the one `before` are used again where they fit."""
     size = writing.size
     blocks: dict[str, bytes] = {}

@@ -32,7 +32,9 @@ class Passage:
         supplier, upto = self._supplier, self._upto[source.id]
         for name, outlet in source.beside.items():
             stage = self._plane.stages.get(outlet.id)
-            saves = stage is not None and stage.saving.recovers and not stage.saving.wanted
+            saves = (
+                stage is not None and stage.checkpointer.recovers and not stage.checkpointer.wanted
+            )
             if saves or not _guards(outlet):
                 continue
             if outlet.id not in self._upto:

@@ -390,11 +390,11 @@ class Inlets:
         if stage is not None:
             if opened.subscriber:
                 # The source may retain events that were filtered before.
-                stage.saving.repeat(opened.supplier)
+                stage.checkpointer.repeat(opened.supplier)
                 # One that has published nothing retains nothing, and a checkpoint is a write.
                 is_new = opened.supplier is not None and opened.so_far is None
                 if not (is_new and stage.spec.durable):
-                    stage.saving.urge()
+                    stage.checkpointer.urge()
                 self._plane.awake[inlet.id] = stage
             self._plane.facts.append(InputBegan(inlet.id, opened.flow))
         self._drop_broken(inlet)
@@ -420,7 +420,7 @@ class Inlets:
             stage.put(free)
             for flow, item in free:
                 if isinstance(item, FlowEnded):
-                    stage.saving.urge()  # its outlet waits for the acknowledgement
+                    stage.checkpointer.urge()  # its outlet waits for the acknowledgement
                     self._plane.facts.append(InputEnded(inlet.id, flow.id, flow.lost))
             ended = free and isinstance(free[-1][1], FlowEnded) and not inlet.holes
             if stage.spec.envelope is None and ended:

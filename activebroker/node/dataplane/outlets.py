@@ -175,7 +175,7 @@ class Outlets:
             spec.after,
             spec.supplier,
             spec.subscriber if tracks else "",
-            stage is not None and stage.saving.recovers,
+            stage is not None and stage.checkpointer.recovers,
             spec.follows,
             None if outlet is None else outlet.begins,
             before.get(spec.supplier) if spec.supplier is not None else None,

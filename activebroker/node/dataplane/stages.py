@@ -19,12 +19,12 @@ from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.inlets import Inlets
 from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import FilterChanged, FilterSaved, InputEnded, Plane
-from activebroker.node.dataplane.stage.checkpointer import Acknowledgement, SavingState
+from activebroker.node.dataplane.stage.checkpointer import Acknowledgement, CheckpointState
 from activebroker.node.dataplane.stage.log_stage import LogStage
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.stage.states import BUSY, StageState
-from activebroker.node.dataplane.stage.watermarks import Aligning
-from activebroker.node.dataplane.state_transfer import Keeping
+from activebroker.node.dataplane.stage.watermarks import WatermarkMonitor
+from activebroker.node.dataplane.state_transfer import BlockHolds
 from activebroker.node.effects import CancelTimer, Effect, RunStage, SetTimer, UnloadStage
 from activebroker.node.inputs import StageMeasured
 from activebroker.node.links.link import Link
@@ -49,7 +49,7 @@ class Stages:
         self._context = plane.context
         self._outlets = outlets
         self._inlets = inlets
-        self.keeping = Keeping(plane)
+        self.keeping = BlockHolds(plane)
         self._ends: dict[int, list[Callable[[str], None]]] = {}  # by stage: who waits for its end
         self.cpu_seconds = 0.0  # used by filters, also by those that are gone
         self.filtered: Mapping[str, Offsets] = {}  # how far filters had come at the node before
@@ -145,7 +145,7 @@ class Stages:
         self._post(stage, gone=True)
         self._tell_end(id, TAKEN_DOWN)
         if stage.replica is not None:
-            self._tell_home(stage.replica.farewell(saves=stage.saving.in_use))
+            self._tell_home(stage.replica.farewell(saves=stage.checkpointer.in_use))
         self.keeping.forget(id)
         self.keeping.restored(id)
         if stage.changing is not None:
@@ -167,7 +167,7 @@ class Stages:
     def owe(self, stage: Stage, ties: Ties) -> None:
         """A filter has moved here, and still owes acknowledgements to some outlets."""
         stage.inlet.since.update(ties.since)
-        stage.saving.repeat()
+        stage.checkpointer.repeat()
         for outlet, (node, subscriber) in ties.outlets.items():
             if outlet not in stage.inlet.sources:
                 stage.inlet.sources[outlet] = node, subscriber
@@ -185,7 +185,7 @@ class Stages:
 
     def forget_saved(self, stage: Stage) -> None:
         """Let a filter beside its sources be lost with them again."""
-        stage.saving.recover_no_more()
+        stage.checkpointer.recover_no_more()
         self.keeping.forget(stage.spec.id)
         for outlet, (node, subscriber) in stage.inlet.sources.items():
             if node == self._context.here:
@@ -197,13 +197,13 @@ class Stages:
     def checkpoint_stored(self, stage_id: int) -> None:
         """The directory has a stage's checkpoint: acknowledge the inputs before it."""
         if (stage := self._plane.stages.get(stage_id)) is not None:
-            waited = stage.saving.wanted
-            if stage.saving.state is SavingState.SENT:
+            waited = stage.checkpointer.wanted
+            if stage.checkpointer.state is CheckpointState.SENT:
                 self.keeping.stored(stage_id)
                 stage.totals.checkpoints += 1
                 stage.unsaved_since = None
-            self._acknowledge(stage.saving.kept())
-            if waited and not stage.saving.wanted:
+            self._acknowledge(stage.checkpointer.kept())
+            if waited and not stage.checkpointer.wanted:
                 self._plane.facts.append(FilterSaved(stage_id))
             self._plane.touch(stage.spec.id)
 
@@ -251,7 +251,7 @@ class Stages:
         """Whether time brings a checkpoint of any stage nearer, or credit, or news for hooks."""
         stages = self._plane.awake.values()
         return any(
-            each.saving.active or each.intercepting or each.posting or each.inbox.unpaid
+            each.checkpointer.active or each.intercepting or each.posting or each.inbox.unpaid
             for each in stages
         )
 
@@ -259,8 +259,8 @@ class Stages:
         """Called several times a second."""
         for id, stage in sorted(self._plane.awake.items()):
             self._plane.end_bypass(id)
-            stage.saving.tick()
-            if not stage.saving.is_behind:
+            stage.checkpointer.tick()
+            if not stage.checkpointer.is_behind:
                 stage.unsaved_since = None
             elif stage.unsaved_since is None:
                 stage.unsaved_since = self._context.now
@@ -293,11 +293,11 @@ class Stages:
         if (work := stage.pump(beside)) is not None:
             self._ask_driver(work)
         self._inlets.return_credit(stage)
-        if stage.saving.take_haste():
+        if stage.checkpointer.take_haste():
             stage.outlet.hurry()
         self._post(stage, gone=stage.outlet.ended)
-        if (checkpoint := stage.saving.to_send()) is not None:
-            change = stage.saving.change
+        if (checkpoint := stage.checkpointer.to_send()) is not None:
+            change = stage.checkpointer.change
             taken = CheckpointTaken(
                 stage.spec.makes,
                 stage.spec.id,
@@ -305,10 +305,10 @@ class Stages:
                 change,
                 stage.updates,
                 stage.replayed,
-                stage.saving.fails,
+                stage.checkpointer.fails,
             )
             self._context.send(self._context.directory, taken, ())
-        self._acknowledge(stage.saving.acknowledgements())
+        self._acknowledge(stage.checkpointer.acknowledgements())
         if isinstance(stage, LogStage) and (after := stage.take_timer()) is not None:
             self._context.effects.append(SetTimer(("log", stage.spec.id), after))
         if (replica := stage.replica) is not None:
@@ -319,8 +319,8 @@ class Stages:
         if (outcome := stage.take_change()) is not None:
             self._plane.facts.append(FilterChanged(stage.spec.id, outcome))
             self._plane.touch(stage.spec.id)
-        if stage.outlet.ended and stage.saving.wanted:  # nothing is left to save
-            stage.saving.recover_no_more()
+        if stage.outlet.ended and stage.checkpointer.wanted:  # nothing is left to save
+            stage.checkpointer.recover_no_more()
             self._plane.facts.append(FilterSaved(stage.spec.id, stage.outlet.error))
         if self._ends and stage.outlet.ended:
             self._tell_end(stage.spec.id, stage.outlet.error[1] if stage.outlet.error else "")
@@ -335,7 +335,7 @@ class Stages:
             return None
         if stage.outlet.ended:  # its subscribers have been sent all that they will get
             return ()
-        inputs = stage.saving.inputs
+        inputs = stage.checkpointer.inputs
         found = {name for name, at in order.sent.items() if inputs.get(name, NOWHERE) < at}
         if order.output and stage.committing is not None:
             found.update(map(supplier_of, stage.committing.unsent))
@@ -343,7 +343,7 @@ class Stages:
             found.update(stage.aligning.standing.delayed)
         return tuple(sorted(found))
 
-    def _tend(self, stage: Stage, aligning: Aligning) -> None:
+    def _tend(self, stage: Stage, aligning: WatermarkMonitor) -> None:
         if stage.state is StageState.LOADING or stage.outlet.ended:
             return
         context, ready = self._context, stage.outlet.ready
@@ -397,7 +397,7 @@ class Stages:
                 for source, (node, subscriber) in stage.inlet.sources.items():
                     ended = source in stage.inlet.leaving
                     self._plane.tell(
-                        node, Acknowledged(source, subscriber, stage.saving.inputs, ended)
+                        node, Acknowledged(source, subscriber, stage.checkpointer.inputs, ended)
                     )
             self._outlets.remove(outlet.id)
             stopped = stage is not None and outlet.error is not None

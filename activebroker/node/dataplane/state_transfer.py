@@ -20,7 +20,7 @@ from derivation.protocol import State
 AHEAD = 30.0  # seconds for which what was copied ahead waits for its move, or for another attempt
 
 
-class Keeping:
+class BlockHolds:
     """The holds on blocks that stages need, at their own node and at the directory's."""
 
     def __init__(self, plane: Plane) -> None:
@@ -35,18 +35,18 @@ class Keeping:
 
     def taken(self, stage: Stage) -> None:
         """A stage has taken a checkpoint: let the directory's node hold its blocks."""
-        id, saving = stage.spec.id, stage.saving
-        if saving.blocks or id in self.held:
-            self._blocks.hold(("stage", id), saving.blocks)
-            self._holds += bool(saving.blocks)
-            saving.unheld = self._holds if saving.blocks else 0
-            self._hold_there(id, saving.blocks, saving.unheld)
+        id, checkpointer = stage.spec.id, stage.checkpointer
+        if checkpointer.blocks or id in self.held:
+            self._blocks.hold(("stage", id), checkpointer.blocks)
+            self._holds += bool(checkpointer.blocks)
+            checkpointer.unheld = self._holds if checkpointer.blocks else 0
+            self._hold_there(id, checkpointer.blocks, checkpointer.unheld)
 
     def confirmed(self, body: BlocksHeld) -> None:
         stage = self._plane.stages.get(body.stage)
-        if stage is not None and stage.saving.unheld == body.number != 0:
+        if stage is not None and stage.checkpointer.unheld == body.number != 0:
             if body.all:
-                stage.saving.unheld = 0
+                stage.checkpointer.unheld = 0
             else:
                 self._stop(stage, "saved")
             self._plane.touch(body.stage)
@@ -78,7 +78,7 @@ class Keeping:
     def restore(self, stage: Stage, state: dict[str, State]) -> None:
         """Give a filter a state whose blocks are here."""
         id = stage.spec.id
-        stage.saving.blocks = names = blocks_of(state)
+        stage.checkpointer.blocks = names = blocks_of(state)
         self._blocks.hold(("restore", id), names)
         self._blocks.hold(("stage", id), names)  # the directory's node may lack some
         self._context.effects.append(RestoreStage(id, state))

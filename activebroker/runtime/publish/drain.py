@@ -34,7 +34,7 @@ def drained(node: Node, supplies: Supplies) -> bool:
         and not any(  # nobody could send again what filters beside suppliers have made
             stage.outlet.unacknowledged or _was_bypassed(node, id)
             for id, stage in node.plane.stages.items()
-            if stage.spec.durable and not stage.saving.recovers
+            if stage.spec.durable and not stage.checkpointer.recovers
         )
         and all(link.unacknowledged == 0 for link in node.peers.links.values())
     )

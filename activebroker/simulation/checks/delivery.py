@@ -398,7 +398,7 @@ def _can_go_on(stage: Stage) -> bool:
     if stage.outlet.ended:
         waits = stage.state in BUSY or stage.state is StageState.LOADING
         return not waits and (stage.state is not StageState.ENDED or bool(stage.inbox))
-    if stage.state is not StageState.IDLE or not stage.outlet.ready or stage.saving.holds:
+    if stage.state is not StageState.IDLE or not stage.outlet.ready or stage.checkpointer.holds:
         return False
     if stage.replica is not None:
         return False  # it may wait for its home

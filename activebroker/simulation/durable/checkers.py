@@ -12,7 +12,7 @@ from itertools import accumulate, product
 from typing import Any
 
 from activebroker.core.decoding import decode
-from activebroker.directory.records.format import CHANNEL, OFFSETS, Progress
+from activebroker.directory.persistence.format import CHANNEL, OFFSETS, Progress
 from activebroker.filters import Envelope
 from activebroker.protocol.copies import CODE, EMPTY, Key
 from activebroker.protocol.messages import CallBody

@@ -115,8 +115,8 @@ def test_a_replay_that_is_late_and_asked_for_again_applies_each_event_once():
 def test_a_filter_that_fails_all_the_time_sends_a_bounded_amount(monkeypatch):
     scene = Scene()
     source, derived = scene.supplier("east", "A"), scene.derive(ChoosyCount, "atlanta")
-    sent, take = [], posting.Posting.take
-    monkeypatch.setattr(posting.Posting, "take", lambda *a: sent.append(take(*a)) or sent[-1])
+    sent, take = [], posting.LetterOutbox.take
+    monkeypatch.setattr(posting.LetterOutbox, "take", lambda *a: sent.append(take(*a)) or sent[-1])
     began, blob = scene.net.env.now, 100_000
     for _ in range(400):
         source.publish(0, blob=blob)

@@ -118,7 +118,9 @@ def test_a_bypassed_filter_has_the_offsets_of_all_its_suppliers():
     scene.net.run_for(UNHURRIED_DELAY + 0.4)  # the acknowledgements end them
     published = {each.name: plane.outlets[each.outlet].offsets[each.name] for each in sources}
     for stage in plane.stages.values():
-        assert stage.inlet.received == stage.saving.inputs == stage.outlet.offsets == published
+        assert (
+            stage.inlet.received == stage.checkpointer.inputs == stage.outlet.offsets == published
+        )
         assert [each.acknowledged for each in stage.outlet.subscribers.values()] == [published]
     assert [len(sink.traces) for sink in sinks] == [3] * 5
 

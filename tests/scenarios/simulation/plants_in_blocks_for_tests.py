@@ -8,7 +8,7 @@ from planting_for_tests import Original, Plants
 
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
 from activebroker.filters.state.journal import Journal
-from activebroker.node.dataplane.state_transfer import Keeping
+from activebroker.node.dataplane.state_transfer import BlockHolds
 
 PLANTS = Plants()
 
@@ -27,7 +27,7 @@ def _(original: Original) -> Original:
     return lambda self, names, least: original(self, names, least)[1:]
 
 
-@PLANTS.add("the blocks of a stage that is gone are held for ever", Keeping, "forget")
+@PLANTS.add("the blocks of a stage that is gone are held for ever", BlockHolds, "forget")
 def _(original: Original) -> Original:
     return lambda self, id: None
 

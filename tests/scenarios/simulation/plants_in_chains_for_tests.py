@@ -15,7 +15,7 @@ from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.subscription_switch import Switch
 from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.stage.stage import Stage
-from activebroker.node.dataplane.stage.switch_marks import Marking
+from activebroker.node.dataplane.stage.switch_marks import SwitchMarks
 from activebroker.protocol.flows import Mark
 
 PLANTS = Plants()
@@ -124,6 +124,6 @@ def _(original: Original) -> Original:
     return put
 
 
-@PLANTS.add("the filter of a switch begins before the marks", Marking, "drops")
+@PLANTS.add("the filter of a switch begins before the marks", SwitchMarks, "drops")
 def _(original: Original) -> Original:
     return lambda self, supplier: False

@@ -9,30 +9,30 @@ from planting_for_tests import Original, Plants
 
 from activebroker.directory.model.shared_objects import Home
 from activebroker.filters import shared
-from activebroker.node.dataplane.stage.output_commit import Committing
+from activebroker.node.dataplane.stage.output_commit import OutputCommit
 from activebroker.node.dataplane.stage.shared_replica import Replica
 from activebroker.protocol.sharing import FromHome
 
 PLANTS = Plants()
 
 
-@PLANTS.add("output leaves before it is saved", Committing, "made")
+@PLANTS.add("output leaves before it is saved", OutputCommit, "made")
 def _(original: Original) -> Original:
-    def made(self: Committing, items: Any, update: Any) -> None:
+    def made(self: OutputCommit, items: Any, update: Any) -> None:
         original(self, items, update)
         self._new = update is not None
 
     return made
 
 
-@PLANTS.add("saved output is not sent again", Committing, "resume")
+@PLANTS.add("saved output is not sent again", OutputCommit, "resume")
 def _(original: Original) -> Original:
     return lambda self, saved, registry: None
 
 
-@PLANTS.add("a checkpoint lacks some of the output", Committing, "to_save")
+@PLANTS.add("a checkpoint lacks some of the output", OutputCommit, "to_save")
 def _(original: Original) -> Original:
-    def to_save(self: Committing, *names: Any) -> Any:
+    def to_save(self: OutputCommit, *names: Any) -> Any:
         since, saved = original(self, *names)
         return since, saved[1:]
 

@@ -6,13 +6,13 @@ from typing import Any
 
 from planting_for_tests import Original, Plants
 
-from activebroker.node.dataplane.stage.checkpointer import Saving
+from activebroker.node.dataplane.stage.checkpointer import Checkpointer
 from activebroker.protocol.specs import Horizon
 
 PLANTS = Plants()
 
 
-@PLANTS.add("a filter goes on before what its hook did is saved", Saving, "commit")
+@PLANTS.add("a filter goes on before what its hook did is saved", Checkpointer, "commit")
 def _(original: Original) -> Original:
     return lambda self: None
 

@@ -31,9 +31,9 @@ def _(original: Original) -> Original:
 @PLANTS.add("a log takes again what came after its checkpoint", LogStage, "begin_log")
 def _(original: Original) -> Original:
     def begin(self: LogStage, log: LogState) -> None:
-        inputs, received = dict(self.saving.inputs), dict(self.inlet.received)
+        inputs, received = dict(self.checkpointer.inputs), dict(self.inlet.received)
         original(self, log)
-        self.saving.inputs, self.inlet.received = inputs, received
+        self.checkpointer.inputs, self.inlet.received = inputs, received
 
     return begin
 
@@ -127,8 +127,8 @@ def _(original: Original) -> Original:
 def _(original: Original) -> Original:
     def appended(self: LogStage, first: int, error: Any = None) -> None:
         if error is not None:
-            self.saving.covered(self._in_hand, 0)
-            self.saving.urge()
+            self.checkpointer.covered(self._in_hand, 0)
+            self.checkpointer.urge()
         original(self, first, error)
 
     return appended

@@ -15,7 +15,7 @@ from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.subscribers import OutFlow
 from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import Plane
-from activebroker.node.dataplane.stage.parameter_change import Changing
+from activebroker.node.dataplane.stage.parameter_change import FilterChange
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.stage.states import StageState
 from activebroker.node.moves import Moves
@@ -227,7 +227,7 @@ def _(original: Original) -> Original:
     return lambda self, subscriber, interest: original(self, subscriber, Interest(interest.json))
 
 
-@PLANTS.add("events sent before are filtered with the new parameters", Changing, "due")
+@PLANTS.add("events sent before are filtered with the new parameters", FilterChange, "due")
 def _(original: Original) -> Original:
     return lambda self, inputs, feeding, idle: self.outcome is None
 

@@ -43,7 +43,7 @@ def _(original: Original) -> Original:
         original(self, stage)
         for outlet, (node, subscriber) in stage.inlet.sources.items():
             self._plane.tell(
-                node, Acknowledged(outlet, subscriber, dict(stage.saving.inputs), False)
+                node, Acknowledged(outlet, subscriber, dict(stage.checkpointer.inputs), False)
             )
 
     return pump

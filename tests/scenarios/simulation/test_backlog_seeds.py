@@ -10,7 +10,7 @@ from planting_for_tests import Plants, found
 
 from activebroker.node.dataplane.flow.back_pressure import FlowControl
 from activebroker.node.dataplane.flow.window import Window
-from activebroker.node.dataplane.stage.checkpointer import Saving
+from activebroker.node.dataplane.stage.checkpointer import Checkpointer
 from activebroker.node.dataplane.stage.pace import Pace
 from activebroker.simulation.run import run
 from activebroker.simulation.scenarios.backlogs import BACKLOGS
@@ -45,7 +45,7 @@ def _(original):
     return lambda self, now, consumed, flows: 0
 
 
-@PLANTS.add("the last acknowledgement lacks a repeated batch", Saving, "acknowledgements")
+@PLANTS.add("the last acknowledgement lacks a repeated batch", Checkpointer, "acknowledgements")
 def _(original):
     def acknowledgements(self):
         news = {name for _, inputs in self._unlogged for name in inputs}

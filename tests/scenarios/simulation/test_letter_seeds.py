@@ -8,8 +8,8 @@ from planting_for_tests import Plants, found
 from activebroker.directory.model.dead_letter_ledger import Ledger
 from activebroker.directory.recovery import dead_letters as letters
 from activebroker.node.dataplane.stage import dead_letter_replay as replaying
-from activebroker.node.dataplane.stage.dead_letter_outbox import Posting
-from activebroker.node.dataplane.stage.dead_letter_replay import Replaying
+from activebroker.node.dataplane.stage.dead_letter_outbox import LetterOutbox
+from activebroker.node.dataplane.stage.dead_letter_replay import LetterReplay
 from activebroker.simulation.actors.dead_letters import LETTERS
 from activebroker.simulation.run import run
 from activebroker.simulation.scenarios.generator import draw
@@ -29,7 +29,7 @@ def _(original):
     return lambda context, channel, replayed: original(context, channel, None)
 
 
-@PLANTS.add("replayed events leave without a checkpoint", Replaying, "release")
+@PLANTS.add("replayed events leave without a checkpoint", LetterReplay, "release")
 def _(original):
     def release(self):
         return self.give_up()
@@ -37,7 +37,7 @@ def _(original):
     return release
 
 
-@PLANTS.add("saved output of a replay is not sent again", Replaying, "resume")
+@PLANTS.add("saved output of a replay is not sent again", LetterReplay, "resume")
 def _(original):
     return lambda self, saved, registry: None
 
@@ -47,7 +47,7 @@ def _(original):
     return lambda channel: ""
 
 
-@PLANTS.add("failures are posted only in the end", Posting, "take")
+@PLANTS.add("failures are posted only in the end", LetterOutbox, "take")
 def _(original):
     return lambda self, now, urgent: original(self, now, urgent) if urgent else None
 

@@ -7,7 +7,7 @@ from planting_for_tests import Plants, found
 
 from activebroker.node.dataplane.acknowledgements import Syncs
 from activebroker.node.dataplane.outlets import Outlets
-from activebroker.node.dataplane.stage.checkpointer import Saving
+from activebroker.node.dataplane.stage.checkpointer import Checkpointer
 from activebroker.simulation.run import run
 from activebroker.simulation.scenarios.generator import draw
 from activebroker.simulation.scenarios.rare_kinds import AIMED
@@ -22,7 +22,7 @@ def _(original):
     return lambda self, id, finished, keep: original(self, id, finished, False)
 
 
-@PLANTS.add("a filter that is hurried acknowledges before its checkpoint", Saving, "hurry")
+@PLANTS.add("a filter that is hurried acknowledges before its checkpoint", Checkpointer, "hurry")
 def _(original):
     def hurry(self, after):
         self.logged(self.inputs | after, 0)

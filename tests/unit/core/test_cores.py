@@ -61,7 +61,7 @@ def test_the_pools_of_a_process_with_one_core_of_many_are_small():
         import os
         os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
         os.cpu_count = lambda: 64
-        from activebroker.runtime.workers.pool import THREADS
+        from activebroker.runtime.threads.pool import THREADS
         from activebroker.workers.pool import CORES
         print(THREADS, CORES)"""
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "3 2\n"

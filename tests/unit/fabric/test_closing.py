@@ -26,7 +26,7 @@ import activebroker as ab
 from activebroker.core.errors import Closed, DeadlineExceeded, UnknownChannel
 from activebroker.directory.recovery import teardown as endings
 from activebroker.fabric import shutdown as closing
-from activebroker.runtime.workers.pool import POOL
+from activebroker.runtime.threads.pool import POOL
 
 
 @pytest.fixture

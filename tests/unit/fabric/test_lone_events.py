@@ -12,7 +12,7 @@ import pytest
 
 from activebroker.core.errors import DeadlineExceeded
 from activebroker.events import EventType, encode
-from activebroker.fabric.callbacks.dispatcher import Calling
+from activebroker.fabric.callbacks.dispatcher import CallbackTask
 from activebroker.runtime import EventQueue
 from activebroker.runtime.consume.backlog import SlowPolicy
 from activebroker.runtime.consume.queue import REPORT_BYTES
@@ -28,7 +28,7 @@ class Consumer:
         self.queue = EventQueue("numbers", EventType.of(Number), SlowPolicy(**policy))
         self.seen, self.credit, self.timeout, self.published = [], [], None, 0
         self.queue.attach(lambda flow, nbytes: self.credit.append(nbytes))
-        self.calling = Calling(
+        self.calling = CallbackTask(
             self.queue,
             callback or (lambda event: self.seen.append(event.content.value)),
             lambda: self.timeout,

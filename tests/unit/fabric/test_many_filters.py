@@ -13,8 +13,8 @@ from trading_for_tests import PATIENCE
 import activebroker as ab
 from activebroker import Event, FIFOFilter
 from activebroker.events import ANY, Batch, encode
-from activebroker.runtime.workers import pool
-from activebroker.runtime.workers.pool import POOL, THREADS
+from activebroker.runtime.threads import pool
+from activebroker.runtime.threads.pool import POOL, THREADS
 
 Content = dict[str, Any]
 

@@ -13,7 +13,7 @@ from trading_for_tests import PATIENCE, Trade, prices, trades
 import activebroker as ab
 from activebroker.core.errors import DeadlineExceeded
 from activebroker.events import Event
-from activebroker.runtime.workers.pool import THREADS
+from activebroker.runtime.threads.pool import THREADS
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from activebroker.matching import Interest
 from activebroker.node.dataplane.flow.inlet import InFlow
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.subscribers import OutFlow
-from activebroker.node.dataplane.stage.parameter_change import SOURCE_LOST, Changing
+from activebroker.node.dataplane.stage.parameter_change import SOURCE_LOST, FilterChange
 from activebroker.node.effects import ChangeFilter
 from activebroker.protocol.flows import FlowEnded, StreamEnded
 from activebroker.protocol.specs import FlowSpec, StageSpec
@@ -23,8 +23,8 @@ FEEDING: dict[int, Any] = {90: {}}  # whatever it has sent has arrived
 NEXT = structs.replace(envelope(exact=False), name="Next")
 
 
-def changing(after: dict[int, Any], *ending: int, waiting: Any = ()) -> Changing:
-    return Changing(7, NEXT, after, {}, frozenset(ending), waiting)
+def changing(after: dict[int, Any], *ending: int, waiting: Any = ()) -> FilterChange:
+    return FilterChange(7, NEXT, after, {}, frozenset(ending), waiting)
 
 
 def inbox(**upto: Any) -> list[tuple[None, StreamEnded]]:
@@ -92,10 +92,10 @@ def test_where_it_recovers_nothing_is_filtered_before_the_state_is_saved() -> No
     assert late.stage.idle() is None and late.stage.idle() is None, "an idle hook waits too"
     late.put(chunk(1))
     assert late.stage.pump() is None
-    checkpoint = late.stage.saving.to_send()
+    checkpoint = late.stage.checkpointer.to_send()
     assert checkpoint is not None and checkpoint.state == {"A": b"new"}
-    assert late.stage.saving.change == 7
-    late.stage.saving.kept()
+    assert late.stage.checkpointer.change == 7
+    late.stage.checkpointer.kept()
     assert late.stage.take_change() is True
     assert taken(late) != []
 
@@ -139,7 +139,7 @@ def test_what_it_did_not_want_before_is_not_for_the_new_parameters(exact: bool) 
     late.stage.change(7, NEXT, FEEDING, {"A": (1, 4), "B": (2, 1)})
     assert late.stage.pump() == ChangeFilter(1, NEXT)
     late.stage.changed({}, None)
-    checkpoint = late.stage.saving.to_send()
+    checkpoint = late.stage.checkpointer.to_send()
     assert checkpoint is not None and checkpoint.inputs == {"A": (1, 4), "B": (2, 1)}
     assert late.inlet.release([90]) == {"A": (1, 4), "B": (2, 1)}
 
@@ -149,7 +149,7 @@ def test_what_it_did_not_want_is_never_more_than_it_has_had() -> None:
     late.put(chunk(1, 2, 3))
     late.stage.change(7, NEXT, FEEDING, {"A": (1, 2)})
     assert late.stage.pump() == ChangeFilter(1, NEXT, saves=False)
-    assert late.stage.saving.inputs == {"A": (1, 3)}
+    assert late.stage.checkpointer.inputs == {"A": (1, 3)}
 
 
 def test_it_can_be_called_off_until_the_filter_takes_them() -> None:

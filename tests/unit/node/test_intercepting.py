@@ -123,7 +123,7 @@ def test_a_filter_goes_on_when_what_its_hook_did_is_stored(under_way: bool) -> N
     bench = Bench("on_emitted", recovers=True)
     bench.filter()
     if under_way:  # a checkpoint from before the hook does not count
-        bench.it.saving.urge()
+        bench.it.checkpointer.urge()
         assert bench.work() == SnapshotStage(7)
         bench.it.snapshot_taken({})
     bench.told(changed=True)

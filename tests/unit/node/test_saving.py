@@ -16,7 +16,7 @@ from activebroker.node.dataplane.stage.checkpointer import (
     CHECKPOINT_BYTES,
     CHECKPOINT_TICKS,
     IN_LINE,
-    SavingState,
+    CheckpointState,
 )
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.effects import RunStage, SnapshotStage
@@ -43,7 +43,7 @@ class Bench:
         self.inlet = Inlet(1)
         self.outlet = Outlet(1, "late", None, self._carry, numbers=not relay)
         self.stage = Stage(spec, self.inlet, self.outlet)
-        self.saving = self.stage.saving
+        self.checkpointer = self.stage.checkpointer
         known_as_quick(self.stage)
         self.stage.start()
         self.outlet.open(FlowSpec(20, 1, "here", 9, "there", subscriber="inlet 9"))
@@ -69,7 +69,7 @@ class Bench:
 
     def wait(self) -> None:
         for _ in range(CHECKPOINT_TICKS):
-            self.saving.tick()
+            self.checkpointer.tick()
 
 
 @pytest.fixture
@@ -90,18 +90,18 @@ def test_the_steps_of_a_checkpoint(bench: Bench) -> None:
     bench.run(chunk(1, 2, 3))
     bench.wait()
     assert bench.stage.pump() == SnapshotStage(1)
-    assert bench.saving.to_send() is None, "the snapshot is not there yet"
+    assert bench.checkpointer.to_send() is None, "the snapshot is not there yet"
     bench.stage.snapshot_taken(STATE)
-    assert bench.saving.to_send() is None, "nothing of what came out is acknowledged"
+    assert bench.checkpointer.to_send() is None, "nothing of what came out is acknowledged"
     bench.acknowledge(2)
-    assert bench.saving.to_send() is None, "not all of what came out is acknowledged"
-    assert bench.saving.kept() == [], "it was not even sent"
+    assert bench.checkpointer.to_send() is None, "not all of what came out is acknowledged"
+    assert bench.checkpointer.kept() == [], "it was not even sent"
     bench.acknowledge(3)
-    assert bench.saving.to_send() == Checkpoint(STATE, {"A": (1, 3)}, {"A": (1, 3)})
-    assert bench.saving.to_send() is None, "it is sent once"
-    assert bench.saving.kept() == [(*SOURCE, {"A": (1, 3)}, False)]
-    assert bench.saving.kept() == [], "it is acknowledged once"
-    assert bench.saving.state is SavingState.IDLE
+    assert bench.checkpointer.to_send() == Checkpoint(STATE, {"A": (1, 3)}, {"A": (1, 3)})
+    assert bench.checkpointer.to_send() is None, "it is sent once"
+    assert bench.checkpointer.kept() == [(*SOURCE, {"A": (1, 3)}, False)]
+    assert bench.checkpointer.kept() == [], "it is acknowledged once"
+    assert bench.checkpointer.state is CheckpointState.IDLE
 
 
 def test_what_comes_behind_the_snapshot_is_not_of_the_checkpoint(bench: Bench) -> None:
@@ -113,14 +113,14 @@ def test_what_comes_behind_the_snapshot_is_not_of_the_checkpoint(bench: Bench) -
     bench.stage.snapshot_taken(STATE)
     bench.run()
     bench.acknowledge(1)
-    assert bench.saving.to_send() == Checkpoint(STATE, {"A": (1, 1)}, {"A": (1, 1)})
-    assert bench.saving.kept() == [(*SOURCE, {"A": (1, 1)}, False)]
+    assert bench.checkpointer.to_send() == Checkpoint(STATE, {"A": (1, 1)}, {"A": (1, 1)})
+    assert bench.checkpointer.kept() == [(*SOURCE, {"A": (1, 1)}, False)]
 
 
 def test_the_state_is_taken_between_two_pieces_of_work(bench: Bench) -> None:
     bench.put(chunk(1))
     assert isinstance(bench.stage.pump(), RunStage)
-    bench.saving.urge()
+    bench.checkpointer.urge()
     assert bench.stage.pump() is None, "work is in hand"
     bench.stage.done(RunResult(batches=[chunk(1).batch]))
     assert bench.stage.pump() == SnapshotStage(1)
@@ -135,9 +135,9 @@ def test_one_checkpoint_is_under_way_at_a_time(bench: Bench) -> None:
     bench.wait()
     assert bench.stage.pump() is None, "the first is not acknowledged"
     bench.acknowledge(1)
-    assert bench.saving.to_send() is not None
+    assert bench.checkpointer.to_send() is not None
     assert bench.stage.pump() is None, "the directory does not have the first"
-    bench.saving.kept()
+    bench.checkpointer.kept()
     assert bench.stage.pump() == SnapshotStage(1)
 
 
@@ -148,7 +148,7 @@ def test_what_a_filter_did_not_forward_is_covered_too(bench: Bench) -> None:
     bench.wait()
     bench.stage.pump()
     bench.stage.snapshot_taken({})
-    assert bench.saving.to_send() == Checkpoint({}, {"A": (1, 2)}, {})
+    assert bench.checkpointer.to_send() == Checkpoint({}, {"A": (1, 2)}, {})
 
 
 def test_where_no_filter_runs_there_is_no_state_to_take() -> None:
@@ -156,9 +156,9 @@ def test_where_no_filter_runs_there_is_no_state_to_take() -> None:
     bench.put(chunk(1, 2))
     assert bench.stage.pump() is None
     bench.wait()
-    assert bench.stage.pump() is None and bench.saving.state is SavingState.ACKNOWLEDGING
+    assert bench.stage.pump() is None and bench.checkpointer.state is CheckpointState.ACKNOWLEDGING
     bench.acknowledge(2)
-    assert bench.saving.to_send() == Checkpoint({}, {"A": (1, 2)}, {"A": (1, 2)})
+    assert bench.checkpointer.to_send() == Checkpoint({}, {"A": (1, 2)}, {"A": (1, 2)})
 
 
 def test_a_state_that_cannot_be_taken_is_asked_for_once(bench: Bench) -> None:
@@ -166,16 +166,16 @@ def test_a_state_that_cannot_be_taken_is_asked_for_once(bench: Bench) -> None:
     bench.run(chunk(1))
     bench.wait()
     assert bench.stage.pump() == SnapshotStage(1)
-    bench.saving.fails = True  # as the node does when the driver says so
+    bench.checkpointer.fails = True  # as the node does when the driver says so
     bench.stage.snapshot_taken({})
     bench.acknowledge(1)
-    assert bench.saving.to_send() == Checkpoint({}, {"A": (1, 1)}, {"A": (1, 1)})
-    bench.saving.kept()
+    assert bench.checkpointer.to_send() == Checkpoint({}, {"A": (1, 1)}, {"A": (1, 1)})
+    bench.checkpointer.kept()
     bench.run(chunk(2, first=1))
     bench.wait()
-    assert bench.stage.pump() is None and bench.saving.state is SavingState.ACKNOWLEDGING
+    assert bench.stage.pump() is None and bench.checkpointer.state is CheckpointState.ACKNOWLEDGING
     bench.acknowledge(2)
-    assert bench.saving.to_send() == Checkpoint({}, {"A": (1, 2)}, {"A": (1, 2)}, (), True)
+    assert bench.checkpointer.to_send() == Checkpoint({}, {"A": (1, 2)}, {"A": (1, 2)}, (), True)
 
 
 # --- when it is due -----------------------------------------------------------------------------
@@ -183,19 +183,19 @@ def test_a_state_that_cannot_be_taken_is_asked_for_once(bench: Bench) -> None:
 
 def test_without_input_nothing_is_due(bench: Bench) -> None:
     bench.wait()
-    bench.saving.urge()
-    bench.saving.kept()
-    assert not Bench().saving.due and not Bench().saving.active
+    bench.checkpointer.urge()
+    bench.checkpointer.kept()
+    assert not Bench().checkpointer.due and not Bench().checkpointer.active
 
 
 def test_it_is_due_after_some_bytes_or_some_time(bench: Bench) -> None:
     bench.run(chunk(1))
-    assert not bench.saving.due and bench.saving.active
+    assert not bench.checkpointer.due and bench.checkpointer.active
     bench.wait()
-    assert bench.saving.due
+    assert bench.checkpointer.due
     big = Bench()
     big.run(chunk(1, size=CHECKPOINT_BYTES))
-    assert big.saving.due
+    assert big.checkpointer.due
 
 
 @pytest.mark.parametrize(
@@ -214,12 +214,12 @@ def test_it_is_rarer_after_two_slow_snapshots(
 ) -> None:
     """Recovery repeats all input since the last checkpoint: one outlier must not prolong that."""
     for each in seconds:
-        bench.saving.pace(each, divisible=False)
+        bench.checkpointer.pace(each, divisible=False)
     bench.run(chunk(1))
     for _ in range(ticks):
-        assert not bench.saving.due
-        bench.saving.tick()
-    assert bench.saving.due
+        assert not bench.checkpointer.due
+        bench.checkpointer.tick()
+    assert bench.checkpointer.due
 
 
 def test_the_end_of_a_stream_makes_it_due(bench: Bench) -> None:
@@ -228,7 +228,7 @@ def test_the_end_of_a_stream_makes_it_due(bench: Bench) -> None:
     assert bench.stage.pump() == SnapshotStage(1)
     bench.stage.snapshot_taken({})
     bench.acknowledge(2)
-    assert bench.saving.to_send() == Checkpoint({}, {"A": (1, 2)}, {"A": (1, 2)})
+    assert bench.checkpointer.to_send() == Checkpoint({}, {"A": (1, 2)}, {"A": (1, 2)})
 
 
 @pytest.mark.parametrize("why", ["does not recover", "nobody keeps for it"])
@@ -239,23 +239,23 @@ def test_none_is_taken_of_a_stage_that(why: str) -> None:
     bench.run(chunk(1))
     bench.wait()
     assert bench.stage.pump() is None
-    assert bench.saving.state is SavingState.IDLE and not bench.saving.active
+    assert bench.checkpointer.state is CheckpointState.IDLE and not bench.checkpointer.active
 
 
 def test_it_does_not_wait_for_the_backlog_of_a_hand_over(bench: Bench) -> None:
     """That may take minutes, in which the sources would retain ever more."""
     bench.stage.put_first([chunk(3), chunk(1, 2, supplier="B")])
-    bench.saving.urge()
-    assert bench.saving.due
+    bench.checkpointer.urge()
+    assert bench.checkpointer.due
 
 
 def test_at_its_suppliers_it_waits_for_the_backlog_of_all_others(bench: Bench) -> None:
     bench.inlet.flows[10].supplier = "A"
     bench.stage.cover_first([chunk(3), chunk(1, 2, supplier="B")])
-    bench.saving.urge()
-    assert not bench.saving.due
-    bench.saving.covered({"B": (1, 2)}, 1)
-    assert bench.saving.due
+    bench.checkpointer.urge()
+    assert not bench.checkpointer.due
+    bench.checkpointer.covered({"B": (1, 2)}, 1)
+    assert bench.checkpointer.due
 
 
 # --- who is told --------------------------------------------------------------------------------
@@ -269,9 +269,9 @@ def test_all_who_keep_something_are_told(bench: Bench) -> None:
     bench.stage.pump()
     bench.stage.snapshot_taken({})
     bench.acknowledge(1)
-    bench.saving.to_send()
+    bench.checkpointer.to_send()
     upto = {"A": (1, 1)}
-    assert bench.saving.kept() == [(*SOURCE, upto, False), ("other", 91, "late", upto, False)]
+    assert bench.checkpointer.kept() == [(*SOURCE, upto, False), ("other", 91, "late", upto, False)]
 
 
 def test_from_a_checkpoint_it_goes_on_where_that_was_taken() -> None:
@@ -284,7 +284,7 @@ def test_from_a_checkpoint_it_goes_on_where_that_was_taken() -> None:
     bench.stage.snapshot_taken(STATE)
     bench.acknowledge(4)
     expected = Checkpoint(STATE, {"A": (1, 6), "B": (2, 1)}, {"A": (1, 4)})
-    assert bench.saving.to_send() == expected
+    assert bench.checkpointer.to_send() == expected
 
 
 def test_who_has_ended_is_told_that_its_end_has_come(bench: Bench) -> None:
@@ -294,8 +294,8 @@ def test_who_has_ended_is_told_that_its_end_has_come(bench: Bench) -> None:
     bench.stage.pump()
     bench.stage.snapshot_taken({})
     bench.acknowledge(1)
-    bench.saving.to_send()
-    assert bench.saving.kept() == [(*SOURCE, {"A": (1, 1)}, True)]
+    bench.checkpointer.to_send()
+    assert bench.checkpointer.kept() == [(*SOURCE, {"A": (1, 1)}, True)]
 
 
 # --- a filter at its suppliers --------------------------------------------------------------------
@@ -304,7 +304,7 @@ def test_who_has_ended_is_told_that_its_end_has_come(bench: Bench) -> None:
 def test_a_filter_that_is_lost_with_its_suppliers_takes_no_checkpoint(alone: Bench) -> None:
     alone.run(chunk(1))
     alone.wait()
-    assert alone.stage.pump() is None and not alone.saving.active
+    assert alone.stage.pump() is None and not alone.checkpointer.active
 
 
 def test_before_it_leaves_them_they_retain_its_backlog_and_it_takes_one(alone: Bench) -> None:
@@ -318,10 +318,10 @@ def test_before_it_leaves_them_they_retain_its_backlog_and_it_takes_one(alone: B
     assert alone.stage.pump() == SnapshotStage(1), "before it has filtered the backlog"
     alone.stage.snapshot_taken(STATE)
     alone.acknowledge(1)
-    assert alone.saving.to_send() == Checkpoint(STATE, {"A": (1, 1)}, {"A": (1, 1)})
-    assert alone.saving.wanted
-    alone.saving.kept()
-    assert not alone.saving.wanted
+    assert alone.checkpointer.to_send() == Checkpoint(STATE, {"A": (1, 1)}, {"A": (1, 1)})
+    assert alone.checkpointer.wanted
+    alone.checkpointer.kept()
+    assert not alone.checkpointer.wanted
 
 
 def test_and_of_what_waits_here_of_one_that_has_ended(alone: Bench) -> None:
@@ -333,35 +333,35 @@ def test_and_of_what_waits_here_of_one_that_has_ended(alone: Bench) -> None:
     assert alone.stage.pump() == SnapshotStage(1)
     alone.stage.snapshot_taken({})
     alone.acknowledge(2)
-    assert alone.saving.to_send() == Checkpoint({}, {"A": (1, 2)}, {"A": (1, 2)})
+    assert alone.checkpointer.to_send() == Checkpoint({}, {"A": (1, 2)}, {"A": (1, 2)})
 
 
 def test_a_checkpoint_that_is_no_longer_wanted_is_dropped(alone: Bench) -> None:
     alone.run(chunk(1))
     alone.stage.begin_to_recover({})
     assert alone.stage.pump() == SnapshotStage(1)
-    alone.saving.recover_no_more()
+    alone.checkpointer.recover_no_more()
     alone.stage.snapshot_taken(STATE)
-    assert alone.saving.state is SavingState.IDLE and alone.saving.to_send() is None
+    assert alone.checkpointer.state is CheckpointState.IDLE and alone.checkpointer.to_send() is None
     alone.stage.begin_to_recover({})
     assert alone.stage.pump() == SnapshotStage(1), "and the next one is taken"
 
 
 def test_a_snapshot_from_before_the_directory_forgot_the_filter_is_taken_again() -> None:
-    saving = Bench().saving
-    saving.begin()
-    saving.recover_no_more()
-    saving.begin_to_recover({})
-    saving.taken({"A": InBlocks(b"", ("of an earlier snapshot",), ())})
-    assert saving.to_send() is None and saving.blocks == () and saving.due
+    checkpointer = Bench().checkpointer
+    checkpointer.begin()
+    checkpointer.recover_no_more()
+    checkpointer.begin_to_recover({})
+    checkpointer.taken({"A": InBlocks(b"", ("of an earlier snapshot",), ())})
+    assert checkpointer.to_send() is None and checkpointer.blocks == () and checkpointer.due
 
 
 @pytest.mark.parametrize("saved", [True, False])
 def test_blocks_are_written_early_only_while_checkpoints_follow(bench: Bench, saved: bool) -> None:
-    bench.saving.begin()
-    bench.saving.taken({"A": InBlocks(b"", ("a block",), ())})
+    bench.checkpointer.begin()
+    bench.checkpointer.taken({"A": InBlocks(b"", ("a block",), ())})
     if not saved:
-        bench.saving.recover_no_more()
+        bench.checkpointer.recover_no_more()
     bench.put(chunk(1))
     work = bench.stage.pump()
     assert isinstance(work, RunStage) and work.large is saved
@@ -384,8 +384,8 @@ def relay_that_has_passed_on(events: int) -> Bench:
 def acknowledged_upstream(relay: Bench) -> list[int]:
     """How far, each time, until the relay has nothing more to acknowledge."""
     counts = []
-    while relay.saving.to_send() is not None:
-        counts += [upto["A"][1] for _, _, _, upto, _ in relay.saving.kept()]
+    while relay.checkpointer.to_send() is not None:
+        counts += [upto["A"][1] for _, _, _, upto, _ in relay.checkpointer.kept()]
     return counts
 
 
@@ -396,16 +396,16 @@ def test_a_relay_acknowledges_as_far_as_its_subscribers_have(steps: list[int]) -
     for count in steps:
         relay.acknowledge(count)
         assert acknowledged_upstream(relay) == [count]
-    assert relay.saving.rests
+    assert relay.checkpointer.rests
 
 
 def test_one_checkpoint_of_a_relay_is_with_the_directory_at_a_time() -> None:
     relay = relay_that_has_passed_on(3)
     relay.acknowledge(1)
-    assert relay.saving.to_send() == Checkpoint({}, {"A": (1, 1)}, {"A": (1, 1)})
+    assert relay.checkpointer.to_send() == Checkpoint({}, {"A": (1, 1)}, {"A": (1, 1)})
     relay.acknowledge(3)
-    assert relay.saving.to_send() is None
-    assert relay.saving.kept() == [(*SOURCE, {"A": (1, 1)}, False)]
+    assert relay.checkpointer.to_send() is None
+    assert relay.checkpointer.kept() == [(*SOURCE, {"A": (1, 1)}, False)]
     assert acknowledged_upstream(relay) == [3]
 
 

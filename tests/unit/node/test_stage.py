@@ -202,7 +202,7 @@ def test_after_a_hand_over_one_piece_of_work_goes_before_the_checkpoint(waiting:
     if waiting:
         bench.put(chunk(0), chunk(0, first=1))
     bench.stage.put_first([])
-    bench.stage.saving.urge()
+    bench.stage.checkpointer.urge()
     if waiting:
         assert len(taken(bench)) == 1
         bench.stage.done(result())
@@ -363,7 +363,7 @@ def test_a_piece_of_work_takes_no_longer_than_a_while(new: Bench) -> None:
     assert [note.group for note in taken(new)] == [0, 1]
     assert (new.stage.queue_length, len(new.stage.inbox)) == (3, 1)
     new.stage.done(result(), seconds=WORK_SECONDS)
-    assert new.stage.saving.inputs == {"A": (1, 3)}
+    assert new.stage.checkpointer.inputs == {"A": (1, 3)}
     new.put(ended(upto=7))
     assert [note.group for note in taken(new)] == [2, 3]
     new.stage.done(result(), seconds=100.0)
@@ -398,7 +398,7 @@ def test_what_a_log_has_not_written_does_not_leave(log: Bench) -> None:
     assert log.sent == [] and log.stage.pump() is None
     log.stage.appended(0)
     assert log.sent == [[1], [2], "StreamEnded"]
-    assert log.stage.saving.inputs == {"A": (1, 3)}
+    assert log.stage.checkpointer.inputs == {"A": (1, 3)}
     assert isinstance(log.stage.pump(), AppendLog)
 
 
@@ -409,7 +409,7 @@ def test_what_a_log_has_is_acknowledged_whether_or_not_its_subscribers_have_it(l
         log.stage.appended(0)
     assert log.stage.pump() is None
     assert len(log.sent) == 1  # the other one waits for credit, on disk
-    checkpoint = log.stage.saving.to_send()
+    checkpoint = log.stage.checkpointer.to_send()
     assert checkpoint is not None and checkpoint.inputs["A"] >= (1, 1)
 
 
@@ -450,8 +450,8 @@ def test_a_log_saves_where_an_early_subscriber_begins_before_it_writes() -> None
     bench.stage.start()
     bench.put(chunk(3, first=2))
     assert bench.stage.pump() is None
-    assert bench.stage.saving.to_send().outputs == {"A": (1, 2)}
-    bench.stage.saving.kept()
+    assert bench.stage.checkpointer.to_send().outputs == {"A": (1, 2)}
+    bench.stage.checkpointer.kept()
     assert isinstance(bench.stage.pump(), AppendLog)
 
 
@@ -462,7 +462,7 @@ def test_a_log_that_cannot_write_keeps_its_events_until_it_can(log: Bench) -> No
     log.put(chunk(1), chunk(2, first=1))
     log.stage.pump()
     log.stage.appended(0, FULL)
-    assert log.stage.pump() is None and log.stage.saving.to_send() is None
+    assert log.stage.pump() is None and log.stage.checkpointer.to_send() is None
     waits = []
     for _ in range(7):
         waits.append(log.stage.take_timer())
@@ -497,8 +497,8 @@ def test_the_log_of_a_filter_saves_where_it_counts_on_before_it_writes() -> None
 
     first = opened(6)
     assert first.stage.pump() is None
-    checkpoint = first.stage.saving.to_send()
-    first.stage.saving.kept()
+    checkpoint = first.stage.checkpointer.to_send()
+    first.stage.checkpointer.kept()
     assert [item.upto for item in first.stage.pump().items] == [(STREAM, 7), (STREAM, 8)]
     recovered = opened(7, checkpoint).stage.pump()
     assert [(groups(item), item.upto) for item in recovered.items] == [([2], (STREAM, 8))]
@@ -519,8 +519,8 @@ def save(bench: Bench) -> None:
     assert isinstance(bench.stage.pump(), SnapshotStage)
     bench.stage.snapshot_taken({})
     bench.outlet.acknowledge("inlet 9", dict(bench.outlet.offsets))
-    assert bench.stage.saving.to_send() is not None
-    bench.stage.saving.kept()
+    assert bench.stage.checkpointer.to_send() is not None
+    bench.stage.checkpointer.kept()
 
 
 def test_output_of_a_backlog_that_was_handed_over_is_saved_and_sent_piece_by_piece() -> None:

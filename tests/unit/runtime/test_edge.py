@@ -66,7 +66,7 @@ from activebroker.node.inputs import FrameArrived, InletClosed, SourceDriven
 from activebroker.protocol.portions import EndHelp
 from activebroker.protocol.requests import ReportStatus
 from activebroker.runtime import Runtime
-from activebroker.runtime.workers.stage_workers import Workers
+from activebroker.runtime.threads.stage_workers import Workers
 from activebroker.transport import LocalTransport
 
 PATIENCE = 30.0

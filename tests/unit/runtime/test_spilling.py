@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from activebroker.workers.spill_table import PAGE, Spilling
+from activebroker.workers.spill_table import PAGE, SpillTable
 
 LENGTHS = st.integers(0, 12) | st.sampled_from([PAGE - 1, PAGE, PAGE + 1, 3 * PAGE])
 
@@ -19,7 +19,7 @@ LENGTHS = st.integers(0, 12) | st.sampled_from([PAGE - 1, PAGE, PAGE + 1, 3 * PA
 @given(st.lists(st.tuples(st.sampled_from("abcde"), st.none() | LENGTHS)))
 def test_it_is_a_dict_with_bounds_on_memory_and_file(steps: list[tuple[str, int | None]]) -> None:
     model: dict[str, bytes] = {}
-    with closing(Spilling(in_memory=10)) as table:
+    with closing(SpillTable(in_memory=10)) as table:
         for name, length in steps:
             if length is None:
                 assert table.pop(name, None) == model.pop(name, None)
@@ -36,7 +36,7 @@ def test_without_room_on_disk_entries_stay_in_memory(
 ) -> None:
     blocks = {str(number): os.urandom(2 * PAGE + 5) for number in range(10)}
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
-    with closing(Spilling(in_memory=0)) as table:
+    with closing(SpillTable(in_memory=0)) as table:
         resource.setrlimit(resource.RLIMIT_FSIZE, (room, limits[1]))
         try:
             table.update(blocks)
@@ -49,7 +49,7 @@ def test_without_room_on_disk_entries_stay_in_memory(
 
 
 def test_an_entry_that_cannot_be_read_whole_is_missing() -> None:
-    with closing(Spilling(in_memory=0)) as table:
+    with closing(SpillTable(in_memory=0)) as table:
         table.update(first=b"1" * PAGE, second=b"2" * PAGE)
         assert table._file is not None
         table._file.truncate(PAGE + 10)
@@ -60,6 +60,6 @@ def test_a_directory_that_is_not_there_is_passed_over(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("TMPDIR", str(tmp_path / "gone"))
-    with closing(Spilling(in_memory=0)) as table:
+    with closing(SpillTable(in_memory=0)) as table:
         table["block"] = b"bytes"
         assert table["block"] == b"bytes" and not table._near

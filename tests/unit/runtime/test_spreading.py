@@ -20,9 +20,9 @@ from activebroker.node.effects import GiveHelp
 from activebroker.protocol import portions
 from activebroker.protocol.portions import Batches, BeginHelp, EndHelp, Help, PortionRun, RunPortion
 from activebroker.protocol.specs import Member, StageSpec
-from activebroker.runtime.workers import work_division as spreading
-from activebroker.runtime.workers.helper import Helping
-from activebroker.runtime.workers.work_division import Crew, Pace
+from activebroker.runtime.threads import work_division as spreading
+from activebroker.runtime.threads.helper import PortionHelper
+from activebroker.runtime.threads.work_division import Crew, Pace
 
 KEY = b"key"
 PATIENCE = 30.0
@@ -88,7 +88,9 @@ class Bench:
         self.calls: list[tuple[str, type]] = []
         self.instead: dict[str, Callable[[], Any]] = {}  # by helper: what comes of its calls
         self._answers: queue.SimpleQueue[Any] = queue.SimpleQueue()
-        self.helpers = {n: Helping(["a"], KEY, TypeRegistry(), self._answers.put) for n in "bc"}
+        self.helpers = {
+            n: PortionHelper(["a"], KEY, TypeRegistry(), self._answers.put) for n in "bc"
+        }
         envelope = packed()
         crew = Crew(["b", "c"], self.members.get, self.ask, TypeRegistry())
         stage = StageSpec(7, "doubled", "python", envelope, "owner", True)

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from activebroker.runtime.workers import pool as pool_module
-from activebroker.runtime.workers.pool import Pool, Strand
+from activebroker.runtime.threads import pool as pool_module
+from activebroker.runtime.threads.pool import Pool, Strand
 
 DEADLINE = 30.0
 

@@ -18,8 +18,8 @@ from activebroker.node.effects import RestoreStage, RunStage, SnapshotStage
 from activebroker.node.execution.executor import python_runner
 from activebroker.node.inputs import Input, StageLoaded, StateFailed, StateSnapshotted, WorkDone
 from activebroker.protocol.specs import StageSpec
-from activebroker.runtime.workers.pool import POOL
-from activebroker.runtime.workers.stage_workers import Workers
+from activebroker.runtime.threads.pool import POOL
+from activebroker.runtime.threads.stage_workers import Workers
 
 KEY = b"k" * 32
 

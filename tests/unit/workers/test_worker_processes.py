@@ -46,7 +46,7 @@ from activebroker.node.inputs import (
     StateRestored,
 )
 from activebroker.protocol.specs import StageSpec
-from activebroker.runtime.workers.stage_workers import Workers
+from activebroker.runtime.threads.stage_workers import Workers
 from activebroker.workers import allowance, confinement, pidfd
 from activebroker.workers.pool import CORES
 

@@ -46,18 +46,18 @@ IN_LINE = 16  # checkpoints of a relay that may wait after the one under way
 Acknowledgement = tuple[str, int, str, Offsets, bool]
 
 
-class SavingState(Enum):
+class CheckpointState(Enum):
     IDLE = auto()
     TAKING = auto()  # the driver makes a snapshot
     ACKNOWLEDGING = auto()  # waits until what the filter made before is acknowledged
     SENT = auto()  # waits for the directory
 
 
-class Saving:
+class Checkpointer:
     """The checkpoints of one stage."""
 
     def __init__(self, spec: StageSpec, inlet: Inlet, outlet: Outlet) -> None:
-        self.state = SavingState.IDLE
+        self.state = CheckpointState.IDLE
         self.inputs: Offsets = {}  # how far the filter has come
         self.released = 0  # see `Checkpoint`
         self.fails = False  # its state cannot be snapshotted: elsewhere it would start afresh
@@ -114,9 +114,9 @@ class Saving:
         self._unlogged.clear()
         self.repeat()
         # A snapshot under way may refer to blocks that nobody keeps from now on: `taken` drops it.
-        self._outdated = self.state is SavingState.TAKING
+        self._outdated = self.state is CheckpointState.TAKING
         if not self._outdated:
-            self.state, self._checkpoint = SavingState.IDLE, None
+            self.state, self._checkpoint = CheckpointState.IDLE, None
 
     def first(self, upto: Offsets) -> None:
         """Events that only this stage may have, as from a hand-over: the next checkpoint has to
@@ -183,7 +183,7 @@ class Saving:
         directory has it. This is the output commit of Elnozahy et al., "A survey of
         rollback-recovery protocols in message-passing systems" (2002), section 2.3."""
         if self.recovers:
-            self._owed = 1 if self.state is SavingState.IDLE else 2  # one under way is too old
+            self._owed = 1 if self.state is CheckpointState.IDLE else 2  # one under way is too old
             self.urge()
 
     @property
@@ -214,13 +214,13 @@ class Saving:
     @property
     def is_behind(self) -> bool:
         """Whether there is input that a checkpoint has yet to cover."""
-        return self.in_use and (self.active or self.state is not SavingState.IDLE)
+        return self.in_use and (self.active or self.state is not CheckpointState.IDLE)
 
     @property
     def rests(self) -> bool:
         """Whether no checkpoint is under way, and none will be due by time alone."""
         waits = self._unlogged or (self.recovers and self._uncovered)
-        return self.state is SavingState.IDLE and not waits
+        return self.state is CheckpointState.IDLE and not waits
 
     @property
     def _has_use(self) -> bool:
@@ -238,15 +238,15 @@ class Saving:
     @property
     def possible(self) -> bool:
         """Whether a checkpoint can be taken now."""
-        room = self.state is SavingState.IDLE or len(self._line) < self._in_line
+        room = self.state is CheckpointState.IDLE or len(self._line) < self._in_line
         if not room or not self.covers:
             return False
         self._first.clear()
         return True
 
     def begin(self) -> None:
-        if self.state is SavingState.IDLE:
-            self.state = SavingState.TAKING
+        if self.state is CheckpointState.IDLE:
+            self.state = CheckpointState.TAKING
 
     def taken(
         self,
@@ -255,9 +255,9 @@ class Saving:
         output: Callable[[Iterable[str]], tuple[Offsets, tuple[SavedOutput, ...]]] | None = None,
     ) -> None:
         """The driver has taken the filter's state, between two pieces of work. `output`: see
-        `Committing.to_save`."""
+        `OutputCommit.to_save`."""
         if self._outdated or not self.recovers:
-            self.state, self._outdated = SavingState.IDLE, False
+            self.state, self._outdated = CheckpointState.IDLE, False
             return
         self.change = change
         outlet, changed = self._outlet, self._changed
@@ -270,8 +270,8 @@ class Saving:
             self._made = made | {each.supplier: each.upto for each in saved}
         inputs = of_suppliers(self.inputs, names)
         checkpoint = Checkpoint(state, inputs, outputs, saved, changed is not None, self.released)
-        if self.state is SavingState.TAKING:
-            self.state, self._checkpoint = SavingState.ACKNOWLEDGING, checkpoint
+        if self.state is CheckpointState.TAKING:
+            self.state, self._checkpoint = CheckpointState.ACKNOWLEDGING, checkpoint
         else:
             self._line.append(checkpoint)
         self.blocks = blocks_of(state)
@@ -297,22 +297,24 @@ class Saving:
     def to_send(self) -> Checkpoint | None:
         """The checkpoint, once, when all that the filter made before it is acknowledged."""
         checkpoint = self._checkpoint
-        if self.state is not SavingState.ACKNOWLEDGING or checkpoint is None:
+        if self.state is not CheckpointState.ACKNOWLEDGING or checkpoint is None:
             return None
         if self.unheld or not self._outlet.all_acknowledged(checkpoint.outputs):
             return None
         while self._line and self._outlet.all_acknowledged(self._line[0].outputs):
             self._checkpoint = self._line.popleft()
-        self.state = SavingState.SENT
+        self.state = CheckpointState.SENT
         return self._checkpoint
 
     def kept(self) -> list[Acknowledgement]:
         """The directory has the checkpoint. Returns what `acknowledgements` does."""
         checkpoint = self._checkpoint
-        if self.state is not SavingState.SENT or checkpoint is None:
+        if self.state is not CheckpointState.SENT or checkpoint is None:
             return []
         self._checkpoint = self._line.popleft() if self._line else None
-        self.state = SavingState.IDLE if self._checkpoint is None else SavingState.ACKNOWLEDGING
+        self.state = (
+            CheckpointState.IDLE if self._checkpoint is None else CheckpointState.ACKNOWLEDGING
+        )
         self.wanted, self.change, self._owed = False, 0, max(0, self._owed - 1)
         # A log has acknowledged more by now.
         inputs = of_suppliers(self.inputs, checkpoint.inputs) if self._is_log else checkpoint.inputs

@@ -54,7 +54,7 @@ class _Span:
     letters: list[Letter] = field(default_factory=list)
 
 
-class Posting:
+class LetterOutbox:
     """The failures of one stage that the directory does not know yet."""
 
     def __init__(self, spec: StageSpec) -> None:

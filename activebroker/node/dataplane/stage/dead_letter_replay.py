@@ -21,9 +21,9 @@ from activebroker.events.batch import concat
 from activebroker.filters import Failure, RunResult
 from activebroker.matching import Chunk
 from activebroker.node.dataplane.flow.outlet import Outlet
-from activebroker.node.dataplane.stage.checkpointer import Saving
+from activebroker.node.dataplane.stage.checkpointer import Checkpointer
 from activebroker.node.dataplane.stage.dead_letter_outbox import Lost, letter_of
-from activebroker.node.dataplane.stage.output_commit import Committing, Item
+from activebroker.node.dataplane.stage.output_commit import Item, OutputCommit
 from activebroker.node.effects import RunStage
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.letters import MOST_LETTERS, FeedLetters, Letter, Replayed, Run
@@ -35,16 +35,16 @@ ENDED = "its filter has ended, or has moved"
 Answer = Callable[[int | str], None]
 
 
-class Replaying:
+class LetterReplay:
     """Of one stage."""
 
-    def __init__(self, spec: StageSpec, saving: Saving, outlet: Outlet) -> None:
-        self.output: Committing | None = None  # holds back the output, unless `committing` does
+    def __init__(self, spec: StageSpec, checkpointer: Checkpointer, outlet: Outlet) -> None:
+        self.output: OutputCommit | None = None  # holds back the output, unless `committing` does
         self.in_hand: Run | None = None
         self._spec = spec
-        self._saving = saving
+        self._checkpointer = checkpointer
         self._outlet = outlet
-        self.committing: Committing | None = None  # of a filter whose output is always saved
+        self.committing: OutputCommit | None = None  # of a filter whose output is always saved
         self._runs: deque[tuple[Run, Batch | str]] = deque()
         self._answer: Answer | None = None
         self._outcome = Replayed()
@@ -105,7 +105,7 @@ class Replaying:
         """The next piece of work. Of `several` filters, only the one that has failed gets it."""
         self.in_hand, item = self._runs.popleft()
         only = self.in_hand.letters[0].filter if several and self.in_hand.letters else ""
-        return RunStage(self._spec.id, (item,), large=bool(self._saving.blocks), only=only)
+        return RunStage(self._spec.id, (item,), large=bool(self._checkpointer.blocks), only=only)
 
     def done(self, result: RunResult, lost: list[Lost]) -> list[Lost]:
         """Take the result of the work in hand. Returns those of the `lost` that are new."""
@@ -132,9 +132,9 @@ class Replaying:
 
     def release(self) -> list[Item]:
         """The output that may leave now, if no other part holds it back; the caller emits it."""
-        saving = self._saving
-        if self._unsaved and saving.in_use and saving.covers:
-            saving.commit()
+        checkpointer = self._checkpointer
+        if self._unsaved and checkpointer.in_use and checkpointer.covers:
+            checkpointer.commit()
         self._unsaved = False
         if self.output is None:
             return []
@@ -142,7 +142,7 @@ class Replaying:
         if not self.output.unsent:
             self.output = None
         if items:
-            saving.urge()  # until the next checkpoint, recovery would send them again
+            checkpointer.urge()  # until the next checkpoint, recovery would send them again
         return items
 
     def give_up(self) -> list[Item]:
@@ -155,7 +155,9 @@ class Replaying:
         held = self.committing is not None and bool(self.committing.unsent)
         if not self._untold or not self.settled:
             return None
-        if (held or self._saving.holds) and self._outlet.error is None:  # else it is not recovered
+        if (
+            held or self._checkpointer.holds
+        ) and self._outlet.error is None:  # else it is not recovered
             return None
         self._untold = False
         return self._outcome
@@ -168,10 +170,10 @@ class Replaying:
             self._runs.clear()
             answer(len(self._outcome.succeeded) if done else ENDED)
 
-    def _held(self) -> Committing:
+    def _held(self) -> OutputCommit:
         if self.committing is not None:
             return self.committing
-        self.output = self.output or Committing(self._saving, self._outlet, None)
+        self.output = self.output or OutputCommit(self._checkpointer, self._outlet, None)
         return self.output
 
     def _note(self, succeeded: list[int], failed: list[Letter]) -> None:

@@ -2,8 +2,8 @@
 
 What a hook does depends on the moment, and recovery cannot repeat it. Two rules keep the contract.
 After a hook has changed its state, a filter takes no event until the directory has that state (see
-`Saving.commit`). And a recovered filter gets no such call before its `Horizon`, up to which it has
-to make the same events as before.
+`Checkpointer.commit`). And a recovered filter gets no such call before its `Horizon`, up to which
+it has to make the same events as before.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Sample(NamedTuple):
     carried: Mapping[str, int]  # bytes, by peer
 
 
-class Intercepting:
+class InterceptHooks:
     """For the stage of a filter with these `hooks`."""
 
     def __init__(self, hooks: tuple[str, ...], horizon: Horizon, outlet: Outlet) -> None:

@@ -89,17 +89,17 @@ class LogStage(Stage):
         if not self._begun and self.spec.derived_input:
             self._shift(state.offsets)
         inputs = {name: self._shifted(name, at, -1) for name, at in state.offsets.items()}
-        self.saving.inputs.update(inputs)
-        self.saving.repeat()
+        self.checkpointer.inputs.update(inputs)
+        self.checkpointer.repeat()
         self.inlet.took(inputs)
         if not self._begun:
             self.inbox.had.update(inputs)
         if any(cursor.early for cursor in self.outlet.cursors.values()):
-            self.saving.commit()  # the directory learns where they begin, before the log grows
+            self.checkpointer.commit()  # the directory learns where they begin, before it grows
         self.outlet.begin(state)
         self.nbytes = state.nbytes
         if self._begun:
-            self.saving.urge()  # a write that failed may have left some of its items
+            self.checkpointer.urge()  # a write that failed may have left some of its items
         self._begun, self.failure = True, None
         items = self.inbox.items
         while items and items[0][0] is None and self._is_stored(items[0][1]):
@@ -117,7 +117,7 @@ class LogStage(Stage):
         if items and error is None:
             self._emit(map(self._on_disk, items))
             self._count_taken(sum(each.batch.num_rows for each in items if type(each) is Chunk))
-            self.saving.logged(self._in_hand, self._bytes_in_hand)
+            self.checkpointer.logged(self._in_hand, self._bytes_in_hand)
             self._works()
         self._in_hand, self._bytes_in_hand = {}, 0
         self._enter(StageState.IDLE)
@@ -139,10 +139,12 @@ class LogStage(Stage):
             return AppendLog(self.spec.id, ())
         elif self.failure is None and not self.inbox:
             self._works()
-        held = self.saving.holds
+        held = self.checkpointer.holds
         work = super().pump(beside)
         # If a filter was found to count anew, the checkpoint that says so comes next.
-        return super().pump(beside) if work is None and self.saving.holds and not held else work
+        return (
+            super().pump(beside) if work is None and self.checkpointer.holds and not held else work
+        )
 
     def take_timer(self) -> float | None:
         """The seconds to which the log's timer has to be set now, if it has to."""
@@ -185,7 +187,7 @@ class LogStage(Stage):
         What a filter makes of a numbered batch is a repetition instead."""
         if (checkpoint := self.spec.checkpoint) is None:
             self._shifts = {name: at for name, at in on_disk.items() if not is_numbered(at)}
-            self.saving.commit()
+            self.checkpointer.commit()
             return
         for name, (stream, count) in checkpoint.outputs.items():
             taken = checkpoint.inputs.get(name, NOWHERE)
@@ -224,7 +226,7 @@ class LogStage(Stage):
         return AppendLog(self.spec.id, tuple(map(self._on_disk, items)))
 
     def _next(self) -> bool:
-        if self.failure is not None or self.saving.holds:
+        if self.failure is not None or self.checkpointer.holds:
             return False
         if self.spec.sequenced_input or not self.spec.derived_input:
             found = self.inbox.skip(self._has, counts=True)
@@ -240,9 +242,9 @@ class LogStage(Stage):
         name, first = supplier_of(item), _first_count(item)
         stream, on_disk = self.outlet.offsets[name]
         self._shifts[name] = stream, on_disk - first
-        self.saving.covered({name: (item.upto[0], first)}, 0)
-        self.saving.commit()
-        return not self.saving.holds
+        self.checkpointer.covered({name: (item.upto[0], first)}, 0)
+        self.checkpointer.commit()
+        return not self.checkpointer.holds
 
     def _counts_anew(self, item: Item | Mark) -> TypeGuard[Item]:
         """Whether an item begins before where its stream has come to (see `_shift`), or is the
@@ -262,7 +264,7 @@ class LogStage(Stage):
 
     def _has(self, supplier: str) -> Offset | None:
         """How far it has a supplier's events, with those in hand."""
-        return self._in_hand.get(supplier, self.saving.inputs.get(supplier))
+        return self._in_hand.get(supplier, self.checkpointer.inputs.get(supplier))
 
 
 def _first_count(item: Item | Mark) -> int:

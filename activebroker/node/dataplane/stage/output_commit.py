@@ -16,7 +16,7 @@ from activebroker.filters.shared import Update
 from activebroker.matching import Chunk
 from activebroker.node.dataplane.flow.inlet import supplier_of
 from activebroker.node.dataplane.flow.outlet import Outlet
-from activebroker.node.dataplane.stage.checkpointer import Saving
+from activebroker.node.dataplane.stage.checkpointer import Checkpointer
 from activebroker.node.dataplane.stage.shared_replica import Replica
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.specs import NOWHERE, Offsets, SavedOutput, of_suppliers
@@ -24,13 +24,13 @@ from activebroker.protocol.specs import NOWHERE, Offsets, SavedOutput, of_suppli
 Item = Chunk | StreamEnded
 
 
-class Committing:
+class OutputCommit:
     """Holds back the output of one stage."""
 
-    def __init__(self, saving: Saving, outlet: Outlet, replica: Replica | None) -> None:
+    def __init__(self, checkpointer: Checkpointer, outlet: Outlet, replica: Replica | None) -> None:
         self.replica = replica
         self.unsent: list[Item] = []
-        self._saving = saving
+        self._checkpointer = checkpointer
         self._outlet = outlet
         self._new = False  # something was made for which no checkpoint has been asked
         self._saved = False  # what is unsent is in a checkpoint
@@ -57,11 +57,11 @@ class Committing:
 
     def release(self) -> list[Item]:
         """The output that may leave now; the caller emits it."""
-        saving = self._saving
+        checkpointer = self._checkpointer
         # A filter that leaves its suppliers is lost with them until it can have a checkpoint.
-        saves = saving.in_use and saving.covers
+        saves = checkpointer.in_use and checkpointer.covers
         if saves and self._new:
-            saving.commit()
+            checkpointer.commit()
         self._new = False
         if not saves and self.replica is not None:
             self.replica.send_updates()
@@ -73,7 +73,7 @@ class Committing:
             self._rounds.append((before, after))
         else:
             self._rounds.clear()
-            saving.repeat()
+            checkpointer.repeat()
         items, self.unsent = self.unsent, []
         return items
 
@@ -88,7 +88,7 @@ class Committing:
         """Whether the filter waits. What was decided under a lease waits for its updates, too."""
         replica = self.replica
         leased = replica is not None and replica.leased and bool(replica.unconfirmed)
-        return self._saving.holds or (leased and not self._new)
+        return self._checkpointer.holds or (leased and not self._new)
 
     @property
     def settled(self) -> bool:

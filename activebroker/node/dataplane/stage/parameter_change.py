@@ -25,7 +25,7 @@ from activebroker.protocol.specs import NOWHERE, Offsets
 Waiting = Collection[tuple[InFlow | None, Item]]
 
 
-class Changing:
+class FilterChange:
     """A change that is under way at a stage."""
 
     def __init__(

@@ -26,18 +26,18 @@ from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane.flow.inlet import InFlow, Inlet, offsets_after, supplier_of
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.window import STEPS
-from activebroker.node.dataplane.stage.checkpointer import Saving
-from activebroker.node.dataplane.stage.dead_letter_outbox import Posting, lost_in
-from activebroker.node.dataplane.stage.dead_letter_replay import Replaying, as_published
-from activebroker.node.dataplane.stage.hooks import Intercepting
+from activebroker.node.dataplane.stage.checkpointer import Checkpointer
+from activebroker.node.dataplane.stage.dead_letter_outbox import LetterOutbox, lost_in
+from activebroker.node.dataplane.stage.dead_letter_replay import LetterReplay, as_published
+from activebroker.node.dataplane.stage.hooks import InterceptHooks
 from activebroker.node.dataplane.stage.inbox import Inbox, Item, size_of
-from activebroker.node.dataplane.stage.output_commit import Committing
+from activebroker.node.dataplane.stage.output_commit import OutputCommit
 from activebroker.node.dataplane.stage.pace import WORK_BYTES, WORK_SECONDS, Pace
-from activebroker.node.dataplane.stage.parameter_change import Changing
+from activebroker.node.dataplane.stage.parameter_change import FilterChange
 from activebroker.node.dataplane.stage.shared_replica import Replica
 from activebroker.node.dataplane.stage.states import BUSY, NEXT, StageState, Then
-from activebroker.node.dataplane.stage.switch_marks import Marking
-from activebroker.node.dataplane.stage.watermarks import Aligning
+from activebroker.node.dataplane.stage.switch_marks import SwitchMarks
+from activebroker.node.dataplane.stage.watermarks import WatermarkMonitor
 from activebroker.node.effects import (
     ChangeFilter,
     Effect,
@@ -79,21 +79,21 @@ class Stage:
         self._in_hand: Offsets = {}  # how far the filter has come after the work in hand
         self._bytes_in_hand = self._events_in_hand = 0
         self._pace = Pace(has_fixed_time=spec.engine == "spark" or spec.sink is not None)
-        self.changing: Changing | None = None
-        self._begun_change: Changing | None = None  # on which the driver works
+        self.changing: FilterChange | None = None
+        self._begun_change: FilterChange | None = None  # on which the driver works
         self._last_change = 0
-        self.marking = Marking(spec.id, spec.gated)
-        self.saving = Saving(spec, inlet, outlet)
-        self.intercepting: Intercepting | None = None
-        self.aligning: Aligning | None = None
+        self.marking = SwitchMarks(spec.id, spec.gated)
+        self.checkpointer = Checkpointer(spec, inlet, outlet)
+        self.intercepting: InterceptHooks | None = None
+        self.aligning: WatermarkMonitor | None = None
         self.replica: Replica | None = None
-        self.committing: Committing | None = None
-        self.replaying = Replaying(spec, self.saving, outlet)
+        self.committing: OutputCommit | None = None
+        self.replaying = LetterReplay(spec, self.checkpointer, outlet)
         if spec.envelope is not None:
             self._equip(spec.envelope)
         self.updates: tuple[Update, ...] = ()  # that go with the checkpoint under way
         self.replayed: Replayed | None = None  # as does this
-        self.posting = Posting(spec)
+        self.posting = LetterOutbox(spec)
         if spec.checkpoint is not None:
             self.take_over(spec.checkpoint.inputs, spec.checkpoint.outputs)
 
@@ -103,7 +103,7 @@ class Stage:
         outlet.in_step, outlet.left_step = spec.sequenced, spec.sequenced and not envelope.in_step
         if self.intercepting is None or self.intercepting.hooks != hooks:
             horizon = spec.horizon if self.intercepting is None else self.intercepting.horizon
-            self.intercepting = Intercepting(hooks, horizon, outlet) if hooks else None
+            self.intercepting = InterceptHooks(hooks, horizon, outlet) if hooks else None
         if envelope.shares and self.replica is None:
             self.replica = Replica(spec.id, envelope.shares == "by lease")
             if self.committing is not None:
@@ -117,18 +117,18 @@ class Stage:
         elif aligns:
             # One that is upgraded to be aligned learns its suppliers as a recovered one does.
             replays = (spec.replays and not spec.logged_input) or self.state in BUSY
-            self.aligning = Aligning(spec, self.saving, replays and envelope.shared)
+            self.aligning = WatermarkMonitor(spec, self.checkpointer, replays and envelope.shared)
         if commits and self.committing is None:
-            self.committing = Committing(self.saving, outlet, self.replica)
+            self.committing = OutputCommit(self.checkpointer, outlet, self.replica)
             self.replaying.committing = self.committing
 
     def take_over(self, inputs: Offsets, outputs: Offsets) -> None:
         """Continue from where another place has come to."""
         self.inbox.had.update(inputs)
-        self.saving.inputs.update(inputs)
+        self.checkpointer.inputs.update(inputs)
         self.outlet.offsets.update(outputs)
         self.inlet.received.update(inputs)
-        self.saving.repeat()
+        self.checkpointer.repeat()
 
     @property
     def busy(self) -> bool:
@@ -142,7 +142,7 @@ class Stage:
         return (
             self.state is StageState.IDLE
             and self._then is Then.GO_ON
-            and self.saving.rests
+            and self.checkpointer.rests
             and not (self.inbox or self.changing or self.outlet.ended)
             and not (self.intercepting or self.committing or self.posting or self.replaying.waits)
         )
@@ -155,14 +155,14 @@ class Stage:
     @property
     def intercepted(self) -> bool:
         """Whether intercept hooks run, or what they did is being saved."""
-        return self.state is StageState.INTERCEPTING or self.saving.holds
+        return self.state is StageState.INTERCEPTING or self.checkpointer.holds
 
     def works_on(self, supplier: str, upto: Offset) -> bool:
         """Whether events of a supplier up to an offset are here, or their output has not left."""
         items = (item for _, item in self.inbox.items if not isinstance(item, Mark))
         first = next((item for item in items if supplier_of(item) == supplier), None)
         begun = supplier in self._in_hand or (first is not None and first.upto <= upto)
-        behind = self.saving.inputs.get(supplier, NOWHERE) < upto
+        behind = self.checkpointer.inputs.get(supplier, NOWHERE) < upto
         return not self.outlet.ended and ((begun and behind) or not self.settled)
 
     def waiting(self) -> list[Chunk]:
@@ -209,15 +209,15 @@ class Stage:
         for flow, item in free:
             if isinstance(item, Mark):
                 if item.supplier is not None:
-                    self.marking.arrived(item, self.saving.inputs)
+                    self.marking.arrived(item, self.checkpointer.inputs)
                     self.inbox.items.append((flow, item))
             elif isinstance(item, FlowEnded):
                 continue
             elif self.marking.gated and self.marking.drops(supplier_of(item)):
                 flow.unpaid += size_of(item)
                 self.inbox.give_back(flow, item)
-                self.saving.covered(offsets_after([item]), size_of(item))
-                self.saving.urge()
+                self.checkpointer.covered(offsets_after([item]), size_of(item))
+                self.checkpointer.urge()
             else:
                 flow.unpaid += size_of(item)
                 self.inbox.items.append((flow, item))
@@ -228,7 +228,7 @@ class Stage:
     def is_transparent(self) -> bool:
         """Whether a batch that the predicate has decided would go straight to the outlet, and have
         no other consequence."""
-        if not (self.exact and self.rests) or self.spec.prefix or self.saving.recovers:
+        if not (self.exact and self.rests) or self.spec.prefix or self.checkpointer.recovers:
             return False
         if self.moving or self._captures or self.marking.gated or self.inbox.had:
             return False
@@ -239,7 +239,7 @@ class Stage:
         self._quiet = False
         self._count_taken(events)
         self.inlet.received.update(upto)
-        self.saving.covered(upto, nbytes)
+        self.checkpointer.covered(upto, nbytes)
         self.outlet.advance(upto, events, nbytes)
 
     def passed_over(self, suppliers: Iterable[str]) -> None:
@@ -250,7 +250,7 @@ class Stage:
         began = {name: since[name] for name in suppliers if name in since and name not in busy}
         if self.spec.log is None:  # a log covers only what it has stored
             self._go_past(began)
-        self.saving.urge()
+        self.checkpointer.urge()
 
     def put_first(self, items: list[Item]) -> None:
         """Take the buffer of the old place, which comes before all that the new flows brought."""
@@ -265,7 +265,7 @@ class Stage:
         cover the buffer of suppliers that are not here: their names may open again elsewhere."""
         here = {flow.supplier for flow in self.inlet.flows.values()}
         if self.committing is None:  # else all of its output would wait for the last of these items
-            self.saving.first(offsets_after(e for e in buffer if supplier_of(e) not in here))
+            self.checkpointer.first(offsets_after(e for e in buffer if supplier_of(e) not in here))
 
     def begin_to_recover(self, sources: Mapping[int, Outlet]) -> None:
         """Let these sources, by flow, retain its backlog and all later events. Its first checkpoint
@@ -282,12 +282,12 @@ class Stage:
             else:
                 retained.update(map(id, backlog))
         others = offsets_after(item for _, item in self.inbox.items if id(item) not in retained)
-        self.saving.begin_to_recover(later(only_here, others))
+        self.checkpointer.begin_to_recover(later(only_here, others))
 
     def hurry(self, held: Offsets) -> None:
         """Take a checkpoint as soon as the filter has had what is here, and what is `held`."""
         waiting = offsets_after(item for _, item in self.inbox.items)
-        self.saving.hurry(self._in_hand | waiting | held)
+        self.checkpointer.hurry(self._in_hand | waiting | held)
 
     def start(self) -> None:
         """The filter is loaded, and may begin."""
@@ -336,9 +336,9 @@ class Stage:
 
     def _capture(self) -> SnapshotStage | None:
         """Ask for the state that a move waits for."""
-        if self._captures and (self.outlet.ended or (self.settled and not self.saving.holds)):
+        if self._captures and (self.outlet.ended or (self.settled and not self.checkpointer.holds)):
             self._enter(StageState.CAPTURING)
-            return SnapshotStage(self.spec.id, self.saving.blocks, last=True)
+            return SnapshotStage(self.spec.id, self.checkpointer.blocks, last=True)
         return None
 
     def _discard_input(self) -> None:
@@ -351,17 +351,17 @@ class Stage:
         """Take a checkpoint, if one is due."""
         # Subscribers have waited during a hand-over: one piece of work goes before a snapshot.
         resumes, self._resumes = self._resumes, False
-        if self.saving.due and not (resumes and self.inbox) and not self._ends_next():
-            self.saving.begin()
-            if not self.stateless and not self.saving.fails:
+        if self.checkpointer.due and not (resumes and self.inbox) and not self._ends_next():
+            self.checkpointer.begin()
+            if not self.stateless and not self.checkpointer.fails:
                 self._enter(StageState.SNAPSHOTTING)
-                return SnapshotStage(self.spec.id, self.saving.blocks)
+                return SnapshotStage(self.spec.id, self.checkpointer.blocks)
             self._save({})
         return None
 
     def _take(self, beside: Collection[str]) -> Effect | None:
         """Pass on what the predicate has decided, until the filter has to run or to change."""
-        if self.saving.holds or (self.committing is not None and self.committing.holds):
+        if self.checkpointer.holds or (self.committing is not None and self.committing.holds):
             return None
         aligning = self.aligning
         if aligning is not None and aligning.due:
@@ -371,7 +371,7 @@ class Stage:
             if isinstance(item, Mark) and aligning is not None and aligning.standing.waiting:
                 aligning.flush()  # its subscribers take nothing after the mark
                 return self._take(beside) if aligning.due else None
-            if self.sequences and self.saving.in_use and not isinstance(item, Mark):
+            if self.sequences and self.checkpointer.in_use and not isinstance(item, Mark):
                 self._put_in_sequence()
                 return self.pump(beside)  # which takes the checkpoint, and then waits for it
             if not self._passes(item):
@@ -388,7 +388,7 @@ class Stage:
     def _ends_next(self) -> bool:
         """Whether the end of a stream can be taken now. Each asks for a checkpoint of all other
         streams, so one has to do for thousands of partitions that end together."""
-        if self.spec.log or self.committing or self.changing or self.saving.holds:
+        if self.spec.log or self.committing or self.changing or self.checkpointer.holds:
             return False
         return (
             self.outlet.ready and self._next() and isinstance(self.inbox.items[0][1], StreamEnded)
@@ -396,18 +396,20 @@ class Stage:
 
     def _go_past(self, upto: Offsets) -> None:
         """No event up to these offsets is for the filter."""
-        inputs = self.saving.inputs
-        self.saving.covered({n: at for n, at in upto.items() if at > inputs.get(n, NOWHERE)}, 0)
+        inputs = self.checkpointer.inputs
+        self.checkpointer.covered(
+            {n: at for n, at in upto.items() if at > inputs.get(n, NOWHERE)}, 0
+        )
         self.inlet.took(upto)
 
     def _replay(self) -> RunStage | None:
         """Give the filter dead letters, if a checkpoint could follow at once."""
-        saving, envelope = self.saving, self.spec.envelope
+        checkpointer, envelope = self.checkpointer, self.spec.envelope
         if not self.replaying.waits:
             return None
         if self.moving or self._captures or self.changing is not None or self._then is Then.END:
             return None
-        if self.state is not StageState.IDLE or saving.holds or not saving.covers:
+        if self.state is not StageState.IDLE or checkpointer.holds or not checkpointer.covers:
             return None
         if self.outlet.ended or not self.outlet.ready or not self.replaying.may_run():
             return None
@@ -420,11 +422,11 @@ class Stage:
                 self.outlet.emit(item)
             else:
                 self.outlet.end_stream(item.supplier, item.upto)
-                self.saving.urge()  # so that the supplier's process, which waits for it, can end
+                self.checkpointer.urge()  # the supplier's process waits for it
 
     def _save(self, state: dict[str, State], change: int = 0) -> None:
         held = self.committing or self.replaying.output
-        self.saving.taken(state, change, None if held is None else held.to_save)
+        self.checkpointer.taken(state, change, None if held is None else held.to_save)
         self.replayed, self.posting.urgent = self.replaying.outcome, True
         self.updates = () if self.replica is None else tuple(self.replica.unconfirmed)
 
@@ -433,10 +435,17 @@ class Stage:
         the outlet is not ready does not matter: the filter may want to know."""
         if (intercepting := self.intercepting) is None:
             return None
-        saving = self.saving
-        if self.moving or self.changing is not None or saving.holds or not saving.covers:
+        checkpointer = self.checkpointer
+        if (
+            self.moving
+            or self.changing is not None
+            or checkpointer.holds
+            or not checkpointer.covers
+        ):
             return None
-        if (call := intercepting.take(compares=saving.recovers and not saving.fails)) is None:
+        if (
+            call := intercepting.take(compares=checkpointer.recovers and not checkpointer.fails)
+        ) is None:
             return None
         self._enter(StageState.INTERCEPTING)
         return RunStage(self.spec.id, interception=call)
@@ -467,7 +476,7 @@ class Stage:
         if isinstance(item, Chunk):
             self._count_taken(events_in(item.batch))
             self.inbox.give_back(flow, item)
-        self.saving.covered({supplier_of(item): item.upto}, size_of(item))
+        self.checkpointer.covered({supplier_of(item): item.upto}, size_of(item))
 
     def _count_taken(self, events: int) -> None:
         self.taken_events += events
@@ -507,12 +516,12 @@ class Stage:
         if self.replaying.in_hand is not None:
             lost = self.replaying.done(result, lost)
             result = RunResult(failures=result.failures, stopped=result.stopped)
-        before, taken = self.saving.inputs, self._in_hand
+        before, taken = self.checkpointer.inputs, self._in_hand
         if self.aligning is not None and (standing := result.standing) is not None:
             self.aligning.done(standing)
             if self.spec.envelope is not None and self.spec.envelope.shared:
                 before, taken = {MERGED: (0, standing.before)}, {MERGED: (0, standing.released)}
-        self.posting.add(lost, unnamed, before, taken if self.saving.recovers else {})
+        self.posting.add(lost, unnamed, before, taken if self.checkpointer.recovers else {})
         self.lost_events += len(lost) + unnamed
         self.late_events += result.late
         totals.lost_events += len(lost) + unnamed
@@ -528,7 +537,7 @@ class Stage:
                 self.lost_events += batch.num_rows
                 totals.lost_events += batch.num_rows
                 continue
-            had = self.saving.inputs.get(batch.supplier, (0, 0))
+            had = self.checkpointer.inputs.get(batch.supplier, (0, 0))
             stream, count = self._in_hand.get(batch.supplier, had)
             if count < COUNTED:
                 count = batch.last_seq + 1 if self.spec.sequenced else 0  # else the outlet counts
@@ -551,13 +560,13 @@ class Stage:
             self._emit(made)
         else:
             self.committing.made(made, result.update)
-        self.saving.covered(self._in_hand, self._bytes_in_hand)
+        self.checkpointer.covered(self._in_hand, self._bytes_in_hand)
         self._in_hand, self._bytes_in_hand = {}, 0
         if self.state is StageState.IDLING:
             # What an idle hook does is no function of the input: only a checkpoint preserves it.
-            self.saving.urge()
+            self.checkpointer.urge()
         if result.changed:
-            self.saving.commit()
+            self.checkpointer.commit()
         if self.replica is not None and self.state is StageState.MERGING:
             self.replica.merged(result.base)
         if result.stopped:
@@ -590,13 +599,13 @@ class Stage:
             self._then = Then.WIND_UP
         if self.state in (StageState.PREPARING, StageState.PREPARED):
             self.keep(0)
-        if self.committing is not None and not self.saving.recovers:
+        if self.committing is not None and not self.checkpointer.recovers:
             self.committing.give_up_home()
 
     def idle(self) -> Effect | None:
         """It is time for the idle hook, unless something has arrived since the timer was set."""
         quiet, self._quiet = self._quiet, True
-        waits = self.state is not StageState.IDLE or self.outlet.ended or self.saving.holds
+        waits = self.state is not StageState.IDLE or self.outlet.ended or self.checkpointer.holds
         if not quiet or waits or self.inbox or not self.outlet.ready or not self.settled:
             return None
         if self.spec.successor is not None:
@@ -616,7 +625,7 @@ class Stage:
     ) -> None:
         """Continue with another envelope after these events; see `ChangeStage`."""
         others = (flow.id for flow in self.inlet.flows.values() if flow.outlet not in after)
-        self.changing = Changing(
+        self.changing = FilterChange(
             id, envelope, after, passed, frozenset(others), self.inbox.items, prepares
         )
 
@@ -636,14 +645,14 @@ class Stage:
         if changing is None or (self.committing is not None and self.committing.unsent):
             return None
         if changing.envelope is None:
-            if changing.due(self.saving.inputs, self.inlet.flows, self.inbox.items):
+            if changing.due(self.checkpointer.inputs, self.inlet.flows, self.inbox.items):
                 changing.outcome = True
             return None
-        if self.saving.recovers and not self.saving.possible:
+        if self.checkpointer.recovers and not self.checkpointer.possible:
             return None
-        if changing.awaits_repeats(self.outlet, None if self.saving.recovers else beside):
+        if changing.awaits_repeats(self.outlet, None if self.checkpointer.recovers else beside):
             return None
-        if not changing.due(self.saving.inputs, self.inlet.flows, self.inbox.items):
+        if not changing.due(self.checkpointer.inputs, self.inlet.flows, self.inbox.items):
             return None
         self._go_past(changing.passed)
         return self._change_filter()
@@ -652,9 +661,9 @@ class Stage:
         changing = self._begun_change = self.changing
         assert changing is not None and changing.envelope is not None
         self._enter(StageState.PREPARING if changing.prepares else StageState.CHANGING)
-        saves = self.saving.recovers and not self.saving.fails
+        saves = self.checkpointer.recovers and not self.checkpointer.fails
         return ChangeFilter(
-            self.spec.id, changing.envelope, self.saving.blocks, changing.prepares, saves
+            self.spec.id, changing.envelope, self.checkpointer.blocks, changing.prepares, saves
         )
 
     def changed(self, state: dict[str, State], error: str | None) -> bool:
@@ -672,9 +681,9 @@ class Stage:
         self.spec = structs.replace(self.spec, envelope=self.changing.envelope)
         self._equip(self.changing.envelope)
         self._last_change = self.changing.id
-        if self.saving.recovers:
+        if self.checkpointer.recovers:
             self._enter(StageState.HOLDING)
-            self.saving.begin()
+            self.checkpointer.begin()
             self._save(state, self.changing.id)
         else:
             self._enter(StageState.IDLE)
@@ -686,7 +695,7 @@ class Stage:
         changing = self.changing
         if changing is None:
             return None
-        if self.state is StageState.HOLDING and not self.saving.change:
+        if self.state is StageState.HOLDING and not self.checkpointer.change:
             self._enter(StageState.IDLE)
             changing.outcome = True
         if changing.outcome is not None:
@@ -771,7 +780,7 @@ class Stage:
             facts = self.aligning.facts(
                 supplier_of(e) for _, e in self.inbox.items if not isinstance(e, Mark)
             )
-        large = bool(self.saving.blocks)
+        large = bool(self.checkpointer.blocks)
         return RunStage(self.spec.id, tuple(items), large=large, spans=tuple(spans), facts=facts)
 
     def snapshot_taken(self, state: dict[str, State]) -> None:

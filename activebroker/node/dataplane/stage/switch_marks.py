@@ -12,7 +12,7 @@ from activebroker.protocol.flows import Mark
 from activebroker.protocol.specs import NOWHERE, Offsets
 
 
-class Marking:
+class SwitchMarks:
     """Of the stage with this `id`. `gated`: the filter is not to see a supplier's events before its
     mark."""
 

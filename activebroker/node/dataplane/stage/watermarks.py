@@ -19,7 +19,7 @@ from activebroker.core.timeouts import (
 )
 from activebroker.filters.event_time.alignment import Facts, Standing
 from activebroker.filters.event_time.placeholders import PARENT, SOURCE, is_placeholder
-from activebroker.node.dataplane.stage.checkpointer import Saving
+from activebroker.node.dataplane.stage.checkpointer import Checkpointer
 from activebroker.node.dataplane.stage.stalls import Stalls
 from activebroker.protocol.specs import StageSpec
 from activebroker.protocol.watermarks import (
@@ -36,18 +36,18 @@ PAUSE = 0.05  # seconds between two looks at the silence
 VALIDITY = 0.25  # seconds for which an answer about idleness holds
 
 
-class Aligning:
+class WatermarkMonitor:
     """For the stage of an aligned filter. Even one that commits its output saves its decisions:
     dead letters that recovery repeats are recognised by their place in the merged stream."""
 
-    def __init__(self, spec: StageSpec, saving: Saving, replays: bool) -> None:
+    def __init__(self, spec: StageSpec, checkpointer: Checkpointer, replays: bool) -> None:
         self.standing = Standing()
         self.outgoing: list[ReviewWanted | HoldWanted | IdlenessAsked | StallSeen] = []
         self.stalls = Stalls(spec.channel if spec.part is None else spec.part.whole)
         self.by_supplier = False  # see `Facts`
         self.closing = False  # all events have come
         self.flushes = False  # the events that wait have to leave, before a mark
-        self._spec, self._saving = spec, saving
+        self._spec, self._checkpointer = spec, checkpointer
         self._opened = dict(spec.suppliers)
         self._reopened = list(spec.suppliers if spec.replays else ())
         self._gone: tuple[str, ...] = ()
@@ -74,7 +74,7 @@ class Aligning:
     @property
     def due(self) -> bool:
         """Whether the runner has work without input. Call `save` first."""
-        thaws = self.standing.frozen and (self._saves or not self._saving.in_use)
+        thaws = self.standing.frozen and (self._saves or not self._checkpointer.in_use)
         return self._news or self._looks or thaws or self.standing.more
 
     def heard(self, suppliers: Iterable[str]) -> None:
@@ -112,9 +112,9 @@ class Aligning:
 
     def save(self) -> None:
         """Ask for a checkpoint with the last decision, if one can be taken."""
-        saving = self._saving
-        if self.standing.frozen and not self._saves and saving.in_use and saving.covers:
-            saving.commit()
+        checkpointer = self._checkpointer
+        if self.standing.frozen and not self._saves and checkpointer.in_use and checkpointer.covers:
+            checkpointer.commit()
             self._saves = True
 
     def facts(self, waiting: Iterable[str]) -> Facts:
@@ -137,7 +137,7 @@ class Aligning:
             reopened=tuple(self._reopened),
             stream=self._spec.stream or self._spec.id,
             decides=decides,
-            saves=self._saving.in_use,
+            saves=self._checkpointer.in_use,
             thaws=self._saves,
             heard=heard,
             idle=idle,
@@ -154,7 +154,7 @@ class Aligning:
         return facts
 
     def done(self, standing: Standing) -> None:
-        self.standing, self._saving.released = standing, standing.released
+        self.standing, self._checkpointer.released = standing, standing.released
         self._silent = standing.silent or self._silent
         may_decide = self._replays and (self._reviewed or self.closing)
         self._news |= may_decide and not standing.frozen

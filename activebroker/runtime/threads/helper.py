@@ -12,10 +12,10 @@ from activebroker.filters.runners.portions import ByKeys, ByRows, Portion, divis
 from activebroker.node.effects import GiveHelp
 from activebroker.node.inputs import HelpGiven, Input
 from activebroker.protocol.portions import Batches, BeginHelp, EndHelp, PortionRun, RunPortion, fits
-from activebroker.runtime.workers.pool import POOL
+from activebroker.runtime.threads.pool import POOL
 
 
-class Helping:
+class PortionHelper:
     """The filters that this broker runs for the brokers of its `crew`, each in a strand.
 
     Only the node's thread calls it. `post` puts an input into the node's queue.

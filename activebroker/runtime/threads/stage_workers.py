@@ -24,11 +24,11 @@ from activebroker.node.execution.supervisor import Died, Supervisor
 from activebroker.node.inputs import Input, StateRead, StateSnapshotted, WorkDone
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.specs import StageSpec
-from activebroker.runtime.workers.pool import POOL, Strand
+from activebroker.runtime.threads.pool import POOL, Strand
 from activebroker.workers.policy import Policy
 from activebroker.workers.pool import Pool
 from activebroker.workers.seat import Place, ProcessSeat
-from activebroker.workers.spill_table import Spilling
+from activebroker.workers.spill_table import SpillTable
 
 Post = Callable[[Input], None]
 IN_THREADS = Policy(threads=True)
@@ -54,7 +54,7 @@ class Workers:
         self._stages: dict[int, _Worker] = {}
         # It stores blocks, and is a thread for filters even when the system gives no more.
         self._reserve = POOL.strand()
-        self.blocks = Spilling()
+        self.blocks = SpillTable()
         self._store = Store(self.blocks, lock=threading.Lock())
         self._place = Place(name, key, limits, Pool(self._store.size), registry, post)
         self._ahead: dict[str, ProcessSeat] = {}  # by channel: the worker that has read its state

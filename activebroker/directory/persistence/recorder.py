@@ -12,7 +12,7 @@ from activebroker.core.encoding import encoded
 from activebroker.core.limits import MAX_ABSENT_SUPPLIERS
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Junction, Log, Root, Sink
 from activebroker.directory.model.graph import Graph
-from activebroker.directory.records.format import (
+from activebroker.directory.persistence.format import (
     ABSENT,
     BASE,
     CHANNEL,
@@ -31,7 +31,7 @@ from activebroker.directory.records.format import (
     Progress,
     Subscriber,
 )
-from activebroker.directory.records.table import Records
+from activebroker.directory.persistence.table import Records
 from activebroker.filters import Envelope
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.copies import BLOCK, CODE
