@@ -1,0 +1,297 @@
+"""The features that do not combine, decided in one table.
+
+A check names the features that one request brings together, and `check` raises if a row refuses
+them. The manual's table is generated from the same rows, and generators of scenarios ask `combine`.
+A call that makes no sense, such as a supplier of a derived channel, is an ordinary error instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from enum import Enum, unique
+from itertools import product
+from typing import NamedTuple
+
+from activebroker.core.errors import (
+    AccessDenied,
+    ActiveBrokerError,
+    Cause,
+    InvalidFilter,
+    InvalidOption,
+    InvalidSubscription,
+    MoveRefused,
+)
+from derivation.protocol import Detail
+
+
+@unique
+class Feature(Enum):
+    """A property of one request, or of the filter or channel that the request is about. The value
+    is its name in the manual and, without the backticks, in errors."""
+
+    # Requests
+    MOVE = "`move`"
+    MOVE_TO_SUPPLIER = '`move(to="supplier")`'
+    RESCALE = "`move` to a list of brokers"
+    OFFLOAD_ALL = "`offload` of all consumers"
+    UPGRADE = "`upgrade`"
+    RECONFIGURE = "`reconfigure`"
+    SWITCH = "`switch`"
+    PUBLISH_ONCE = "`publish_once`"
+    # Who asks
+    MEMBER = "an invited member"
+    HTTP = "an HTTP client"
+    # Places
+    AT_SUPPLIER = '`at="supplier"`'
+    KEY_GROUPS = "several brokers"
+    MEMBERS_BROKER = "the broker of an invited member"
+    SPARK_JOBS = "Spark jobs"
+    DATAFRAME = "a DataFrame"
+    STREAMING_DATAFRAME = "a streaming DataFrame"
+    # What the channel is
+    LOG = "a log"
+    SINK = "a sink"
+    SEQUENCER = "a sequencer"
+    LOCAL_CONNECTOR = "a connector in a program or on a local file"
+    JOIN = "several parents"
+    WINDOW = "a window or a pattern"
+    PARTIAL = "`partial=True`"
+    EACH = "`derive_each`"
+    # What is around it
+    CAUSAL = "causal order"
+    UNTYPED = "an untyped channel"
+    SOURCE = "a source"
+    RELAY = "a relay"
+    CONSUMER_GROUP = "a named subscription"
+    FILTER_BESIDE = 'a filter derived from this one at `"supplier"`'
+    TOO_FEW_KEY_GROUPS = "no key groups, or fewer than brokers"
+    # What the filter declares
+    KEYED = "a `KeyedFilter`"
+    SHARED = "`shared = True`"
+    SHARED_OBJECTS = "shared objects"
+    UNKEYED_STATE = "state or hooks with no key"
+    OUTPUT = "an `output` of its own"
+    ON_IDLE = "`on_idle`"
+    INTERCEPTS = "intercept hooks"
+    NONDETERMINISTIC = "`deterministic = False`"
+    STOP_ON_ERROR = '`on_error = "stop"`'
+    IDLE_TIMEOUT = "`idle_timeout`"
+    CLOSE_ON_IDLE = "`close_on_idle`"
+    KEYED_MAX_JUMP = "`max_jump` in an unshared keyed filter"
+    UNTYPED_PARTIAL = "`partial=True` on an untyped parent"
+    FOREIGN_CODE = "the code of another author"
+    # What the next version changes
+    OTHER_KEY = "another `key` or `shared`"
+    OTHER_TIME = "another `time`"
+    OTHER_WINDOWS = "other windows or steps"
+    OTHER_KIND = "another kind of filter"
+    OTHER_SHARED_OBJECTS = "a removed or redefined shared object, or a first lease"
+    OTHER_PARTIAL = "adding or removing `partial=True`"
+    OTHER_PARTITIONING = "another `key`, `time`, watermark or use of timers on several brokers"
+
+    def __str__(self) -> str:
+        return self.value.replace("`", "")
+
+
+class Refusal(NamedTuple):
+    """None of `these` combines with any of `those`."""
+
+    these: tuple[Feature, ...]
+    those: tuple[Feature, ...]
+    reason: str
+    remedy: str
+    cause: str = ""
+
+
+F = Feature
+REFUSALS = (
+    Refusal(
+        (F.AT_SUPPLIER,),
+        (F.SEQUENCER, F.JOIN, F.SHARED),
+        "one instance serves all suppliers",
+        'Choose a broker, or `"consumer"`',
+        Cause.IS_SHARED,
+    ),
+    Refusal(
+        (F.MOVE_TO_SUPPLIER,),
+        (F.SOURCE,),
+        "a source needs its filters to have checkpoints",
+        "Move the filter to the source's broker",
+        Cause.HAS_SOURCE,
+    ),
+    Refusal(
+        (F.MOVE_TO_SUPPLIER, F.OFFLOAD_ALL),
+        (F.RELAY,),
+        "a supplier cannot take back what it has handed to a relay",
+        "Move the filter to the relay's broker, or offload named `consumers=`",
+        Cause.RELAYED,
+    ),
+    Refusal(
+        (F.MOVE,),
+        (F.FILTER_BESIDE,),
+        "both run in one process",
+        "Move that filter first",
+        Cause.FILTER_BESIDE,
+    ),
+    Refusal(
+        (F.MOVE,),
+        (F.LOG, F.LOCAL_CONNECTOR),
+        "it is bound to that machine or process",
+        "Add another one at the new place; for files that all brokers see, give `shared=true`",
+        Cause.NOT_PORTABLE,
+    ),
+    Refusal(
+        (F.RESCALE,),
+        (F.TOO_FEW_KEY_GROUPS,),
+        "`derive` fixes the key groups",
+        "Derive a new channel with a list of brokers and `groups=`",
+        Cause.KEY_GROUPS,
+    ),
+    Refusal(
+        (F.UPGRADE,),
+        (F.OTHER_KEY, F.OTHER_TIME, F.OTHER_WINDOWS, F.OTHER_KIND, F.OTHER_SHARED_OBJECTS),
+        "the existing state would not fit",
+        "Derive a new channel",
+    ),
+    Refusal(
+        (F.UPGRADE,),
+        (F.OTHER_PARTIAL, F.OTHER_PARTITIONING),
+        "the events between the filter's stages were prepared for the old version",
+        "Derive a new channel",
+    ),
+    Refusal(
+        (F.SWITCH, F.KEY_GROUPS, F.SPARK_JOBS),
+        (F.CAUSAL,),
+        "the suppliers' streams are handled separately, which loses the order between them",
+        "Run the filter at one broker; instead of a switch, subscribe anew",
+    ),
+    Refusal(
+        (F.SWITCH, F.INTERCEPTS),
+        (F.JOIN, F.WINDOW, F.KEY_GROUPS),
+        "from such a filter on, the streams are not those of the root channel's suppliers",
+        "Use hooks above that filter; instead of a switch, subscribe anew",
+    ),
+    Refusal(
+        (F.SWITCH,),
+        (F.LOG, F.CONSUMER_GROUP),
+        "positions belong to one log",
+        "Subscribe anew, with `since=`",
+    ),
+    Refusal(
+        (F.PUBLISH_ONCE,),
+        (F.CAUSAL,),
+        "the log counts the sequencer's output, and cannot tell which batches it has",
+        "Publish with a supplier, or create the channel without `order=`",
+    ),
+    Refusal(
+        (F.KEYED,),
+        (F.ON_IDLE, F.INTERCEPTS),
+        "a keyed filter depends on its events and their times alone",
+        "Use `set_timer` or `ttl`, or put a plain filter with that hook before or after it",
+    ),
+    Refusal(
+        (F.INTERCEPTS,),
+        (F.SHARED_OBJECTS,),
+        "one filter does not support both",
+        "Derive two filters, one from the other",
+    ),
+    Refusal(
+        (F.PARTIAL,),
+        (F.IDLE_TIMEOUT,),
+        "a busy supplier is silent until its window ends, so windows would close without it",
+        "Leave out one of the two",
+    ),
+    Refusal(
+        (F.KEY_GROUPS,),
+        (F.CLOSE_ON_IDLE, F.KEYED_MAX_JUMP, F.SHARED_OBJECTS, F.STOP_ON_ERROR),
+        "each key group runs without knowing what the others have seen",
+        "Remove that, or name one place",
+    ),
+    Refusal(
+        (F.KEY_GROUPS,),
+        (F.EACH, F.UNKEYED_STATE, F.UNTYPED_PARTIAL),
+        "there is no one key by which to divide the events",
+        "Give the filter a key, declare `stateless = True` if that holds, or name one place",
+    ),
+    Refusal(
+        (F.EACH,),
+        (F.OUTPUT, F.WINDOW),
+        "a `Match` has a content of the parent's type",
+        "Derive a channel of its own from that filter",
+    ),
+    Refusal(
+        (F.EACH,),
+        (F.ON_IDLE, F.INTERCEPTS, F.SHARED_OBJECTS, F.STOP_ON_ERROR),
+        "this acts on a whole stage, and all rules share one",
+        "Derive a channel of its own from that filter",
+    ),
+    Refusal(
+        (F.MEMBER, F.HTTP),
+        (F.UNTYPED,),
+        "its events are pickles, which run code",
+        "Use a class with fields, or `Json`",
+        Cause.NOT_ALLOWED,
+    ),
+    Refusal(
+        (F.MEMBER,),
+        (F.LOG, F.SOURCE, F.SINK),
+        "whoever adds one reaches a broker's files and network",
+        "Let a holder of the fabric's key add it",
+        Cause.NOT_ALLOWED,
+    ),
+    Refusal(
+        (F.MEMBER,),
+        (F.KEY_GROUPS, F.SEQUENCER, F.EACH),
+        "these stages are not confined to a member's rights",
+        "Name one broker and one filter, or let a holder of the fabric's key do it",
+        Cause.NOT_ALLOWED,
+    ),
+    Refusal(
+        (F.MEMBERS_BROKER,),
+        (F.FOREIGN_CODE, F.LOG, F.SOURCE, F.SINK, F.KEY_GROUPS),
+        "it is given no code, state or records",
+        "Name a broker that has the fabric's key",
+    ),
+    Refusal(
+        (F.SPARK_JOBS,),
+        (F.JOIN, F.SHARED_OBJECTS, F.EACH),
+        "a job runs one filter on one input, without a fabric",
+        "Choose a broker, or let Spark's executors reach the fabric",
+    ),
+)
+
+# The class of the error follows from what was asked for; the default is InvalidFilter.
+ERRORS: Mapping[Feature, type[ActiveBrokerError]] = {
+    **dict.fromkeys((F.MOVE, F.MOVE_TO_SUPPLIER, F.RESCALE, F.OFFLOAD_ALL), MoveRefused),
+    **dict.fromkeys((F.MEMBER, F.HTTP, F.MEMBERS_BROKER), AccessDenied),
+    F.SWITCH: InvalidSubscription,
+    F.PUBLISH_ONCE: InvalidOption,
+}
+
+
+def conflicts(features: Iterable[Feature]) -> Iterator[tuple[Feature, Feature, Refusal]]:
+    """The refused pairs among these features, each with its row."""
+    present = list(features)
+    for row in REFUSALS:
+        for this, that in product(row.these, row.those):
+            if this in present and that in present:
+                yield this, that, row
+
+
+def combine(*features: Feature) -> bool:
+    """Whether one request may have all these features."""
+    return not any(conflicts(features))
+
+
+def check(subject: str, /, *features: Feature, cause: str = "", **details: Detail) -> None:
+    """Raise the error of the first row that refuses these features. The message begins with the
+    sentence `subject`, which names the filter or channel."""
+    for this, that, row in conflicts(features):
+        why = f"Cannot combine {this} with {that}: {row.reason}. {row.remedy}.".replace("`", "")
+        error = ERRORS.get(this, InvalidFilter)
+        raise error(f"{subject}. {why}", cause=cause or row.cause, **details)
+
+
+def present(features: Mapping[Feature, object]) -> list[Feature]:
+    """The features whose values are true."""
+    return [feature for feature, holds in features.items() if holds]
