@@ -20,6 +20,7 @@ from activebroker.filters.attributes import note_start
 from activebroker.filters.filter import refuse_unrun, truth
 from activebroker.filters.pickling.definitions import is_live
 from activebroker.filters.runners.fast_paths import check_itself
+from activebroker.filters.runners.results import NO_CONTEXT, RunContext
 from activebroker.filters.runners.watch import WATCH
 from activebroker.filters.shipping.each import Each
 from activebroker.matching.index import Index, Selected, each_once
@@ -83,9 +84,12 @@ class EachRunner(FilterRunner):
             more = np.concatenate(rows) << 32 | np.repeat(numbers, list(map(len, rows)))
             decided = np.concatenate([decided, more])
         if len(decided):
-            result.batches.append(self._matches(batch, each_once(decided)))
+            result.forward(self._matches(batch, each_once(decided)))
 
-    def run_one(self, name: str, items: Sequence[Batch | str]) -> RunResult:
+    def run(self, items: Sequence[Batch | str], context: RunContext = NO_CONTEXT) -> RunResult:
+        return self._replay(context.only, items) if context.only else super().run(items)
+
+    def _replay(self, name: str, items: Sequence[Batch | str]) -> RunResult:
         """Give batches to the filter of this name alone: the others have had them."""
         result = RunResult()
         number = next((n for n, each in enumerate(self._members) if each.name == name), None)
@@ -99,7 +103,7 @@ class EachRunner(FilterRunner):
             assert isinstance(each, Each)
             events = self._events(batch, [np.arange(len(batch))], result)
             if rows := self._forwarded(each, number, batch, list(events), events, result):
-                result.batches.append(self._matches(batch, np.array(rows, np.int64) << 32 | number))
+                result.forward(self._matches(batch, np.array(rows, np.int64) << 32 | number))
         return result
 
     @cached_property

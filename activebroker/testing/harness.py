@@ -98,8 +98,8 @@ class Harness:
         assert isinstance(done, WorkDone)
         run = done.result
         result = FilterResult([], [*run.failures, *run.late_samples], run.stopped)
-        for batch in (*run.batches, *(each for each, _ in run.merged)):
-            result.events += [] if isinstance(batch, str) else batch.events()
+        for batch in run.batches:
+            result.events += batch.events()
         self._stopped = run.stopped
         if run.standing is not None and run.standing.more:
             return joined([result, self.run(RunStage(STAGE, facts=Facts()))])

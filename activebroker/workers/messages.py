@@ -58,8 +58,7 @@ class Piece(Struct, array_like=True):
 class Result(Struct, array_like=True):
     """A `RunResult`."""
 
-    batches: list[Piece]
-    merged: list[tuple[Piece, Number]]
+    output: list[tuple[Piece, Number]]
     failures: list[Failure]
     late_samples: list[Failure]
     rows: list[Piece | None]

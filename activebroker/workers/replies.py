@@ -56,7 +56,7 @@ class Replies:
             raise ProtocolError("events that were not asked for")
         result = RunResult(keys=reply.keys)
         for each in reply.batches:
-            result.batches.append(self._output(work, each))
+            result.forward(self._output(work, each))
         return Outcome([WorkDone(work.stage, result)])
 
     def _answers(self, job: Job, reply: Reply) -> list[Answer]:
@@ -104,7 +104,10 @@ class Replies:
         _require(told.late >= len(told.late_samples), "more late events than it counts")
         _require(self.envelope.shares != "" or (told.update, told.base) == (None, None), "updates")
         return RunResult(
-            [self._output(work, each) for each in told.batches],
+            [
+                (self._output(work, each) if each.type else _name(each.supplier), stream)
+                for each, stream in told.output
+            ],
             list(map(self._failure, told.failures)),
             told.stopped,
             min(told.late, 1 << 32),  # the node adds them up
@@ -114,10 +117,6 @@ class Replies:
             told.update,
             told.base,
             rows=[None if each is None else self._row(work, each) for each in told.rows],
-            merged=[
-                (self._output(work, each) if each.type else _name(each.supplier), stream)
-                for each, stream in told.merged
-            ],
             standing=told.standing and self._standing(told.standing),
         )
 

@@ -230,12 +230,13 @@ class ProcessSeat:
             events = nbytes = 0
             for item in job.work.items:
                 events += 0 if isinstance(item, str) else item.num_rows
+            if done.result.standing is not None:  # its output is not made of this work's events
+                self._account.waits(done.result.standing.waiting)
+                return
             for batch in done.result.batches:
                 nbytes += batch.nbytes
             if nbytes > self._largest * events:
                 self._largest = max(self._largest, nbytes // (events or 1))
-            if done.result.standing is not None:
-                self._account.waits(done.result.standing.waiting)
 
     def report(self, worker: Worker, seconds: float) -> None:
         """In the monitor's thread: tell the node of what has changed in the last `seconds`."""

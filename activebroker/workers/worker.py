@@ -301,12 +301,11 @@ class _Lane:
         if len(outcome.answers) != 1 or not isinstance(done := outcome.answers[0], WorkDone):
             return None
         result, pieces = done.result, []
-        if result != RunResult(result.batches, keys=result.keys):
+        if result != RunResult(result.output, keys=result.keys):
             return None
-        for batch in result.batches:
-            if batch.type.fingerprint not in self._told:
+        for batch, stream in result.output:
+            if stream or isinstance(batch, str) or batch.type.fingerprint not in self._told:
                 return None
-        for batch in result.batches:
             if batch.num_rows:
                 pieces.append(self._piece(batch))
         return Forwarded(0.0, pieces, result.keys)
@@ -338,8 +337,11 @@ class _Lane:
             return self._piece(batch)
 
         return Result(
-            [piece(each) for each in result.batches if len(each)],
-            [(piece(each), stream) for each, stream in result.merged],
+            [
+                (piece(each), stream)
+                for each, stream in result.output
+                if isinstance(each, str) or len(each)
+            ],
             result.failures,
             result.late_samples,
             [each and piece(each[0].slice(each[1], 1)) for each in result.rows],

@@ -89,8 +89,8 @@ class Driven:
     def _do(self, work):
         (done,) = self._executor.carry_out(work)
         result = done.result
-        for batch in (*result.batches, *(each for each, _ in result.merged)):
-            self.events += [] if isinstance(batch, str) else batch.events()
+        for batch in result.batches:
+            self.events += batch.events()
         self.late += [(each.supplier, each.seq) for each in result.late_samples]
         self.failures += result.failures
         return result.standing

@@ -12,14 +12,13 @@ from activebroker.core.streams import suffix_of
 from activebroker.events import Batch, Event
 from activebroker.filters.aligned.aligner import Released
 from activebroker.filters.aligned.evaluator import inputs_of
-from activebroker.filters.aligned.runner import AlignedRunner, Consumer, Spans, Timing
-from activebroker.filters.event_time.alignment import Facts
+from activebroker.filters.aligned.runner import AlignedRunner, Consumer, Timing
 from activebroker.filters.event_time.settings import KEYED_IDLE_TIMEOUT, Watermark
 from activebroker.filters.event_time.timescale import Time, TimeScale
 from activebroker.filters.keyed import KeyedFilter, lateness_of, scale_of, watermark_of
 from activebroker.filters.runners.keyed_runner import KeyedRunner, keyed_runner
 from activebroker.filters.runners.migration import Migration
-from activebroker.filters.runners.results import RunResult
+from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
 from activebroker.filters.runners.runner import SHARED
 from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
@@ -45,9 +44,10 @@ class AlignedKeyedRunner(AlignedRunner):
     def consumer(self, lane: str) -> Consumer:
         return KeyedConsumer(self._keyed, self.timing.scale)
 
-    def run_aligned(self, items: Sequence[Batch | str], spans: Spans, facts: Facts) -> RunResult:
-        self._keyed.keeps_key_order = not facts.by_supplier
-        return super().run_aligned(items, spans, facts)
+    def run(self, items: Sequence[Batch | str], context: RunContext = NO_CONTEXT) -> RunResult:
+        if context.facts is not None:
+            self._keyed.keeps_key_order = not context.facts.by_supplier
+        return super().run(items, context)
 
     def reconfigure(self, payload: Payload, envelope: Envelope) -> None:
         self._keyed.reconfigure(payload, envelope)
@@ -85,20 +85,17 @@ class KeyedConsumer:
                 for name, time in some:
                     assert isinstance(name, str) and time is not None
                     self.advance(time, result)
-                    result.merged += [] if suffix_of(name) else [(name, 0)]
+                    result.output += [] if suffix_of(name) else [(name, 0)]
             else:
                 events, watermarks = zip(*some, strict=True)
                 self._runner.run_merged(list(events), watermarks, self._value, result)
-                _merge(result)
 
     def advance(self, watermark: Time, result: RunResult) -> None:
         if (known := self._runner.watermark(SHARED)) is not None and not result.stopped:
             self._runner.advance(SHARED, self._value(watermark, known), result)
-            _merge(result)
 
     def finish(self, result: RunResult) -> None:
         result.extend(self._runner.end_all())
-        _merge(result)
 
     def replay(self, batch: Batch, result: RunResult) -> None:
         def now(time: Time, like: Any) -> Any:
@@ -140,8 +137,3 @@ class KeyedConsumer:
             return epoch + timedelta(seconds=time)
         except OverflowError:
             return (datetime.min if time < 0 else datetime.max).replace(tzinfo=epoch.tzinfo)
-
-
-def _merge(result: RunResult) -> None:
-    result.merged += [(batch, 0) for batch in result.batches]
-    result.batches.clear()

@@ -139,13 +139,13 @@ class EvaluationConsumer:
     def advance(self, watermark: Time, result: RunResult) -> None:
         self._runner.result = result
         self._evaluator.evaluation.advance(watermark)
-        result.merged += [(batch, 0) for batch in self._evaluator.take()]
+        result.forward(*self._evaluator.take())
         self._runner.report_absent(result, self._evaluator.count > 0)
 
     def finish(self, result: RunResult) -> None:
         self._runner.result = result
         self._evaluator.evaluation.finish()
-        result.merged += [(batch, 0) for batch in self._evaluator.take()]
+        result.forward(*self._evaluator.take())
         self._runner.report_absent(result, True, ended=True)
 
     def replay(self, batch: Batch, result: RunResult) -> None:

@@ -22,7 +22,7 @@ from activebroker.filters.event_time.timescale import Time, TimeScale
 from activebroker.filters.event_time.unit_check import UnitCheck
 from activebroker.filters.runners.join_runner import Parents
 from activebroker.filters.runners.migration import Migration
-from activebroker.filters.runners.results import RunResult
+from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
 from activebroker.filters.runners.runner import SHARED, FilterRunner
 from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
@@ -31,7 +31,6 @@ from activebroker.filters.state.format import untagged
 
 FORMAT = 1
 MAGIC = b"\xabALI"
-Spans = Sequence[tuple[str, tuple[int, int]]]  # of each item: its stream's name, and its offset
 Select = Callable[[Envelope, Batch], "Ints | None"]  # the rows that a filter wants; None: all
 
 
@@ -48,7 +47,7 @@ class Timing:
 
 
 class Consumer(Protocol):
-    """Takes the merged stream. What it makes goes to `result.merged`, with the stream number 0."""
+    """Takes the merged stream. The runner numbers the streams of what it forwards."""
 
     def take(self, released: Released, result: RunResult) -> None: ...
     def advance(self, watermark: Time, result: RunResult) -> None: ...
@@ -93,7 +92,6 @@ class AlignedRunner(FilterRunner):
         )
         self.table: MutableMapping[str, bytes] = {}
         self.select: Select = lambda envelope, batch: None
-        self.given: list[Batch | str] = []  # the events that the last piece of work is about
         self.parents = Parents(payload)
         self._envelope = envelope
         self._lanes: dict[str, Lane] = {}
@@ -102,14 +100,16 @@ class AlignedRunner(FilterRunner):
     def consumer(self, lane: str) -> Consumer:
         raise NotImplementedError
 
-    def run_aligned(self, items: Sequence[Batch | str], spans: Spans, facts: Facts) -> RunResult:
+    def run(self, items: Sequence[Batch | str], context: RunContext = NO_CONTEXT) -> RunResult:
         """Take items, decide if there is cause, and release some events. Call it again without
         items while the `standing` of the result has `more`."""
-        result, self.given = RunResult(), list(items)
+        if (facts := context.facts) is None:
+            return self._replay(items)
+        result = RunResult(given=list(items))
         before, self._silent = self._released(), []
         if self._shared:
             self._lane(SHARED)
-        for item, (name, (stream, _)) in zip(items, spans, strict=True):
+        for item, (name, (stream, _)) in zip(items, context.spans, strict=True):
             self._admit(item, name, stream, result)
         for name, lane in list(self._lanes.items()):
             lane.frozen &= facts.saves and not facts.thaws
@@ -121,14 +121,12 @@ class AlignedRunner(FilterRunner):
         result.keys = sum(lane.consumer.keys() for lane in self._lanes.values())
         return result
 
-    def run(self, items: Sequence[Batch | str]) -> RunResult:
+    def _replay(self, items: Sequence[Batch | str]) -> RunResult:
         """Take dead letters, which have no place in the order."""
-        result, self.given = RunResult(), list(items)
+        result = RunResult()
         for item in items:
             if isinstance(item, Batch) and not result.stopped:
                 self._lane(self._name_of(item.supplier)).consumer.replay(item, result)
-        result.batches += [each for each, _ in result.merged if isinstance(each, Batch)]
-        result.merged.clear()
         result.keys = sum(lane.consumer.keys() for lane in self._lanes.values())
         return result
 
@@ -136,7 +134,7 @@ class AlignedRunner(FilterRunner):
         return RunResult()
 
     def end_all(self) -> RunResult:
-        result, self.given = RunResult(), []
+        result = RunResult()
         for name, lane in list(self._lanes.items()):
             self._decide(lane, Facts())
             self._finish(name, lane, result)
@@ -160,7 +158,7 @@ class AlignedRunner(FilterRunner):
             aligner.end(name)
             if not self._shared:
                 self._finish(name, lane, result)
-                result.merged.append((name, lane.stream))
+                result.output.append((name, lane.stream))
         elif is_progress(item):
             aligner.progress(name, time_in(item))
         else:
@@ -180,10 +178,10 @@ class AlignedRunner(FilterRunner):
         return UnitCheck(self._channel, self._name, self.timing.watermark)
 
     def _release(self, name: str, lane: Lane, closing: bool, result: RunResult) -> None:
-        aligner, first = lane.aligner, len(result.merged)
+        aligner, first = lane.aligner, len(result.output)
         before = aligner.merge.watermark
         if (released := aligner.release(closing)) is not None:
-            self.given += [run.batch for run in released.runs if run.batch is not None]
+            result.given += [run.batch for run in released.runs if run.batch is not None]
             lane.consumer.take(released, result)
         watermark = aligner.settle(closing)
         if watermark is not None and (released or watermark != before) and not result.stopped:
@@ -196,7 +194,7 @@ class AlignedRunner(FilterRunner):
     def _finish(self, name: str, lane: Lane, result: RunResult) -> None:
         while not result.stopped and (lane.aligner.has_more(True) or lane.aligner.advances):
             self._release(name, lane, True, result)
-        first = len(result.merged)
+        first = len(result.output)
         if not result.stopped:
             lane.consumer.finish(result)
         self._number(lane, result, first)
@@ -205,11 +203,11 @@ class AlignedRunner(FilterRunner):
     def _number(self, lane: Lane, result: RunResult, first: int) -> None:
         """Give the latest output the numbers of its streams."""
         own = self._envelope.alignment is not None and self._envelope.alignment.stream
-        for index in range(first, len(result.merged)):
-            item, _ = result.merged[index]
+        for index in range(first, len(result.output)):
+            item, _ = result.output[index]
             name = item if isinstance(item, str) else item.supplier
             stream = lane.stream if own or not self._shared else lane.aligner.stream_of(name)
-            result.merged[index] = item, stream
+            result.output[index] = item, stream
 
     # -- decisions -------------------------------------------------------------------------------
 

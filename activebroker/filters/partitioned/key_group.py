@@ -17,17 +17,16 @@ from activebroker.filters.partitioned.parcels import (
     pieces_of,
     places_of,
 )
-from activebroker.filters.partitioned.part import Items, Offsets, PartRunner
+from activebroker.filters.partitioned.part import Items, PartRunner
 from activebroker.filters.runners.keyed_runner import KeyedRunner
-from activebroker.filters.runners.results import RunResult
+from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
 
 
 class RowGroup(PartRunner):
     """Runs a stateless filter. A parcel has consecutive events, so its output stays together."""
 
-    def run_part(self, items: Items, offsets: Offsets) -> RunResult:
-        result = RunResult()
-        given: list[Batch | str] = [] if offsets else list(items)
+    def run(self, items: Items, context: RunContext = NO_CONTEXT) -> RunResult:
+        result, offsets = RunResult(), context.offsets
         made: list[Parcel] = []
         for number, item in enumerate(items):
             if not offsets:
@@ -37,16 +36,15 @@ class RowGroup(PartRunner):
                 made += self._finish(item, offsets[number][0], result)
             else:
                 for _, parcel in parcels_in(item):
-                    given += (batches := batches_of(parcel, self._payload.types))
+                    result.given += (batches := batches_of(parcel, self._payload.types))
                     made.append(self._round(parcel, batches, result))
-        self.given = given
         return self._with(made, result)
 
     def _with(self, made: list[Parcel], result: RunResult) -> RunResult:
         by_supplier: dict[str, list[tuple[int, Parcel]]] = {}
         for parcel in made:
             by_supplier.setdefault(parcel.supplier, []).append((self.part.number, parcel))
-        result.batches = [as_batch(supplier, each) for supplier, each in by_supplier.items()]
+        result.output = [(as_batch(supplier, each), 0) for supplier, each in by_supplier.items()]
         return result
 
     def _round(self, parcel: Parcel, batches: list[Batch], result: RunResult) -> Parcel:
@@ -57,7 +55,7 @@ class RowGroup(PartRunner):
         self, supplier: str, items: Items, round: Round | None, place: int, result: RunResult
     ) -> Parcel:
         """Run the filter as at one broker; all of its output gets one place."""
-        result.extend(own := self.run(items))
+        result.extend(own := super().run(items))
         places = packed_places([place] * sum(map(len, own.batches)))
         return Parcel(supplier, round, pieces_of(own.batches), places)
 
@@ -144,9 +142,9 @@ class KeyGroup(RowGroup, KeyedRunner):
         if made.failures:  # find out which were refused
             made, ranked, ranks = RunResult(), ranks, []
             for event, rank in zip(forwarded, ranked, strict=True):
-                before = len(made.batches)
+                before = len(made.output)
                 self._append([event], made)
-                ranks += [rank] * (len(made.batches) - before)
+                ranks += [rank] * (len(made.output) - before)
             result.failures += made.failures
         places, ties = [place for place, _ in ranks], tuple(tie for _, tie in ranks)
         last = (0, 0) if stream.event is None else (stream.event.seq, stream.event.time)

@@ -28,9 +28,9 @@ from activebroker.filters.partitioned.parcels import (
     parcels_in,
     places_of,
 )
-from activebroker.filters.partitioned.part import Items, Offsets, PartRunner
+from activebroker.filters.partitioned.part import Items, PartRunner
 from activebroker.filters.runners.migration import Migration
-from activebroker.filters.runners.results import RunResult
+from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
 from activebroker.filters.runners.runner import SHARED, FilterRunner
 
 Queues = list[deque[Parcel]]  # by key group
@@ -47,9 +47,9 @@ class Merger(PartRunner):
         """By supplier, the parcels of rounds that are not complete."""
         return {}
 
-    def run_part(self, items: Items, offsets: Offsets) -> RunResult:
+    def run(self, items: Items, context: RunContext = NO_CONTEXT) -> RunResult:
         result = RunResult()
-        for item, (stream, _) in zip(items, offsets, strict=True):
+        for item, (stream, _) in zip(items, context.offsets, strict=True):
             if isinstance(item, Batch):
                 for group, parcel in parcels_in(item):
                     if parcel.round is None:
@@ -59,7 +59,7 @@ class Merger(PartRunner):
                 continue
             number, supplier = group_and_supplier(item)
             if number is None:  # of replayed dead letters
-                result.merged.append((supplier, stream))
+                result.output.append((supplier, stream))
             else:
                 self._take(number, Parcel(supplier, (stream, LAST, 1), ends=True), result)
         return result
@@ -103,7 +103,7 @@ class Merger(PartRunner):
         if len(parcels) < len(queues) or len({each.last for each in parcels}) > 1:
             self._drop(supplier, parcels)
         elif parcels[0].ends:
-            result.merged.append((supplier, _stream_of(parcels[0])))
+            result.output.append((supplier, _stream_of(parcels[0])))
         else:
             self._forward(parcels, _stream_of(parcels[0]), result)
         return True
@@ -135,7 +135,7 @@ class Merger(PartRunner):
             batches = _arranged(batches, _order(parcels))
         if issubclass(self._payload.cls, Operator):
             batches = list(map(self._numbered, batches))
-        result.merged += [(batch, stream) for batch in batches]
+        result.forward(*batches, stream=stream)
 
     def _numbered(self, batch: Batch) -> Batch:
         seqs = int_column(np.arange(self.count, self.count + len(batch)))

@@ -8,7 +8,6 @@ from typing import Final, Literal
 import msgspec
 
 from activebroker.events import Batch
-from activebroker.filters.runners.results import RunResult
 from activebroker.filters.runners.runner import FilterRunner
 
 PARTITIONER: Final = "partitioner"
@@ -38,8 +37,3 @@ class PartRunner(FilterRunner):
     """Runs one part of a partitioned filter."""
 
     part: Part
-    given: Items = ()  # the users' events in the last piece of work
-
-    def run_part(self, items: Items, offsets: Offsets) -> RunResult:
-        """Take items in order, each with the offset after it. Dead letters have no offsets."""
-        raise NotImplementedError

@@ -33,7 +33,7 @@ from activebroker.filters.partitioned.parcels import (
     pieces_of,
 )
 from activebroker.filters.partitioned.part import Items, Offsets, PartRunner
-from activebroker.filters.runners.results import RunResult
+from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
 from activebroker.filters.shipping.partitioning import needs_ticks
 from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
@@ -65,17 +65,17 @@ class Groups(dict[Any, int]):
 
 
 class Partitioner(PartRunner):
-    def run_part(self, items: Items, offsets: Offsets) -> RunResult:
-        result, self.given = RunResult(), items
+    def run(self, items: Items, context: RunContext = NO_CONTEXT) -> RunResult:
+        result = RunResult()
         most = PARCEL_EVENTS * self.part.groups
-        for whole, offset in _joined(items, offsets):
+        for whole, offset in _joined(items, context.offsets):
             for first in range(0, len(whole), most):
                 some = whole if len(whole) <= most else whole.slice(first, most)
                 assigned = self._assign(some, result)
                 if len(assigned.batch):
                     round = None if offset is None else (*offset, first)
                     parcels = list(self._parcels(assigned, round))
-                    result.batches.append(as_batch(whole.supplier, parcels))
+                    result.forward(as_batch(whole.supplier, parcels))
         return result
 
     def _assign(self, batch: Batch, result: RunResult) -> Assigned:

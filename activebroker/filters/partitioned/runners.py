@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from activebroker.filters.keyed import KeyedFilter
+from activebroker.filters.partitioned.aligned_partitioner import OperatorPartitioner
 from activebroker.filters.partitioned.key_group import KeyGroup, RowGroup
 from activebroker.filters.partitioned.merger import Merger
-from activebroker.filters.partitioned.operator_parts import OperatorGroup, OperatorPartitioner
+from activebroker.filters.partitioned.operator_group import OperatorGroup
 from activebroker.filters.partitioned.part import MERGER, PARTITIONER, Part, PartRunner
 from activebroker.filters.partitioned.partitioner import Partitioner
 from activebroker.filters.runners.runner import FilterRunner

@@ -20,7 +20,7 @@ from activebroker.filters.runners.keyed_stream import KeyedStream
 from activebroker.filters.runners.late_events import LateEvents
 from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.output_order import AlignedStream
-from activebroker.filters.runners.results import RunResult
+from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
 from activebroker.filters.runners.runner import SHARED, FilterRunner
 from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
@@ -57,7 +57,7 @@ class KeyedRunner(FilterRunner):
             payload, channel=channel, name=envelope.name, shared=envelope.shared, stop_on_error=stop
         )
 
-    def run(self, items: Sequence[Batch | str]) -> RunResult:
+    def run(self, items: Sequence[Batch | str], context: RunContext = NO_CONTEXT) -> RunResult:
         result = super().run(items)
         result.keys = self.count()
         return result

@@ -1,15 +1,17 @@
-"""What a run of a filter yields: batches to forward, and failures."""
+"""What a run of a filter is given beside its events, and what it yields."""
 
 from __future__ import annotations
 
 import traceback
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 import msgspec
 
 from activebroker.core.errors import TEXT, error_line, shortened
 from activebroker.events import Batch
-from activebroker.filters.event_time.alignment import Standing
+from activebroker.filters.event_time.alignment import Facts, Standing
 from activebroker.filters.shared import Update
 
 _FILTERS = __file__.rpartition("runners")[0]
@@ -52,29 +54,63 @@ class Failure(msgspec.Struct, frozen=True):
         return cls(channel, filter, supplier, seq, what, trace, content)
 
 
+class RunContext(msgspec.Struct, frozen=True):
+    """What a stage knows about the items of a run. Each runner reads what it needs."""
+
+    # Of each item, its stream's name and the offset after it. Replayed dead letters have none.
+    spans: Sequence[tuple[str, tuple[int, int]]] = ()
+    facts: Facts | None = None  # for an aligned filter, unless the items are dead letters
+    only: str = ""  # of the filters of `derive_each`, the one that gets the items
+
+    @property
+    def offsets(self) -> list[tuple[int, int]]:
+        return [offset for _, offset in self.spans]
+
+
+NO_CONTEXT = RunContext()
+
+
 @dataclass(slots=True)
 class RunResult:
-    """The result of a run: batches to forward in order, events lost, and whether to stop."""
+    """The result of a run: its output in order, events lost, and whether to stop."""
 
-    batches: list[Batch] = field(default_factory=list)
+    # Each batch, or supplier whose stream ends, with the number of its stream. A runner that keeps
+    # the order of its input leaves the ends and the numbers to its stage, and gives 0.
+    output: list[tuple[Batch | str, int]] = field(default_factory=list)
     failures: list[Failure] = field(default_factory=list)
     stopped: bool = False
     late: int = 0  # events that a keyed filter lost since they came late
     late_samples: list[Failure] = field(default_factory=list)  # some of these
     # The events of `failures` and then of `late_samples`, as far as they are known.
     rows: list[tuple[Batch, int] | None] = field(default_factory=list, kw_only=True)
-    # Of a merger or an aligned filter, instead of `batches`: each batch, or supplier whose stream
-    # ends, with its stream.
-    merged: list[tuple[Batch | str, int]] = field(default_factory=list, kw_only=True)
+    # Where to look for those events, if not among the items of the run.
+    given: list[Batch | str] = field(default_factory=list, kw_only=True)
     standing: Standing | None = field(default=None, kw_only=True)  # of an aligned filter
     keys: int = 0  # instances of a keyed filter now
     changed: bool = False  # intercept hooks have changed the state, if that was asked
     update: Update | None = None  # of shared objects
     base: bytes | None = None  # of shared objects, if their home has asked for it
 
+    @classmethod
+    def of(cls, batches: Iterable[Batch], **fields: Any) -> RunResult:
+        return cls([(batch, 0) for batch in batches], **fields)
+
+    @property
+    def batches(self) -> Sequence[Batch]:
+        """The batches of the output."""
+        return [item for item, _ in self.output if not isinstance(item, str)]
+
+    @property
+    def merged(self) -> list[tuple[Batch | str, int]]:
+        return self.output
+
+    def forward(self, *batches: Batch, stream: int = 0) -> None:
+        for batch in batches:
+            self.output.append((batch, stream))
+
     def extend(self, later: RunResult) -> None:
         """Add the result of the next run."""
-        self.batches += later.batches
+        self.output += later.output
         self.failures += later.failures
         self.late += later.late
         self.late_samples += later.late_samples

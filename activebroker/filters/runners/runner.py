@@ -32,7 +32,7 @@ from activebroker.filters.runners.fast_paths import (
 from activebroker.filters.runners.hints import add_hint, hint, output_hint
 from activebroker.filters.runners.intercept_calls import call_hook, comparable_state
 from activebroker.filters.runners.migration import Migration, begin
-from activebroker.filters.runners.results import Failure, RunResult
+from activebroker.filters.runners.results import NO_CONTEXT, Failure, RunContext, RunResult
 from activebroker.filters.runners.watch import WATCH, within
 from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
@@ -45,7 +45,7 @@ SHARED = ""  # the stream key of a filter whose one instance sees all suppliers
 class Runner(Protocol):
     """What runs a stage's filter; never called by two threads at once."""
 
-    def run(self, items: Sequence[Batch | str]) -> RunResult: ...
+    def run(self, items: Sequence[Batch | str], context: RunContext = NO_CONTEXT) -> RunResult: ...
     def idle(self) -> RunResult: ...
     def intercept(self, call: Interception) -> RunResult: ...
     def end_all(self) -> RunResult: ...
@@ -99,7 +99,7 @@ class FilterRunner:
             reads=envelope.reads,
         )
 
-    def run(self, items: Sequence[Batch | str]) -> RunResult:
+    def run(self, items: Sequence[Batch | str], context: RunContext = NO_CONTEXT) -> RunResult:
         """Take items in order: a batch, or the name of a supplier whose stream has ended."""
         result, watch = RunResult(), WATCH.get()
 
@@ -202,7 +202,7 @@ class FilterRunner:
                 if result.stopped:
                     break
         if kept:
-            result.batches.append(batch.take(kept))
+            result.forward(batch.take(kept))
 
     def _ask(
         self,
@@ -225,7 +225,7 @@ class FilterRunner:
                 if result.stopped:
                     break
         if kept:
-            result.batches.append(batch.take(kept))
+            result.forward(batch.take(kept))
 
     def _read(self, batch: Batch, result: RunResult) -> tuple[Batch, list[Event]]:
         """The events that can be decoded here, as a batch and as objects; the others are lost."""
@@ -369,7 +369,7 @@ class FilterRunner:
         if mask is None:
             self._append(forwarded, result)
         elif forwarded:
-            result.batches.append(batch if mask.all() else batch.filter(mask))
+            result.forward(batch if mask.all() else batch.filter(mask))
 
     def _append(self, forwarded: list[Event], result: RunResult) -> None:
         """Encode forwarded events, a batch for each run of one supplier and concrete type."""
@@ -410,7 +410,7 @@ class FilterRunner:
                     f"{supplier!r}, more than output = {most:_}. Declare more in its needs."
                 )
                 self._fail(result, exceeded, supplier, seq)
-        result.batches += made
+        result.forward(*made)
 
     def _fail(
         self,

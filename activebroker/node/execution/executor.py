@@ -38,10 +38,10 @@ from activebroker.filters.aligned.keyed_consumer import AlignedKeyedRunner
 from activebroker.filters.aligned.operator_runner import OperatorRunner
 from activebroker.filters.aligned.runner import AlignedRunner
 from activebroker.filters.event_time.operator import Operator
-from activebroker.filters.partitioned.part import PartRunner
 from activebroker.filters.partitioned.runners import part_runner
 from activebroker.filters.runners.failed_events import failed_rows
 from activebroker.filters.runners.migration import Migration
+from activebroker.filters.runners.results import RunContext
 from activebroker.filters.shared import News, Replicas
 from activebroker.filters.state.blocks import Ahead, States, Taken
 from activebroker.matching.each_runner import EachRunner
@@ -204,39 +204,8 @@ class Executor:
         if isinstance(runner, SinkWriter):
             return self._sink(runner, work)
         match work:
-            case RunStage(_, items, idle, end, interception, news):
-                if news is not None:
-                    result, failed = self._attempt(RunResult)
-                elif interception is not None:
-                    result, failed = self._attempt(lambda: runner.intercept(interception))
-                elif idle:
-                    result, failed = self._attempt(runner.idle)
-                elif end:
-                    result, failed = self._attempt(runner.end_all)
-                elif work.only and isinstance(runner, EachRunner):
-                    result, failed = self._attempt(lambda: runner.run_one(work.only, items))
-                elif isinstance(runner, AlignedRunner) and (facts := work.facts) is not None:
-                    result, failed = self._attempt(
-                        lambda: runner.run_aligned(items, work.spans, facts)
-                    )
-                    # What it had taken in is no longer known: nothing after that would be right.
-                    result = result or RunResult(failures=failed, stopped=True)
-                elif isinstance(runner, PartRunner):
-                    offsets = [offset for _, offset in work.spans]
-                    result, failed = self._attempt(lambda: runner.run_part(items, offsets))
-                else:
-                    result, failed = self._attempt(lambda: runner.run(items))
-                result = result or RunResult(failures=failed)
-                if self._replicas is not None:
-                    self._share(self._replicas, news, result)
-                if lost := [*result.failures, *result.late_samples]:
-                    given = (
-                        runner.given if isinstance(runner, PartRunner | AlignedRunner) else items
-                    )
-                    result.rows = self._attempt(lambda: failed_rows(lost, given))[0] or []
-                if work.large:
-                    self._states.write_early()
-                return [WorkDone(stage, result)]
+            case RunStage():
+                return [WorkDone(stage, self._run(runner, work))]
             case RestoreStage(_, state):
                 return self._restore(runner, state)
             case SnapshotStage(_, known, last):
@@ -255,6 +224,30 @@ class Executor:
                 taken, told = self._snapshot(runner, known)
                 return [*told, StageChanged(stage, taken.state, None, taken.blocks)]
         return []  # for a log, and this is none
+
+    def _run(self, runner: Runner, work: RunStage) -> RunResult:
+        def run() -> RunResult:
+            if work.news is not None:
+                return RunResult()
+            if work.interception is not None:
+                return runner.intercept(work.interception)
+            if work.idle:
+                return runner.idle()
+            if work.end:
+                return runner.end_all()
+            return runner.run(work.items, RunContext(work.spans, work.facts, work.only))
+
+        result, failed = self._attempt(run)
+        # What an aligned filter had taken in is no longer known: nothing after that would be right.
+        result = result or RunResult(failures=failed, stopped=work.facts is not None)
+        if self._replicas is not None:
+            self._share(self._replicas, work.news, result)
+        given, result.given = result.given or work.items, []
+        if lost := [*result.failures, *result.late_samples]:
+            result.rows = self._attempt(lambda: failed_rows(lost, given))[0] or []
+        if work.large:
+            self._states.write_early()
+        return result
 
     def _prepare(self, runner: Runner, work: ChangeFilter) -> str | None:
         """Load new code beside the filter, and give it a copy of the state. Returns why that has

@@ -406,6 +406,5 @@ def _made(outcome: Outcome) -> object:
     done = outcome.answers[-1]
     assert isinstance(done, WorkDone)
     result = done.result
-    items = [*result.batches, *(each for each, _ in result.merged)]
-    made = [each if isinstance(each, str) else bytes(*dump(each)) for each in items]
+    made = [each if isinstance(each, str) else bytes(*dump(each)) for each, _ in result.output]
     return made, result.update and result.update[0]

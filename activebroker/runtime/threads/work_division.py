@@ -21,6 +21,7 @@ from activebroker.core.timeouts import HELPER_TIMEOUT
 from activebroker.events import Batch, TypeRegistry
 from activebroker.filters import Envelope, Payload, Runner, RunResult
 from activebroker.filters.runners.portions import ByKeys, ByRows, Outcome, Portion, divisible
+from activebroker.filters.runners.results import NO_CONTEXT, RunContext
 from activebroker.node.execution.executor import python_runner
 from activebroker.protocol.portions import Batches, BeginHelp, EndHelp, Help, RunPortion, fits
 from activebroker.protocol.specs import Member, StageSpec
@@ -97,7 +98,7 @@ class SpreadRunner:
         self._helpers: dict[str, _Helper] = {}
         self._divides = True
 
-    def run(self, items: Sequence[Batch | str]) -> RunResult:
+    def run(self, items: Sequence[Batch | str], context: RunContext = NO_CONTEXT) -> RunResult:
         """Take items in order: a batch, or the name of a supplier whose stream has ended."""
         result = RunResult()
         for are_batches, some in groupby(items, key=lambda item: isinstance(item, Batch)):
@@ -160,7 +161,7 @@ class SpreadRunner:
         except Exception as error:  # noqa: BLE001 - whatever it was, the portion is still here
             self._rest(helper, error)
             return self._runner.run_portion(portion)
-        return Outcome(RunResult(batches, run.failures, run.stopped), run.keyed)
+        return Outcome(RunResult.of(batches, failures=run.failures, stopped=run.stopped), run.keyed)
 
     def _ready(self) -> list[_Helper]:
         """The helpers that have loaded the filter. Others are asked to; nothing waits for that."""

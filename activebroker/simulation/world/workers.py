@@ -200,7 +200,7 @@ def _failures(answer: Answer) -> Sequence[Failure]:
 def _released(answer: Answer) -> int:
     if not isinstance(answer, WorkDone) or answer.result.standing is None:
         return 0
-    return sum(each.nbytes for each, _ in answer.result.merged if not isinstance(each, str))
+    return sum(batch.nbytes for batch in answer.result.batches)
 
 
 def _placeless(answer: Answer) -> Answer:

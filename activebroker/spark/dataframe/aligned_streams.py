@@ -24,6 +24,7 @@ from activebroker.filters.event_time.alignment import Facts
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.event_time.progress import progress
 from activebroker.filters.event_time.timescale import Times
+from activebroker.filters.runners.results import RunContext
 from activebroker.spark.dataframe.checkpoints import state_of
 from activebroker.spark.dataframe.keyed_streams import (
     LAST,
@@ -92,7 +93,6 @@ class _Aligned(Streams):
         return numbers
 
     def _made(self, result: RunResult) -> Iterator[pa.RecordBatch]:
-        result.batches += [each for each, _ in result.merged if isinstance(each, Batch)]
         return shaped(self._told(result), self._aligned.result)
 
 
@@ -181,7 +181,7 @@ class _Bucket(_Aligned):
         items, self._items = self._items, []
         while True:
             spans = [(each.supplier, (_STREAM, 0)) for each in items]
-            result = self._runner.run_aligned(items, spans, Facts())
+            result = self._runner.run(items, RunContext(spans, Facts()))
             yield from self._made(result)
             if result.standing is None or not result.standing.more:
                 return

@@ -29,6 +29,7 @@ from activebroker.filters import (
 )
 from activebroker.filters.event_time.progress import is_progress, progress, time_in
 from activebroker.filters.intercepts import Interception
+from activebroker.filters.runners.results import NO_CONTEXT, RunContext
 from activebroker.filters.shipping.partitioning import remembers
 from activebroker.matching import Interest
 from activebroker.spark.jobs.executors import check
@@ -92,7 +93,7 @@ class SparkRunner:
             "use a fabric with an address that the executors reach",
         )
 
-    def run(self, items: Sequence[Batch | str]) -> RunResult:
+    def run(self, items: Sequence[Batch | str], context: RunContext = NO_CONTEXT) -> RunResult:
         """Take items in order: a batch, or the name of a supplier whose stream has ended."""
         result = RunResult()
         batches: list[Batch] = []
@@ -283,7 +284,7 @@ class SparkRunner:
                 case _ if result.stopped:
                     pass  # a task continued after another one had come to the end
                 case Forwarded(supplier, type, columns):
-                    result.batches.append(load(self._registry.resolve(type), supplier, [columns]))
+                    result.forward(load(self._registry.resolve(type), supplier, [columns]))
                 case Lost(failure):
                     result.failures.append(failure)
                 case Late(count, samples):

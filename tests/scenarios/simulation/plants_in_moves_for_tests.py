@@ -181,9 +181,9 @@ def _(original: Original) -> Original:
 
 @PLANTS.add("the snapshot is one event early", FilterRunner, "run")
 def _(original: Original) -> Original:
-    def run(self: FilterRunner, items: Any) -> Any:
+    def run(self: FilterRunner, items: Any, *context: Any) -> Any:
         before = type(self).snapshot(self)
-        result = original(self, items)
+        result = original(self, items, *context)
         self.snapshot = lambda: before
         return result
 
@@ -192,8 +192,8 @@ def _(original: Original) -> Original:
 
 @PLANTS.add("the snapshot is one event late", FilterRunner, "run")
 def _(original: Original) -> Original:
-    def run(self: FilterRunner, items: Any) -> Any:
-        result = original(self, items)
+    def run(self: FilterRunner, items: Any, *context: Any) -> Any:
+        result = original(self, items, *context)
         last = items[-1]
 
         def late() -> dict[str, bytes]:

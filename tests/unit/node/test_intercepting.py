@@ -54,7 +54,7 @@ class Bench(Parts):
         return self.work()
 
     def filter(self, size: int = 0, cpu_seconds: float = 0.0) -> None:
-        self.it.done(RunResult(batches=list(self.put(size).items)), cpu_seconds)
+        self.it.done(RunResult.of(list(self.put(size).items)), cpu_seconds)
 
     def told(self, changed: bool = False) -> Any:
         """The facts of the next tick; None if the hooks are not called."""

@@ -62,7 +62,7 @@ class Bench:
         work = self.stage.pump()
         assert isinstance(work, RunStage)
         batches = [each for each in work.items if not isinstance(each, str)]
-        self.stage.done(RunResult(batches=batches))
+        self.stage.done(RunResult.of(batches))
 
     def acknowledge(self, count: int, supplier: str = "A") -> None:
         self.outlet.acknowledge("inlet 9", {supplier: (1, count)})
@@ -122,7 +122,7 @@ def test_the_state_is_taken_between_two_pieces_of_work(bench: Bench) -> None:
     assert isinstance(bench.stage.pump(), RunStage)
     bench.checkpointer.urge()
     assert bench.stage.pump() is None, "work is in hand"
-    bench.stage.done(RunResult(batches=[chunk(1).batch]))
+    bench.stage.done(RunResult.of([chunk(1).batch]))
     assert bench.stage.pump() == SnapshotStage(1)
 
 

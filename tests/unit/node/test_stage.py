@@ -112,7 +112,7 @@ def uncertain(*numbers: int) -> Chunk:
 
 
 def result(*numbers: int, **more: Any) -> RunResult:
-    return RunResult(batches=[chunk(number).batch for number in numbers], **more)
+    return RunResult.of([chunk(number).batch for number in numbers], **more)
 
 
 def failure(error: str = "ValueError: planted") -> Failure:

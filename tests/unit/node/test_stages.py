@@ -155,7 +155,7 @@ def test_what_a_hand_over_brings_comes_first(parts: Parts) -> None:
 def test_a_filter_s_work_goes_out_when_it_is_done(parts: Parts) -> None:
     stage = fed(parts, envelope(exact=False))
     come(parts, 5)
-    stage.done(RunResult([chunk(5).batch]))
+    stage.done(RunResult.of([chunk(5).batch]))
     parts.outlets.send_events()
     assert [(peer, type(body).__name__) for peer, body in parts.take()] == [("west", "Events")]
 

@@ -34,7 +34,7 @@ class Other:
 TICK, OTHER = EventType.of(Tick), EventType.of(Other)
 BATCH = encode(TICK, [Tick(n) for n in range(20)], "A", 0, 0)
 PICKLES = encode(ANY, [1], "A", 0, 0)
-NOTHING = Result([], [], [], [], [], False, 0, None, 0, False, None, None)
+NOTHING = Result([], [], [], [], False, 0, None, 0, False, None, None)
 FAILURE = Failure("another's channel", "F", "A", 0, "x" * 1_000_000, "")
 
 
@@ -47,7 +47,8 @@ def answers(work, output=1 << 30, **told):
     ).answers
 
 
-def result(**told):
+def result(batches=(), **told):
+    told.setdefault("output", [(each, 0) for each in batches])
     return answers(RunStage(7, (BATCH, "A")), result=replace(NOTHING, **told))[0].result
 
 
@@ -68,7 +69,7 @@ def test_events_come_back_whole_or_as_rows():
     "told",
     [
         {"batches": [piece(PICKLES)]},
-        {"merged": [(piece(PICKLES), 0)]},
+        {"output": [(piece(PICKLES), 0)]},
         {"batches": [piece(encode(OTHER, [Other(1)], "A", 0, 0))]},
         {"batches": [piece(BATCH.slice(0, 0))]},
         {"batches": [piece(encode(TICK, [Tick(1)], "A", -5, 0))]},
@@ -105,6 +106,6 @@ def test_a_state_has_only_the_stage_s_own_blocks():
 
 def test_rows_that_come_back_many_times_count_as_output():
     told = {"work": RunStage(7, (BATCH,)), "output": 3 * BATCH.nbytes}
-    assert answers(**told, result=replace(NOTHING, batches=[rows()] * 3))
+    assert answers(**told, result=replace(NOTHING, output=[(rows(), 0)] * 3))
     with pytest.raises(LimitExceeded):
-        answers(**told, result=replace(NOTHING, batches=[rows()] * 4))
+        answers(**told, result=replace(NOTHING, output=[(rows(), 0)] * 4))

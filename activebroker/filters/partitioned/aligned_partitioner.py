@@ -1,4 +1,4 @@
-"""The partitioner and the key groups of an operator.
+"""The partitioner of an aligned filter.
 
 The partitioner merges the suppliers' streams, and so decides what is late. A round is a piece of
 the merged stream with the watermark after it. The merger orders a round's results by their ranks.
@@ -6,43 +6,33 @@ the merged stream with the watermark after it. The merger orders a round's resul
 
 from __future__ import annotations
 
-from functools import cached_property
-from typing import Any
-
 import msgspec
 import numpy as np
 
-from activebroker.core import decoding
-from activebroker.core.errors import InvalidFilter, LateEvent
+from activebroker.core.errors import InvalidFilter
 from activebroker.events import Batch
 from activebroker.events.columns.generic import kind_of
 from activebroker.events.small_batch import Ints
 from activebroker.filters.aligned.aligner import Released
-from activebroker.filters.aligned.evaluator import Evaluator, inputs_of, operator_of
+from activebroker.filters.aligned.evaluator import inputs_of, operator_of
 from activebroker.filters.aligned.operator_runner import (
-    NOT_REPLAYED,
     OperatorRunner,
     check_successor,
 )
 from activebroker.filters.aligned.runner import Consumer
 from activebroker.filters.event_time.ordered import Ordered
 from activebroker.filters.event_time.timescale import Time, values_of
-from activebroker.filters.partitioned.key_group import RowGroup
 from activebroker.filters.partitioned.parcels import (
-    LAST,
     Parcel,
-    Round,
     as_batch,
     packed_places,
     pieces_of,
-    places_of,
 )
-from activebroker.filters.partitioned.part import Items, Part
+from activebroker.filters.partitioned.part import Part
 from activebroker.filters.partitioned.partitioner import REMEMBERED_KEYS, SKEW, Groups
 from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.results import RunResult
-from activebroker.filters.runners.runner import SHARED, FilterRunner
-from activebroker.filters.state.format import dumps, loads
+from activebroker.filters.runners.runner import SHARED
 
 
 class Timed(msgspec.Struct, array_like=True):
@@ -57,13 +47,13 @@ class OperatorPartitioner(OperatorRunner):
     part: Part
 
     def consumer(self, lane: str) -> Consumer:
-        return Partitioning(self, self._name)
+        return RoundCutter(self, self._name)
 
     def stream(self) -> int:
         return self._lanes[SHARED].stream
 
 
-class Partitioning:
+class RoundCutter:
     """The consumer that makes rounds."""
 
     def __init__(self, runner: OperatorPartitioner, supplier: str) -> None:
@@ -108,7 +98,7 @@ class Partitioning:
             padding = bytes(max(0, least - sum(len(each.data) for each in pieces)))
             last = 0, self._published
             parcels.append((group, Parcel(*head, pieces, places, last, 0, timed, b"", padding)))
-        result.merged.append((as_batch(self._supplier, parcels), 0))
+        result.forward(as_batch(self._supplier, parcels))
         self._runner.report_absent(result, has_results=False)
 
     def _groups_of(self, batch: Batch) -> Ints:
@@ -163,74 +153,6 @@ class Partitioning:
         self._rounds, self._published, self._watermark, *newest = msgspec.msgpack.decode(state)
         self._newest = newest[0] if newest else self._watermark
 
-    def succeed(self, old: Partitioning, migration: Migration) -> None:
+    def succeed(self, old: RoundCutter, migration: Migration) -> None:
         check_successor(old._runner.payload, self._runner.payload)
         self.restore(old.snapshot())
-
-
-class OperatorGroup(RowGroup):
-    """Evaluates an operator for the keys of one group."""
-
-    _result: RunResult
-
-    @cached_property
-    def _evaluator(self) -> Evaluator:
-        def fail(error: BaseException, stream: str, seq: int, content: str) -> None:
-            self._fail(self._result, error, stream, seq, content)
-
-        return Evaluator(self._payload, self._name, fail)
-
-    @cached_property
-    def _dtype(self) -> Any:
-        return operator_of(self._payload).scale(inputs_of(self._payload)).dtype
-
-    def end_all(self) -> RunResult:
-        result = self._result = RunResult()
-        self._evaluator.evaluation.finish()
-        return self._with([self._output((LAST, LAST, 0))], result)
-
-    def snapshot(self) -> dict[str, bytes]:
-        with self._payload.namespace.in_use():
-            return {SHARED: dumps(self._evaluator.snapshot())}
-
-    def restore(self, states: dict[str, bytes]) -> None:
-        with self._payload.namespace.in_use():
-            for state in states.values():
-                self._evaluator.restore(loads(state))
-
-    def succeed(self, old: FilterRunner, migration: Migration) -> None:
-        assert isinstance(old, OperatorGroup)
-        check_successor(old._payload, self._payload)
-        self._evaluator.restore(migration.copied(old._evaluator.snapshot()))
-
-    def _with(self, made: list[Parcel], result: RunResult) -> RunResult:
-        result.keys = self._evaluator.evaluation.keys()
-        return super()._with(made, result)
-
-    def _round(self, parcel: Parcel, batches: list[Batch], result: RunResult) -> Parcel:
-        assert parcel.round is not None
-        self._result, evaluator = result, self._evaluator
-        timed = decoding.decode(parcel.newest, type=Timed)
-        if batches:
-            order = np.argsort(places := places_of(parcel), kind="stable")
-            times = np.frombuffer(timed.times, self._dtype)[order]
-            own = list(map(self._payload.own, batches))
-            evaluator.process(
-                Ordered(own, [""] * len(own), order, times, places[order] + timed.first)
-            )
-        evaluator.published = parcel.last[1]
-        evaluator.evaluation.advance(timed.watermark)
-        return self._output(parcel.round)
-
-    def _plainly(
-        self, supplier: str, items: Items, round: Round | None, place: int, result: RunResult
-    ) -> Parcel:
-        for batch in (each for each in items if isinstance(each, Batch)):
-            for seq in batch.seqs.tolist():
-                self._fail(result, LateEvent(NOT_REPLAYED), supplier, seq)
-        return Parcel(supplier, None)
-
-    def _output(self, round: Round) -> Parcel:
-        batches, ranks = self._evaluator.take_ranked()
-        places = packed_places([0] * len(ranks))
-        return Parcel(self._name, round, pieces_of(batches), places, ties=tuple(ranks))

@@ -1,0 +1,101 @@
+"""The key group of an operator."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import Any
+
+import numpy as np
+
+from activebroker.core import decoding
+from activebroker.core.errors import LateEvent
+from activebroker.events import Batch
+from activebroker.filters.aligned.evaluator import Evaluator, inputs_of, operator_of
+from activebroker.filters.aligned.operator_runner import (
+    NOT_REPLAYED,
+    check_successor,
+)
+from activebroker.filters.event_time.ordered import Ordered
+from activebroker.filters.partitioned.aligned_partitioner import Timed
+from activebroker.filters.partitioned.key_group import RowGroup
+from activebroker.filters.partitioned.parcels import (
+    LAST,
+    Parcel,
+    Round,
+    packed_places,
+    pieces_of,
+    places_of,
+)
+from activebroker.filters.partitioned.part import Items
+from activebroker.filters.runners.migration import Migration
+from activebroker.filters.runners.results import RunResult
+from activebroker.filters.runners.runner import SHARED, FilterRunner
+from activebroker.filters.state.format import dumps, loads
+
+
+class OperatorGroup(RowGroup):
+    """Evaluates an operator for the keys of one group."""
+
+    _result: RunResult
+
+    @cached_property
+    def _evaluator(self) -> Evaluator:
+        def fail(error: BaseException, stream: str, seq: int, content: str) -> None:
+            self._fail(self._result, error, stream, seq, content)
+
+        return Evaluator(self._payload, self._name, fail)
+
+    @cached_property
+    def _dtype(self) -> Any:
+        return operator_of(self._payload).scale(inputs_of(self._payload)).dtype
+
+    def end_all(self) -> RunResult:
+        result = self._result = RunResult()
+        self._evaluator.evaluation.finish()
+        return self._with([self._output((LAST, LAST, 0))], result)
+
+    def snapshot(self) -> dict[str, bytes]:
+        with self._payload.namespace.in_use():
+            return {SHARED: dumps(self._evaluator.snapshot())}
+
+    def restore(self, states: dict[str, bytes]) -> None:
+        with self._payload.namespace.in_use():
+            for state in states.values():
+                self._evaluator.restore(loads(state))
+
+    def succeed(self, old: FilterRunner, migration: Migration) -> None:
+        assert isinstance(old, OperatorGroup)
+        check_successor(old._payload, self._payload)
+        self._evaluator.restore(migration.copied(old._evaluator.snapshot()))
+
+    def _with(self, made: list[Parcel], result: RunResult) -> RunResult:
+        result.keys = self._evaluator.evaluation.keys()
+        return super()._with(made, result)
+
+    def _round(self, parcel: Parcel, batches: list[Batch], result: RunResult) -> Parcel:
+        assert parcel.round is not None
+        self._result, evaluator = result, self._evaluator
+        timed = decoding.decode(parcel.newest, type=Timed)
+        if batches:
+            order = np.argsort(places := places_of(parcel), kind="stable")
+            times = np.frombuffer(timed.times, self._dtype)[order]
+            own = list(map(self._payload.own, batches))
+            evaluator.process(
+                Ordered(own, [""] * len(own), order, times, places[order] + timed.first)
+            )
+        evaluator.published = parcel.last[1]
+        evaluator.evaluation.advance(timed.watermark)
+        return self._output(parcel.round)
+
+    def _plainly(
+        self, supplier: str, items: Items, round: Round | None, place: int, result: RunResult
+    ) -> Parcel:
+        for batch in (each for each in items if isinstance(each, Batch)):
+            for seq in batch.seqs.tolist():
+                self._fail(result, LateEvent(NOT_REPLAYED), supplier, seq)
+        return Parcel(supplier, None)
+
+    def _output(self, round: Round) -> Parcel:
+        batches, ranks = self._evaluator.take_ranked()
+        places = packed_places([0] * len(ranks))
+        return Parcel(self._name, round, pieces_of(batches), places, ties=tuple(ranks))
