@@ -232,7 +232,7 @@ class Departure:
                             yield outlet.stream, item.batch
         for stage in self._plane.stages.values():
             # What other filters have made is of the same streams, and must not be published.
-            for chunk in () if stage.spec.derived_input else stage.waiting():
+            for chunk in () if stage.spec.input.derived else stage.waiting():
                 if (chunk.upto[0], chunk.batch.supplier) in streams:
                     yield chunk.upto[0], chunk.batch
 

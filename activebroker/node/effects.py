@@ -25,7 +25,8 @@ from activebroker.protocol.frame import Buffers
 from activebroker.protocol.messages import FailuresReported
 from activebroker.protocol.portions import Help
 from activebroker.protocol.sources import SourceOrder
-from activebroker.protocol.specs import Had, Offset, Offsets, Since, StageSpec
+from activebroker.protocol.specs import Had, Offset, Offsets, Since
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.timers import Timer
 from derivation.protocol import State
 

@@ -20,7 +20,11 @@ from activebroker.node.effects import LoadStage, UnloadStage
 from activebroker.node.handover import Item, pack, unpack
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.messages import Body, ChunkHead, PrepareMove, SwapFlows
-from activebroker.protocol.specs import FlowSpec, Offsets, StageSpec
+from activebroker.protocol.roles import (
+    RelayRole,
+)
+from activebroker.protocol.specs import FlowSpec, Offsets
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.status import PartStatus
 from derivation import destination, origin, protocol
 from derivation.destination import Destination, DestinationState
@@ -183,7 +187,7 @@ class Moves:
         for move, at in list(self._destinations.items()):
             self._at_destination(move, protocol.PartyLost(peer))
             fed = at.machine.waiting_for or at.stage.inlet.flows
-            if at.stage.spec.envelope is None and not fed:
+            if isinstance(at.stage.spec.role, RelayRole) and not fed:
                 # The supplier was lost before it began to feed this relay.
                 at.stage.leave_when_empty()
                 self._plane.touch(at.stage.spec.id)
@@ -239,7 +243,7 @@ class Moves:
             stage.moving = True
             machine = Destination(plan, self._context.here)
             at = self._destinations[plan.move] = _AtDestination(machine, stage, message.outputs)
-            if message.stage.envelope is None:
+            if isinstance(message.stage.role, RelayRole):
                 self._at_destination(plan.move, destination.Loaded())
             else:
                 self._context.effects.append(LoadStage(at.stage.spec))
@@ -371,9 +375,9 @@ class Moves:
         """Whether this node is prepared in all its parts: it may be origin and destination at
         once, and answers for both together."""
         old, new = self._origins.get(move), self._destinations.get(move)
-        checkpointer = old is not None and old.machine.state is OriginState.SAVING
+        saving = old is not None and old.machine.state is OriginState.SAVING
         loading = new is not None and new.machine.state is DestinationState.LOADING
-        return not checkpointer and not loading
+        return not saving and not loading
 
     def _tell(self, to: str, message: Message) -> None:
         match message:

@@ -78,8 +78,11 @@ from activebroker.protocol.orders import (
     SwitchOrder,
     Undeploy,
 )
+from activebroker.protocol.roles import (
+    RelayRole,
+)
 from activebroker.protocol.sources import ReportConnector, SourceOrder
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.status import NodeStatus
 from activebroker.protocol.totals import ReportTotals
 from activebroker.protocol.watermarks import (
@@ -155,7 +158,7 @@ class Orders:
             case StageLoaded(stage_id, error, opened):
                 if isinstance(stage, LogStage) and opened is not None:
                     stage.begin_log(opened)
-                    if stage.trouble and not stage.spec.again:
+                    if stage.trouble and stage.is_new:
                         error = stage.trouble
                 if not self._moves.loaded(stage_id, error):
                     self._loaded(stage_id, error)
@@ -297,8 +300,8 @@ class Orders:
     def _deploy(self, spec: StageSpec, unconnected: bool, done: Done) -> None:
         stage = self._stages.open(spec)
         # A log knows what it has, and takes what a supplier publishes again.
-        stage.inlet.anew |= spec.checkpoint is None and spec.log is None
-        if spec.envelope is None:  # a relay has nothing to load
+        stage.inlet.anew |= spec.checkpoint is None and not isinstance(stage, LogStage)
+        if isinstance(spec.role, RelayRole):  # it has nothing to load
             self._stages.start(stage)
             done(None, None)
             return

@@ -42,13 +42,8 @@ from activebroker.protocol.requests import (
 )
 from activebroker.protocol.routing import ClientsChanged, RoutesChanged, ToRouter
 from activebroker.protocol.sharing import FromHome, JoinHome, ToHome
-from activebroker.protocol.specs import (
-    Checkpoint,
-    FlowSpec,
-    Member,
-    Offset,
-    StageSpec,
-)
+from activebroker.protocol.specs import Checkpoint, FlowSpec, Member, Offset
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.watermarks import HoldWanted, IdlenessAsked, ReviewWanted, StallSeen
 from derivation.protocol import (
     Cancel,

@@ -10,16 +10,8 @@ from activebroker.filters import Envelope
 from activebroker.matching import Interest
 from activebroker.protocol.letters import FeedLetters
 from activebroker.protocol.sources import ReportConnector, SourceOrder
-from activebroker.protocol.specs import (
-    FlowSpec,
-    Horizon,
-    LogInfo,
-    Offset,
-    Offsets,
-    Request,
-    Since,
-    StageSpec,
-)
+from activebroker.protocol.specs import FlowSpec, Horizon, LogInfo, Offset, Offsets, Request, Since
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.status import NodeStatus
 from activebroker.protocol.totals import OTHER, ReportTotals
 from activebroker.protocol.watermarks import (

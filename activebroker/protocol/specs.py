@@ -1,4 +1,4 @@
-"""Descriptions of members, channels, flows, checkpoints and stages, as messages carry them."""
+"""Descriptions of members, channels, flows and checkpoints, as messages carry them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import msgspec
 from activebroker.core.names import member_of
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
-from activebroker.filters.partitioned.part import Part
 from activebroker.filters.shipping.lineage import Version
 from activebroker.matching import EVERYTHING, Interest
 from derivation.protocol import Count as Count
@@ -261,55 +260,6 @@ class Horizon(msgspec.Struct, frozen=True):
     def passed(self, supplier: str, event: Offset) -> bool:
         """Whether the event of this stream and sequence number was published since."""
         return event >= self.offsets.get(supplier, (self.stream, 0))
-
-
-class StageSpec(msgspec.Struct, frozen=True):
-    """A filter, or a relay, at a place. Its inlet and its outlet have the stage's id."""
-
-    id: int
-    channel: str
-    engine: str  # "python", "spark", `LOG` or `SINK`
-    envelope: Envelope | None  # None at a relay, which forwards what it gets
-    owner: str  # the node that derived the channel, and is notified of failures
-    recovers: bool = False  # if its node is lost, it continues elsewhere
-    checkpoint: Checkpoint | None = None  # to continue from
-    relay: str = ""  # a relay's name
-    stream: int = 0  # higher than the numbers of all streams that began before it
-    log: LogSpec | None = None  # of the stage of a log
-    # Whether the offsets of its input, and of its output, are the suppliers' sequence numbers.
-    # Otherwise they count what a filter has forwarded.
-    sequenced_input: bool = False
-    sequenced: bool = False
-    gated: bool = False  # it drops the events before the marks of a switch
-    horizon: Horizon = Horizon()  # its intercept hooks are not called before that
-    prefix: str = ""  # of a branch: it passes all on, with this before the names of its streams
-    derived_input: bool = False  # its parent is a derived channel
-    again: bool = False  # its program has restored it; or it is a log, and has been opened
-    # The stage has no flows, and only takes its state to this envelope; see
-    # `handlers/stopped_upgrades.py`.
-    successor: Envelope | None = None
-    durable: bool = False  # its fabric has data directories
-    sink: ConnectorSpec | None = None
-    opens: bool = False  # its sink is new, so no other place has it open
-    part: Part | None = None  # of a filter on several brokers
-    # Of an aligned filter: the streams of the suppliers that are open; whether it was recovered,
-    # and may not have had all retained events; and whether a log feeds it.
-    suppliers: dict[str, int] = {}
-    replays: bool = False
-    logged_input: bool = False
-
-    @property
-    def known_as(self) -> str:
-        """The channel under whose name its failures are reported."""
-        return self.channel if self.part is None else self.part.whole
-
-    @property
-    def makes(self) -> str:
-        """The channel, or the relay, whose stage this is."""
-        return self.relay or self.channel
-
-    def is_foreign_to(self, node: str) -> bool:
-        return is_foreign(node, self.envelope)
 
 
 def is_foreign(node: str, envelope: Envelope | None) -> bool:

@@ -98,7 +98,11 @@ from activebroker.protocol.members import Invited, SetClock
 from activebroker.protocol.messages import CallBody, FailuresReported
 from activebroker.protocol.portions import Help
 from activebroker.protocol.requests import ClaimName, Unsubscribe
-from activebroker.protocol.specs import REGISTRAR, SINK, DataId, Member, Offsets, StageSpec
+from activebroker.protocol.roles import (
+    SinkRole,
+)
+from activebroker.protocol.specs import REGISTRAR, SINK, DataId, Member, Offsets
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.runtime.connectors.target import SinkTarget
 from activebroker.runtime.connectors.threads import SourceThreads
 from activebroker.runtime.consume.queue import EventQueue
@@ -245,9 +249,9 @@ class Runtime:
         return {**own, "python": Crew(helpers, self.member, self._ask_helper, self.registry).runner}
 
     def _sink_writer(self, payload: Payload, envelope: Envelope, stage: StageSpec) -> SinkWriter:
-        assert stage.sink is not None
+        assert isinstance(stage.role, SinkRole)
         place = self._key, self.name
-        target = SinkTarget(stage.sink, payload.input, place, self.post, stage.opens)
+        target = SinkTarget(stage.role.sink, payload.input, place, self.post, stage.role.is_new)
         return SinkWriter(stage, target)
 
     def _not_started(self, error: RuntimeError) -> Unreachable:

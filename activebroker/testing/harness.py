@@ -19,7 +19,7 @@ from activebroker.node.execution.block_store import Store
 from activebroker.node.execution.executor import Executor, python_runner
 from activebroker.node.inputs import StateFailed, StateSnapshotted, WorkDone
 from activebroker.protocol.blocks import blocks_of
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.testing.script import KEY, STAGE, Script, Types
 from derivation.protocol import State
 

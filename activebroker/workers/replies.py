@@ -28,7 +28,7 @@ from activebroker.node.inputs import (
     WorkDone,
 )
 from activebroker.protocol.blocks import blocks_of
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.workers.messages import Forwarded, Piece, Reply, Result
 
 MOST_TYPES = 256  # that a confined filter may tell of

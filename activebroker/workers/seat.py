@@ -33,7 +33,10 @@ from activebroker.node.effects import ChangeFilter, ReadAhead, RunStage, Snapsho
 from activebroker.node.execution.jobs import MARK, NOWHERE, Job, Outcome
 from activebroker.node.execution.supervisor import Died
 from activebroker.node.inputs import StageMeasured, WorkDone
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.roles import (
+    PartRole,
+)
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.status import Usage
 from activebroker.workers import confinement
 from activebroker.workers.allowance import Account, Allowance
@@ -92,7 +95,7 @@ class ProcessSeat:
         return self.worker is not None and self.worker.process.grant == grant
 
     def _unconfinable(self, envelope: Envelope) -> str:
-        if self._spec.engine != "python" or self._spec.part is not None:
+        if self._spec.engine != "python" or isinstance(self._spec.role, PartRole):
             return "it can be confined only as a plain filter at one broker or supplier"
         if envelope.output.fingerprint == ANY.fingerprint:
             return "its output would be pickles. Give it a type, or use Json"

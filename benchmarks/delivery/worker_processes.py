@@ -29,7 +29,7 @@ from activebroker.filters import Envelope, FilterSpec, analyse, pack
 from activebroker.node.effects import RunStage
 from activebroker.node.execution.executor import python_runner
 from activebroker.node.inputs import Input, StageMeasured
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.runtime import warm_up
 from activebroker.runtime.threads.stage_workers import Workers
 from benchmarks.lib.processes import Quote, quotes

@@ -13,7 +13,7 @@ from activebroker.node.effects import RestoreStage, RunStage, SnapshotStage, Sto
 from activebroker.node.execution.block_store import Store
 from activebroker.node.execution.executor import Executor, python_runner
 from activebroker.protocol.blocks import blocks_of
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.stage_spec import StageSpec
 from predicate_extract.algebra.limits import make_room
 
 make_room()  # not in the middle of a property test, where Hypothesis objects

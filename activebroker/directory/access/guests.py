@@ -14,7 +14,7 @@ from activebroker.filters import Envelope
 from activebroker.filters.shipping.signed_envelope import bare
 from activebroker.protocol.allow_list import has_pickles
 from activebroker.protocol.members import BROKER
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.stage_spec import StageSpec
 
 NOT_OWN = "the process of an invited member runs only that member's filters"
 ELSEWHERE = "Name a broker that has the fabric's key"
@@ -53,7 +53,7 @@ def stripped(node: str, spec: StageSpec) -> StageSpec:
 def _is_predicate(channel: Channel, spec: StageSpec, envelope: Envelope) -> bool:
     """Whether a stage does no more than select events. Logs, sinks, sequencers and the parts of
     joins and partitioned filters are of other classes, or have a junction above them."""
-    if type(channel) is not Derived or channel.branches or spec.part or spec.successor:
+    if type(channel) is not Derived or channel.branches or spec.successor:
         return False
     above: Channel = channel
     while isinstance(above, Derived):

@@ -14,7 +14,8 @@ from activebroker.directory.model.parts import Outlet, Stage
 from activebroker.matching import union
 from activebroker.protocol.messages import PrepareMove, SwapFlows
 from activebroker.protocol.requests import Move, Offload
-from activebroker.protocol.specs import FlowSpec, StageSpec
+from activebroker.protocol.specs import FlowSpec
+from activebroker.protocol.stage_spec import StageSpec
 from derivation.initiator import Begun, DeadlinePassed, GivenUp, Initiator
 from derivation.protocol import (
     Cancel,

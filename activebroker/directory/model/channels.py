@@ -10,8 +10,6 @@ from collections.abc import Iterator, MutableMapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from typing import ClassVar
 
-from msgspec.structs import replace
-
 from activebroker.core.errors import Cause
 from activebroker.core.limits import MAX_FORMER_MEMBERS
 from activebroker.directory.model.dead_letter_ledger import Remains
@@ -26,6 +24,16 @@ from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.matching.interest import interest_of
 from activebroker.matching.rights import narrowed
+from activebroker.protocol.roles import (
+    BranchRole,
+    FilterRole,
+    LogRole,
+    PartRole,
+    RelayRole,
+    Role,
+    SequencerRole,
+    SinkRole,
+)
 from activebroker.protocol.specs import (
     BY_SUPPLIER,
     CAUSAL,
@@ -42,9 +50,9 @@ from activebroker.protocol.specs import (
     Ordering,
     Replay,
     Since,
-    StageSpec,
     later,
 )
+from activebroker.protocol.stage_spec import InputSpec, StageSpec
 
 
 @dataclass(slots=True)
@@ -497,20 +505,25 @@ class Derived(_Channel):
             self.owner,
             recovers,
             checkpoint,
+            self.role,
+            InputSpec(
+                sequenced=_began_sequenced(self.parent),
+                derived=isinstance(self.parent, Derived),
+                gated=self.gated,
+                suppliers=self.announced if self.aligns else {},
+                repeats=self.replays,
+                logged=self.aligns and self.reads_log,
+            ),
             stream=stage.stream,
-            sequenced_input=_began_sequenced(self.parent),
             sequenced=self.began_sequenced,
-            gated=self.gated,
             horizon=self.horizon,
-            prefix=self.prefix,
-            derived_input=isinstance(self.parent, Derived),
-            again=self.again,
+            restored=self.again and not self.is_log,
             durable=self.durable,
-            part=self.part,
-            suppliers=self.announced if self.aligns else {},
-            replays=self.replays,
-            logged_input=self.aligns and self.reads_log,
         )
+
+    @property
+    def role(self) -> Role:
+        return FilterRole() if self.part is None else PartRole(self.part)
 
 
 Channel = Root | Derived
@@ -563,10 +576,9 @@ class Log(Derived):
     def pinned(self) -> str:
         return self.home
 
-    def stage_spec(
-        self, stage: Stage, recovers: bool, checkpoint: Checkpoint | None = None
-    ) -> StageSpec:
-        return replace(Derived.stage_spec(self, stage, recovers, checkpoint), log=self.spec)
+    @property
+    def role(self) -> Role:
+        return LogRole(self.spec, is_new=not self.again)
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
@@ -581,11 +593,9 @@ class Sink(Derived):
     def pinned(self) -> str:
         return "" if self.spec.portable else self.node
 
-    def stage_spec(
-        self, stage: Stage, recovers: bool, checkpoint: Checkpoint | None = None
-    ) -> StageSpec:
-        plain = Derived.stage_spec(self, stage, recovers, checkpoint)
-        return replace(plain, sink=self.spec, opens=self.opens)
+    @property
+    def role(self) -> Role:
+        return SinkRole(self.spec, is_new=self.opens)
 
 
 @dataclass(slots=True, eq=False)
@@ -598,6 +608,10 @@ class Sequencer(Derived):
     def known_as(self) -> str:
         return self.parent.name
 
+    @property
+    def role(self) -> Role:
+        return SequencerRole()
+
 
 @dataclass(slots=True, eq=False)
 class JoinBranch(Derived):
@@ -609,6 +623,10 @@ class JoinBranch(Derived):
     @property
     def prefix(self) -> str:
         return branch_prefix(self.parent_name)
+
+    @property
+    def role(self) -> Role:
+        return BranchRole(self.prefix) if self.part is None else PartRole(self.part)
 
     def interest_of(self, envelope: Envelope, onward: Interest) -> Interest:
         """One that counts its events cannot pass on progress, and so needs them all."""
@@ -706,7 +724,7 @@ class Relay:
             self.owner,
             recovers,
             checkpoint,
-            self.name,
+            RelayRole(self.name),
         )
 
 

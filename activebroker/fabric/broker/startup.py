@@ -38,7 +38,11 @@ from activebroker.node.execution.log_writer import LogWriter
 from activebroker.protocol.copies import EMPTY, Head, Holder, Roster
 from activebroker.protocol.messages import FailuresReported
 from activebroker.protocol.requests import Join, Leave
-from activebroker.protocol.specs import DIRECT, LOG, REGISTRAR, DataId, Member, StageSpec
+from activebroker.protocol.roles import (
+    LogRole,
+)
+from activebroker.protocol.specs import DIRECT, LOG, REGISTRAR, DataId, Member
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.routing.policies import check_policy
 from activebroker.runtime import (
     MakeRunner,
@@ -381,8 +385,8 @@ def engines(key: bytes) -> dict[str, MakeRunner]:
         return SparkRunner(payload, envelope, channel=stage.channel, key=key)
 
     def log_writer(payload: Payload, envelope: Envelope, stage: StageSpec) -> LogWriter:
-        assert stage.log is not None
-        return open_log(stage.log, payload.input)
+        assert isinstance(stage.role, LogRole)
+        return open_log(stage.role.log, payload.input)
 
     return {"python": python_runner, "spark": spark_runner, LOG: log_writer}
 

@@ -61,6 +61,9 @@ from activebroker.protocol.flows import (
 )
 from activebroker.protocol.messages import FlowRefused
 from activebroker.protocol.numbered import is_numbered
+from activebroker.protocol.roles import (
+    RelayRole,
+)
 from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets
 
 log = logging.getLogger(__name__)
@@ -368,7 +371,7 @@ class Inlets:
                     self._context.here,
                 )
         stage, begins = self._plane.stages.get(inlet.id), opened.begins
-        if stage is not None and stage.spec.envelope is None:
+        if stage is not None and isinstance(stage.spec.role, RelayRole):
             # What a supplier publishes again passes a relay: only subscribers know what they have.
             if begins is not None and stage.outlet.begins is None:
                 _skip_repeated(stage.outlet, opened.supplier or "", begins)
@@ -423,7 +426,7 @@ class Inlets:
                     stage.checkpointer.urge()  # its outlet waits for the acknowledgement
                     self._plane.facts.append(InputEnded(inlet.id, flow.id, flow.lost))
             ended = free and isinstance(free[-1][1], FlowEnded) and not inlet.holes
-            if stage.spec.envelope is None and ended:
+            if isinstance(stage.spec.role, RelayRole) and ended:
                 # The supplier that this relay serves has left.
                 stage.leave_when_empty()
         else:

@@ -37,16 +37,12 @@ from activebroker.protocol.flows import (
     Upstream,
 )
 from activebroker.protocol.numbered import is_batch
-from activebroker.protocol.specs import (
-    LOG,
-    NOWHERE,
-    UNPLACED,
-    FlowSpec,
-    Offset,
-    Offsets,
-    StageSpec,
-    later,
+from activebroker.protocol.roles import (
+    LogRole,
+    RelayRole,
 )
+from activebroker.protocol.specs import NOWHERE, UNPLACED, FlowSpec, Offset, Offsets, later
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.watermarks import HoldSupplier
 
 log = logging.getLogger(__name__)
@@ -106,11 +102,12 @@ class Outlets:
 
     def open_for(self, stage: StageSpec) -> Outlet:
         """Open a stage's outlet. Raises ProtocolError if the id is taken."""
-        if stage.engine == LOG:
+        if isinstance(stage.role, LogRole):
             return self._add(LogOutlet(stage.id, stage.channel, self._carry), major=True)
-        numbers = stage.envelope is not None and not stage.sequenced
+        is_filter = not isinstance(stage.role, RelayRole)
+        numbers = is_filter and not stage.sequenced
         outlet = Outlet(stage.id, stage.channel, None, self._carry, numbers)
-        outlet.is_filter = stage.envelope is not None
+        outlet.is_filter = is_filter
         return self._add(outlet, major=not outlet.is_filter)
 
     def _add(self, outlet: Outlet, major: bool) -> Outlet:
@@ -164,7 +161,7 @@ class Outlets:
         retains = retains or spec.recovers or (outlet is not None and outlet.is_source)
         tracks = outlet is not None and (retains or outlet.tracks)
         stage = self._plane.stages.get(spec.outlet)
-        if stage is not None and (prefix := stage.spec.prefix):
+        if stage is not None and (prefix := stage.prefix):
             # A branch or a key group would wait for ever to repeat the streams of the others.
             own = {name: at for name, at in spec.since.items() if name.startswith(prefix)}
             spec = structs.replace(spec, since=own)

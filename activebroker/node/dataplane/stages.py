@@ -31,8 +31,12 @@ from activebroker.node.links.link import Link
 from activebroker.protocol.flows import Acknowledged, FlowEnded, StreamEnded
 from activebroker.protocol.letters import LettersPosted
 from activebroker.protocol.messages import CheckpointTaken, OutletDrained
+from activebroker.protocol.roles import (
+    RelayRole,
+)
 from activebroker.protocol.sharing import FromHome, JoinHome, ToHome
-from activebroker.protocol.specs import NOWHERE, Offsets, StageSpec
+from activebroker.protocol.specs import NOWHERE, Offsets
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.totals import OTHER
 from activebroker.protocol.watermarks import ReportBehind, StallSeen
 from derivation.protocol import State, Ties
@@ -61,7 +65,7 @@ class Stages:
             raise ProtocolError(f"{self._context.here!r} has an inlet {spec.id} already.")
         inlet = Inlet(spec.id)
         # Even at a later place: a supplier that is back late may have served its predecessor.
-        inlet.anew = spec.again and spec.log is None
+        inlet.anew = spec.restored
         if spec.checkpoint is None:
             inlet.came = dict(self.filtered.get(spec.channel, {}))
         outlet = self._outlets.open_for(spec)
@@ -348,7 +352,7 @@ class Stages:
             return
         context, ready = self._context, stage.outlet.ready
         # In a log, a supplier's next events may lie behind those that wait here.
-        takes = ready and not (stage.spec.logged_input and stage.inbox)
+        takes = ready and not (stage.spec.input.logged and stage.inbox)
         if (after := aligning.tend(context.now, takes, ready and not stage.busy)) is not None:
             context.effects.append(SetTimer(("watermark", stage.spec.id), after))
         flows = stage.outlet.flows.values()
@@ -392,7 +396,7 @@ class Stages:
     def _sweep(self, outlet: Outlet) -> None:
         stage = self._plane.stages.get(outlet.id)
         if outlet.drained and (stage is None or not stage.moving):
-            if stage is not None and stage.spec.envelope is None:
+            if stage is not None and isinstance(stage.spec.role, RelayRole):
                 # All that this relay has passed on is acknowledged, and no checkpoint will say so.
                 for source, (node, subscriber) in stage.inlet.sources.items():
                     ended = source in stage.inlet.leaving

@@ -72,7 +72,11 @@ from activebroker.node.inputs import (
     WorkDone,
 )
 from activebroker.protocol.blocks import blocks_of
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.roles import (
+    LogRole,
+    PartRole,
+)
+from activebroker.protocol.stage_spec import StageSpec
 from derivation.protocol import State
 
 log = logging.getLogger(__name__)
@@ -97,8 +101,8 @@ Answer = (
 
 def python_runner(payload: Payload, envelope: Envelope, stage: StageSpec) -> FilterRunner:
     """Runs the filter in this process."""
-    if stage.part is not None:
-        return part_runner(payload, envelope, stage.part)
+    if isinstance(stage.role, PartRole):
+        return part_runner(payload, envelope, stage.role.part)
     if envelope.several:
         return EachRunner(payload, stage.channel)
     if envelope.alignment is not None:
@@ -150,10 +154,10 @@ class Executor:
             if isinstance(self._runner, AlignedRunner):
                 self._runner.table, self._runner.select = self._store.blocks, _wanted
             log = None
-            if isinstance(self._runner, LogWriter):
+            if isinstance(self._runner, LogWriter) and isinstance(self.spec.role, LogRole):
                 # Whoever asks for a log gets an error if it cannot be opened. One that was there
                 # waits.
-                log = _opened(self._runner) if self.spec.again else self._runner.open()
+                log = self._runner.open() if self.spec.role.is_new else _opened(self._runner)
         except BaseException as error:  # noqa: BLE001 - a payload can raise anything
             return StageLoaded(self.spec.id, error_line(error))
         return StageLoaded(self.spec.id, log=log)

@@ -19,7 +19,8 @@ from activebroker.core.errors import ConnectorFailed
 from activebroker.events import Batch, sketch
 from activebroker.filters import Failure, RunResult
 from activebroker.matching import Chunk, split
-from activebroker.protocol.specs import NOWHERE, Offset, Offsets, StageSpec, later
+from activebroker.protocol.specs import NOWHERE, Offset, Offsets, later
+from activebroker.protocol.stage_spec import StageSpec
 
 T = TypeVar("T")
 Span = tuple[str, Offset]  # the stream of a batch, and the offset after it
@@ -138,7 +139,7 @@ class SinkWriter:
         """What no earlier place has committed of a batch."""
         if span is None or (had := self._had.get(span[0])) is None:
             return batch
-        _, new = split(Chunk(batch, upto=span[1]), had, self._spec.sequenced_input)
+        _, new = split(Chunk(batch, upto=span[1]), had, self._spec.input.sequenced)
         return None if new is None else new.batch
 
     def _write(self, batch: Batch, span: Span | None) -> list[Failure]:

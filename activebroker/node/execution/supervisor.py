@@ -41,7 +41,12 @@ from activebroker.node.inputs import (
     WorkDone,
 )
 from activebroker.protocol.blocks import blocks_of
-from activebroker.protocol.specs import Checkpoint, StageSpec
+from activebroker.protocol.roles import (
+    BranchRole,
+    PartRole,
+)
+from activebroker.protocol.specs import Checkpoint
+from activebroker.protocol.stage_spec import StageSpec
 from derivation.protocol import InBlocks, State
 
 HISTORY_BYTES = 8 << 20  # of events, more than the state has, after which it takes a snapshot
@@ -175,9 +180,11 @@ class Supervisor:
     def _is_data(self, envelope: Envelope) -> bool:
         """Whether the filter is no more than its predicate, unless that raises."""
         spec = self.spec
-        if spec.part is not None or spec.successor is not None or envelope.shares:
+        if isinstance(spec.role, PartRole) or spec.successor is not None or envelope.shares:
             return False
-        return bool(spec.prefix) or (envelope.exact and not envelope.lineage.carries)
+        return isinstance(spec.role, BranchRole) or (
+            envelope.exact and not envelope.lineage.carries
+        )
 
     def _without_worker(self, work: Work, envelope: Envelope) -> list[Answer] | None:
         if self._workers or not (self._is_data(self._envelope) and self._is_data(envelope)):

@@ -23,7 +23,11 @@ from activebroker.node.execution.jobs import Job
 from activebroker.node.execution.supervisor import Died, Supervisor
 from activebroker.node.inputs import Input, StateRead, StateSnapshotted, WorkDone
 from activebroker.protocol.blocks import blocks_of
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.roles import (
+    LogRole,
+    SinkRole,
+)
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.runtime.threads.pool import POOL, Strand
 from activebroker.workers.policy import Policy
 from activebroker.workers.pool import Pool
@@ -73,7 +77,7 @@ class Workers:
             executor = Executor(spec, self._unpack, self._engines, self._store)
         worker = self._stages[spec.id] = _Worker(executor, seat, self._post)
         worker.strand.do(lambda: self._post(executor.load()))
-        if spec.opens:
+        if isinstance(spec.role, SinkRole) and spec.role.is_new:
             worker.strand.do(lambda: executor.sink.prepare() if executor.sink else None)
 
     def _is_contained(self, spec: StageSpec) -> bool:
@@ -128,7 +132,7 @@ class Workers:
             if worker.seat is not None:
                 worker.seat.ended = True
             worker.strand.end(worker.close)
-            if worker.executor.spec.log or worker.executor.spec.sink or worker.seat:
+            if isinstance(worker.executor.spec.role, LogRole | SinkRole) or worker.seat:
                 self._closing = [*(e for e in self._closing if not e.is_set()), worker.closed]
 
     def close(self) -> None:

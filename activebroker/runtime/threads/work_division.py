@@ -24,7 +24,11 @@ from activebroker.filters.runners.portions import ByKeys, ByRows, Outcome, Porti
 from activebroker.filters.runners.results import NO_CONTEXT, RunContext
 from activebroker.node.execution.executor import python_runner
 from activebroker.protocol.portions import Batches, BeginHelp, EndHelp, Help, RunPortion, fits
-from activebroker.protocol.specs import Member, StageSpec
+from activebroker.protocol.roles import (
+    PartRole,
+)
+from activebroker.protocol.specs import Member
+from activebroker.protocol.stage_spec import StageSpec
 
 log = logging.getLogger(__name__)
 LEAST = 0.001  # seconds of work that are worth a portion
@@ -44,7 +48,10 @@ class Crew:
 
     def runner(self, payload: Payload, envelope: Envelope, stage: StageSpec) -> Runner:
         """What runs a filter at this broker: with the helpers, if its work can be divided."""
-        if stage.part or (runner := divisible(payload, envelope, stage.channel)) is None:
+        if (
+            isinstance(stage.role, PartRole)
+            or (runner := divisible(payload, envelope, stage.channel)) is None
+        ):
             return python_runner(payload, envelope, stage)
         return SpreadRunner(runner, BeginHelp(stage.id, stage.channel, envelope), self)
 

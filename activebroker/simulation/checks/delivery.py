@@ -19,6 +19,9 @@ from activebroker.node.dataplane.stage.log_stage import LogStage
 from activebroker.node.dataplane.stage.pace import WORK_BYTES
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.stage.states import BUSY, StageState
+from activebroker.protocol.roles import (
+    PartRole,
+)
 from activebroker.simulation.checks.allowance import Allowance, Excuse
 from activebroker.simulation.model.broken_rows import seen_in
 from activebroker.simulation.model.expected_contents import Content, Element, Fits, Stream
@@ -361,7 +364,7 @@ def bounds(host: Host, largest: int) -> Iterator[str]:
 
 def _held_by_merger(stage: Stage | None, emission: int) -> int:
     """Bytes: the output of the rounds that fit into the credit of one key group."""
-    part = None if stage is None else stage.spec.part
+    part = stage.spec.role.part if stage and isinstance(stage.spec.role, PartRole) else None
     merges = part is not None and part.role == MERGER
     return part.groups * (FLOW_CREDIT_BYTES + emission) if part and merges else 0
 

@@ -38,6 +38,9 @@ from activebroker.protocol.requests import (
     OpenSupplier,
     Subscribe,
 )
+from activebroker.protocol.roles import (
+    RelayRole,
+)
 from activebroker.simulation.actors.faults import Faults
 from activebroker.simulation.actors.operator import Operator, Script
 from activebroker.simulation.durable.faults import DurableFaults
@@ -124,7 +127,7 @@ class Members:
         supplying = [each for each in self.processes.values() if each.outlet and each.host.alive]
         if step.do == "revoke":
             for each in world.hosts[GUEST].node.plane.stages.values():
-                what = "relays" if each.spec.relay else "filters"
+                what = "relays" if isinstance(each.spec.role, RelayRole) else "filters"
                 world.counts[f"{what} at a revoked broker"] += 1
             self.operator.run(self._end(member_of(GUEST), expires=False))
         elif step.do == "move" and (asker := world.asker).alive:

@@ -23,7 +23,12 @@ from activebroker.node.execution.log_writer import LogWriter
 from activebroker.node.execution.sink_writer import SinkWriter
 from activebroker.node.execution.supervisor import Supervisor
 from activebroker.node.inputs import Input, StateFailed, WorkDone
-from activebroker.protocol.specs import LOG, SINK, StageSpec
+from activebroker.protocol.roles import (
+    LogRole,
+    PartRole,
+)
+from activebroker.protocol.specs import LOG, SINK
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.simulation.model import edge_faults
 from activebroker.simulation.model.filters import KEY, KILLS, payload_of
 from activebroker.simulation.model.logs import MemoryLog
@@ -108,8 +113,8 @@ class Workers:
         self._work(effect.stage.id, load)
 
     def _log_writer(self, payload: Payload, envelope: Envelope, stage: StageSpec) -> LogWriter:
-        assert stage.log is not None
-        return LogWriter(self._host.log(stage.log.path))
+        assert isinstance(stage.role, LogRole)
+        return LogWriter(self._host.log(stage.role.log.path))
 
     def _sink_writer(self, payload: Payload, envelope: Envelope, stage: StageSpec) -> SinkWriter:
         return SinkWriter(stage, StoreTarget(self._world.systems[stage.channel]))
@@ -157,9 +162,9 @@ class Workers:
             return 0.0
         batches = [each for each in work.items if not isinstance(each, str)]
         spec = executor.spec
-        if spec.part is not None:
+        if isinstance(spec.role, PartRole):
             events = sum(each.nbytes for each in batches) / (options.blob + PARCELLED)
-            return options.cost * events if spec.part.role == KEY_GROUP else 0.0
+            return options.cost * events if spec.role.part.role == KEY_GROUP else 0.0
         is_slow = spec.envelope is not None and spec.envelope.name.startswith("Count")
         return options.cost * sum(map(len, batches)) if is_slow else 0.0
 

@@ -27,7 +27,11 @@ from activebroker.node.dataplane.flow.inlet import LOST
 from activebroker.node.inputs import InletOpened
 from activebroker.protocol.messages import CheckpointTaken
 from activebroker.protocol.requests import OpenSupplier
-from activebroker.protocol.specs import Checkpoint, FlowSpec, StageSpec
+from activebroker.protocol.roles import (
+    RelayRole,
+)
+from activebroker.protocol.specs import Checkpoint, FlowSpec
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.simulation.checks import delivery as checkers
 from activebroker.simulation.checks.allowance import EXCUSED, Allowance, Excuse
 from activebroker.simulation.model.expected_contents import Content
@@ -396,7 +400,9 @@ def test_what_could_go_on_at_a_node_and_does_not_is_found() -> None:
     host = scene.world.hosts["east"]
     node, plane = host.node, host.node.plane
     supplier = node.outlets.open(1, "x", "s1")
-    stage = node.stages.open(StageSpec(7, "x.Count", "python", None, "east"))
+    stage = node.stages.open(
+        StageSpec(7, "x.Count", "python", None, "east", role=RelayRole("x.Count"))
+    )
     node.stages.start(stage)
     node.inlets.open(InletOpened(9))
     node.stages.go_on()

@@ -30,7 +30,7 @@ from activebroker.filters.shipping.join_branches import pack_join
 from activebroker.filters.state.blocks import Ahead, States
 from activebroker.filters.state.format import FORMAT
 from activebroker.node.execution.executor import python_runner
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.stage_spec import StageSpec
 from derivation.protocol import InBlocks
 
 STORED = Path(__file__).with_name("filters")

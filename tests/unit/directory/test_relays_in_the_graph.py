@@ -11,7 +11,10 @@ from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.parts import Outlet
 from activebroker.matching import union
 from activebroker.protocol.requests import Move
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.roles import (
+    RelayRole,
+)
+from activebroker.protocol.stage_spec import StageSpec
 
 
 class Picture:
@@ -116,7 +119,7 @@ def test_a_relay_wants_what_its_subscribers_want_together(picture: Picture) -> N
 def test_a_relay_is_placed_as_a_stage_without_a_filter(picture: Picture) -> None:
     relay = picture.offload("atlanta")
     (stage,) = relay.stages.values()
-    spec = StageSpec(stage.id, "x", "python", None, "east", True, None, relay.name)
+    spec = StageSpec(stage.id, "x", "python", None, "east", True, None, RelayRole(relay.name))
     assert relay.stage_spec(stage, True) == spec
     assert spec.makes == relay.name
     inlet, outlet = picture.x.inlets[stage.id], relay.outlets[stage.id]

@@ -67,7 +67,11 @@ from activebroker.protocol.frame import PROTOCOL_VERSION, Frame, decode, encode
 from activebroker.protocol.members import ADMIN, Invite, Invited
 from activebroker.protocol.messages import Body, Call, CallBody, Expelled
 from activebroker.protocol.requests import Join
-from activebroker.protocol.specs import FlowSpec, Member, StageSpec
+from activebroker.protocol.roles import (
+    RelayRole,
+)
+from activebroker.protocol.specs import FlowSpec, Member
+from activebroker.protocol.stage_spec import StageSpec
 
 QUOTE = EventType.of(Quote)
 GOOD, BAD, HERE = "a-good-publisher", "bad", "here"
@@ -205,7 +209,7 @@ class Trial:
         if member := member_of(BAD):
             self.say(Call(2, Invite(Invited(member, "", ((ADMIN, "*"),)))))
         self.handle(InletOpened(PORT))
-        stage = node.stages.open(StageSpec(RELAY, "x", "python", None, GOOD))
+        stage = node.stages.open(StageSpec(RELAY, "x", "python", None, GOOD, role=RelayRole("x")))
         node.stages.start(stage)
         node.outlets.open_flow(FlowSpec(OUT, RELAY, HERE, OUT, GOOD, subscriber=f"inlet {OUT}"))
         self.say(TypeAnnounced(describe(QUOTE)))

@@ -13,7 +13,9 @@ from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.stages import Stages
 from activebroker.protocol.messages import Body
-from activebroker.protocol.specs import FlowSpec, StageSpec
+from activebroker.protocol.roles import FilterRole, RelayRole
+from activebroker.protocol.specs import FlowSpec
+from activebroker.protocol.stage_spec import StageSpec
 
 
 class Parts:
@@ -49,7 +51,8 @@ class Parts:
         self.outlets.send_events()
 
     def stage(self, envelope: Any = None) -> Any:
-        stage = self.stages.open(StageSpec(7, "notes.Late", "python", envelope, "owner"))
+        role = RelayRole("notes.Late") if envelope is None else FilterRole()
+        stage = self.stages.open(StageSpec(7, "notes.Late", "python", envelope, "owner", role=role))
         self.stages.start(stage)
         return stage
 

@@ -17,7 +17,11 @@ from activebroker.node.inputs import FrameArrived, InletOpened
 from activebroker.node.node import Node
 from activebroker.protocol.flows import Events, FlowDropped, FlowEnded, FlowOpened, TypeAnnounced
 from activebroker.protocol.messages import ChunkHead
-from activebroker.protocol.specs import FlowSpec, Member, StageSpec
+from activebroker.protocol.roles import (
+    RelayRole,
+)
+from activebroker.protocol.specs import FlowSpec, Member
+from activebroker.protocol.stage_spec import StageSpec
 from derivation.protocol import HandOver
 
 ARROW = chunk(*range(20))
@@ -81,7 +85,7 @@ def test_a_filter_that_gets_it_ends_its_channel_with_the_reason(
     node: Node, bad: Peer, name: str
 ) -> None:
     user = Peer(node, "user")
-    stage = node.stages.open(StageSpec(7, "x", "python", None, "user"))
+    stage = node.stages.open(StageSpec(7, "x", "python", None, "user", role=RelayRole("x")))
     node.stages.start(stage)
     node.outlets.open_flow(FlowSpec(5, 7, "here", 9, "user", subscriber="inlet 9"))
     bad.say(FlowOpened(1, 7, 91, ()))
@@ -96,7 +100,7 @@ def test_a_filter_that_gets_it_ends_its_channel_with_the_reason(
 
 def test_what_is_held_back_breaks_once(node: Node, bad: Peer) -> None:
     """More of it may be under way when it has broken."""
-    stage = node.stages.open(StageSpec(7, "x", "python", None, "user"))
+    stage = node.stages.open(StageSpec(7, "x", "python", None, "user", role=RelayRole("x")))
     bad.say(FlowOpened(1, 7, 91, ()), FlowOpened(2, 7, 92, (1,)))
     nonsense = events(2, 7, FEW, cut(ARROW))
     bad.say(events(2, 7, FEW), nonsense, nonsense, events(2, 7, FEW))

@@ -16,7 +16,8 @@ from activebroker.node.dataplane.flow.subscribers import OutFlow
 from activebroker.node.dataplane.stage.parameter_change import SOURCE_LOST, FilterChange
 from activebroker.node.effects import ChangeFilter
 from activebroker.protocol.flows import FlowEnded, StreamEnded
-from activebroker.protocol.specs import FlowSpec, StageSpec
+from activebroker.protocol.specs import FlowSpec
+from activebroker.protocol.stage_spec import StageSpec
 from predicate_extract import extract
 
 FEEDING: dict[int, Any] = {90: {}}  # whatever it has sent has arrived

@@ -11,7 +11,8 @@ from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.effects import Legacy
 from activebroker.node.inputs import BatchPublished, TimerFired
 from activebroker.node.node import Node
-from activebroker.protocol.specs import FlowSpec, Member, StageSpec
+from activebroker.protocol.specs import FlowSpec, Member
+from activebroker.protocol.stage_spec import StageSpec
 
 
 class Program:

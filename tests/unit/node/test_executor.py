@@ -19,7 +19,7 @@ from activebroker.node.inputs import (
     StateSnapshotted,
     WorkDone,
 )
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.stage_spec import StageSpec
 
 KEY = b"k" * 32
 

@@ -18,7 +18,8 @@ from activebroker.node.links.link import Link
 from activebroker.protocol.flows import Events
 from activebroker.protocol.frame import PROTOCOL_VERSION, Frame
 from activebroker.protocol.messages import Heard
-from activebroker.protocol.specs import Horizon, StageSpec
+from activebroker.protocol.specs import Horizon
+from activebroker.protocol.stage_spec import StageSpec
 from predicate_extract import TRUE
 
 

@@ -14,7 +14,7 @@ from activebroker.node.handover import pack
 from activebroker.node.moves import Moves
 from activebroker.protocol.flows import FlowDropped, FlowEnded, FlowOpened
 from activebroker.protocol.messages import PrepareMove, SwapFlows
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.stage_spec import StageSpec
 from derivation.protocol import (
     Cancel,
     End,

@@ -22,7 +22,11 @@ from activebroker.protocol.messages import (
 )
 from activebroker.protocol.orders import StepDown
 from activebroker.protocol.requests import Join
-from activebroker.protocol.specs import FlowSpec, Member, StageSpec
+from activebroker.protocol.roles import (
+    RelayRole,
+)
+from activebroker.protocol.specs import FlowSpec, Member
+from activebroker.protocol.stage_spec import StageSpec
 from derivation.protocol import Plan, Prepare
 
 
@@ -86,7 +90,9 @@ def test_who_is_asked_to_leave_lets_its_process_do_so() -> None:
 def test_only_a_derivation_that_waits_for_it_hears_that_a_filter_is_saved() -> None:
     """A bad peer may prepare two of one stage, of which one saves the filter first."""
     node = Node(Member("here", "here", True, 1), "here", TypeRegistry())
-    node.stages.start(node.stages.open(StageSpec(7, "x", "python", None, "bad")))
+    node.stages.start(
+        node.stages.open(StageSpec(7, "x", "python", None, "bad", role=RelayRole("x")))
+    )
     for move, saves in ((1, True), (2, False)):
         plan = Plan(move, "x", "bad", ("here",), ("bad",), (), saves=saves)
         node.moves.receive(PrepareMove(Prepare(plan), 7, None, ()), ())

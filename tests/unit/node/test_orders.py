@@ -29,7 +29,8 @@ from activebroker.protocol.orders import (
     SendMarks,
     Undeploy,
 )
-from activebroker.protocol.specs import Member, StageSpec
+from activebroker.protocol.specs import Member
+from activebroker.protocol.stage_spec import StageSpec
 
 FILTER = StageSpec(7, "notes.Late", "python", envelope(exact=False), "owner")
 OLD, NEW = 11, 12

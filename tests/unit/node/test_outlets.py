@@ -20,7 +20,10 @@ from activebroker.protocol.flows import (
     FlowOpened,
     StreamEnded,
 )
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.roles import (
+    RelayRole,
+)
+from activebroker.protocol.stage_spec import StageSpec
 
 
 @pytest.fixture
@@ -156,7 +159,7 @@ def test_the_end_of_a_stream_is_behind_what_was_published(parts: Parts) -> None:
 def test_flows_in_a_circle_are_refused(length: int) -> None:
     parts = Parts()
     for id in range(length):
-        parts.stages.open(StageSpec(id, "notes", "python", None, "owner"))
+        parts.stages.open(StageSpec(id, "notes", "python", None, "owner", role=RelayRole("notes")))
     for id in range(1, length):
         parts.outlets.open_flow(flow(10 + id, "here", outlet=id - 1, inlet=id))
     with pytest.raises(ProtocolError, match="back to it"):

@@ -21,7 +21,12 @@ from activebroker.node.dataplane.stage.checkpointer import (
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.effects import RunStage, SnapshotStage
 from activebroker.protocol.flows import FlowEnded, StreamEnded
-from activebroker.protocol.specs import Checkpoint, FlowSpec, StageSpec
+from activebroker.protocol.roles import (
+    FilterRole,
+    RelayRole,
+)
+from activebroker.protocol.specs import Checkpoint, FlowSpec
+from activebroker.protocol.stage_spec import StageSpec
 from derivation.protocol import InBlocks
 
 STATE = {"A": b"state"}
@@ -39,7 +44,8 @@ class Bench:
         relay: bool = False,
     ) -> None:
         filter = None if relay else envelope(exact)
-        spec = StageSpec(1, "late", "python", filter, "owner", recovers, checkpoint)
+        role = RelayRole("late") if filter is None else FilterRole()
+        spec = StageSpec(1, "late", "python", filter, "owner", recovers, checkpoint, role)
         self.inlet = Inlet(1)
         self.outlet = Outlet(1, "late", None, self._carry, numbers=not relay)
         self.stage = Stage(spec, self.inlet, self.outlet)

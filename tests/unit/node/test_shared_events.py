@@ -17,7 +17,8 @@ from activebroker.node.effects import Deliver, Effect
 from activebroker.node.inputs import BatchPublished, InletClosed, InletOpened, SupplierDrained
 from activebroker.node.node import Node
 from activebroker.protocol.flows import Events, FlowEnded, FlowOpened, Share, TypeAnnounced
-from activebroker.protocol.specs import FlowSpec, Member, StageSpec
+from activebroker.protocol.specs import FlowSpec, Member
+from activebroker.protocol.stage_spec import StageSpec
 from predicate_extract import Predicate
 
 

@@ -22,13 +22,19 @@ from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.effects import AppendLog, OpenLog, RunStage, SnapshotStage
 from activebroker.node.inputs import LogState
 from activebroker.protocol.flows import FlowEnded, Skipped, StreamEnded
-from activebroker.protocol.specs import LOG, Checkpoint, FlowSpec, StageSpec
+from activebroker.protocol.roles import (
+    LogRole,
+    RelayRole,
+)
+from activebroker.protocol.specs import LOG, Checkpoint, FlowSpec, LogSpec
+from activebroker.protocol.stage_spec import InputSpec, StageSpec
 
 STOPPED = (
     "FilterStopped",
     "ValueError: planted",
     (("channel", "late"), ("error", "ValueError: planted"), ("cause", "filter_failed")),
 )
+A_LOG = LogRole(LogSpec("log", 1 << 20))
 
 
 class Bench:
@@ -87,12 +93,14 @@ def python() -> Bench:
 
 @pytest.fixture
 def log() -> Bench:
-    return Bench(StageSpec(1, "late", LOG, envelope(exact=False), "owner", True, stream=9))
+    return Bench(
+        StageSpec(1, "late", LOG, envelope(exact=False), "owner", True, role=A_LOG, stream=9)
+    )
 
 
 @pytest.fixture
 def relay() -> Bench:
-    return Bench(StageSpec(1, "late", "python", None, "owner"))
+    return Bench(StageSpec(1, "late", "python", None, "owner", role=RelayRole("late")))
 
 
 def taken(bench: Bench) -> list[object]:
@@ -378,7 +386,9 @@ def test_what_a_filter_has_made_is_taken_whole(new: Bench) -> None:
 
 
 def test_a_handed_over_backlog_is_taken_in_pieces() -> None:
-    spec = StageSpec(1, "late", "python", envelope(exact=False), "owner", sequenced_input=True)
+    spec = StageSpec(
+        1, "late", "python", envelope(exact=False), "owner", input=InputSpec(sequenced=True)
+    )
     bench = Bench(spec, quick=False)
     bench.stage.put_first([chunk(*range(100))])
     assert len(taken(bench)) == 1
@@ -415,7 +425,9 @@ def test_what_a_log_has_is_acknowledged_whether_or_not_its_subscribers_have_it(l
 
 def test_a_log_goes_on_after_what_it_has_and_not_after_its_checkpoint() -> None:
     checkpoint = Checkpoint({}, {"A": (1, 1)}, {"A": (1, 1)})
-    spec = StageSpec(1, "late", LOG, envelope(exact=True), "owner", True, checkpoint, stream=9)
+    spec = StageSpec(
+        1, "late", LOG, envelope(exact=True), "owner", True, checkpoint, role=A_LOG, stream=9
+    )
     bench = Bench(spec, started=False)
     bench.flow.supplier = "A"
     bench.stage.begin_log(LogState(0, 3, {"A": (1, 3)}))
@@ -431,7 +443,8 @@ def test_a_log_goes_on_after_what_it_has_and_not_after_its_checkpoint() -> None:
 def test_of_what_is_sent_again_a_log_takes_what_it_lacks(supplier: str | None) -> None:
     """Of a filter, too, whose events are counted."""
     bench = Bench(
-        StageSpec(1, "late", LOG, envelope(exact=True), "owner", True, stream=9), started=False
+        StageSpec(1, "late", LOG, envelope(exact=True), "owner", True, role=A_LOG, stream=9),
+        started=False,
     )
     bench.flow.supplier = supplier
     bench.stage.begin_log(LogState(0, 2, {"A": (1, 2)}))
@@ -443,7 +456,7 @@ def test_of_what_is_sent_again_a_log_takes_what_it_lacks(supplier: str | None) -
 
 
 def test_a_log_saves_where_an_early_subscriber_begins_before_it_writes() -> None:
-    spec = StageSpec(1, "late", LOG, envelope(exact=True), "owner", True, stream=9)
+    spec = StageSpec(1, "late", LOG, envelope(exact=True), "owner", True, role=A_LOG, stream=9)
     bench = Bench(spec, started=False)
     bench.subscribe()
     bench.stage.begin_log(LogState(0, 2, {"A": (1, 2)}))
@@ -487,7 +500,7 @@ def test_a_failed_log_that_is_closed_tries_once_more_and_ends_with_the_reason(lo
 
 def test_the_log_of_a_filter_saves_where_it_counts_on_before_it_writes() -> None:
     def opened(on_disk: int, checkpoint: Checkpoint | None = None) -> Bench:
-        how: Any = {"stream": STREAM + 1, "derived_input": True}
+        how: Any = {"stream": STREAM + 1, "input": InputSpec(derived=True), "role": A_LOG}
         spec = StageSpec(1, "late", LOG, envelope(exact=True), "owner", True, checkpoint, **how)
         bench = Bench(spec, started=False)
         bench.stage.begin_log(LogState(0, on_disk, {"A": (STREAM, on_disk)}))

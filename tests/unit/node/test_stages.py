@@ -21,7 +21,10 @@ from activebroker.protocol.flows import (
     StreamEnded,
 )
 from activebroker.protocol.messages import CheckpointTaken, OutletDrained
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.roles import (
+    RelayRole,
+)
+from activebroker.protocol.stage_spec import StageSpec
 from derivation.protocol import Ties
 
 
@@ -52,7 +55,7 @@ def come(parts: Parts, *numbers: int, first: int = 0) -> None:
 def test_a_number_is_taken_once(parts: Parts) -> None:
     parts.stage()
     with pytest.raises(ProtocolError, match="has an inlet 7 already"):
-        parts.stages.open(StageSpec(7, "other", "python", None, "owner"))
+        parts.stages.open(StageSpec(7, "other", "python", None, "owner", role=RelayRole("other")))
 
 
 def test_what_needs_no_filter_goes_on_when_the_stage_is_looked_at(parts: Parts) -> None:

@@ -5,7 +5,7 @@ from plane_for_tests import Parts
 
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.totals import totals
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.totals import MOST_MINOR
 
 

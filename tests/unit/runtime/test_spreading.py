@@ -19,7 +19,8 @@ from activebroker.filters import Envelope, FilterSpec, analyse, pack, unpack
 from activebroker.node.effects import GiveHelp
 from activebroker.protocol import portions
 from activebroker.protocol.portions import Batches, BeginHelp, EndHelp, Help, PortionRun, RunPortion
-from activebroker.protocol.specs import Member, StageSpec
+from activebroker.protocol.specs import Member
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.runtime.threads import work_division as spreading
 from activebroker.runtime.threads.helper import PortionHelper
 from activebroker.runtime.threads.work_division import Crew, Pace

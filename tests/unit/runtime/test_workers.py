@@ -17,7 +17,7 @@ from activebroker.filters import FilterSpec, analyse, pack
 from activebroker.node.effects import RestoreStage, RunStage, SnapshotStage
 from activebroker.node.execution.executor import python_runner
 from activebroker.node.inputs import Input, StageLoaded, StateFailed, StateSnapshotted, WorkDone
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.runtime.threads.pool import POOL
 from activebroker.runtime.threads.stage_workers import Workers
 

@@ -15,7 +15,7 @@ from activebroker.filters.event_time.alignment import Standing
 from activebroker.filters.shipping.signed_envelope import member_key
 from activebroker.node.effects import RunStage, SnapshotStage
 from activebroker.node.execution.jobs import Job
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.workers.messages import Piece, Reply, Result
 from activebroker.workers.replies import Replies
 from derivation.protocol import InBlocks

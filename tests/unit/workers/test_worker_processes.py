@@ -45,7 +45,7 @@ from activebroker.node.inputs import (
     StateRead,
     StateRestored,
 )
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.runtime.threads.stage_workers import Workers
 from activebroker.workers import allowance, confinement, pidfd
 from activebroker.workers.pool import CORES

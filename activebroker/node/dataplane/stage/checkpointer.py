@@ -24,14 +24,13 @@ from activebroker.filters.partitioned.part import PARTITIONER
 from activebroker.node.dataplane.flow.inlet import Inlet
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.protocol.blocks import blocks_of
-from activebroker.protocol.specs import (
-    NOWHERE,
-    Checkpoint,
-    Offsets,
-    SavedOutput,
-    StageSpec,
-    of_suppliers,
+from activebroker.protocol.roles import (
+    LogRole,
+    PartRole,
+    RelayRole,
 )
+from activebroker.protocol.specs import NOWHERE, Checkpoint, Offsets, SavedOutput, of_suppliers
+from activebroker.protocol.stage_spec import StageSpec
 from derivation.protocol import State
 
 CHECKPOINT_BYTES = FLOW_CREDIT_BYTES // 4  # of input since the last checkpoint
@@ -74,7 +73,7 @@ class Checkpointer:
         self._recovered = spec.checkpoint is not None  # and has not got over any input since
         self._checkpoint: Checkpoint | None = None
         self._line: deque[Checkpoint] = deque()  # later ones
-        self._in_line = IN_LINE if spec.envelope is None else 0
+        self._in_line = IN_LINE if isinstance(spec.role, RelayRole) else 0
         self.change = 0  # the change after which the checkpoint under way is the first
         self.blocks: tuple[str, ...] = ()  # of the last state, if that is large
         self._small: int | None = None  # bytes of the last state, besides its blocks
@@ -87,11 +86,11 @@ class Checkpointer:
         self._awaited: Offsets = {}  # inputs for which a user waits, and that are not done yet
         self._hurried = False  # a user waits for the next checkpoint
         self._haste = False  # the subscribers have yet to hear that a user waits
-        self._is_log = spec.log is not None
+        self._is_log = isinstance(spec.role, LogRole)
         # Output that is saved leaves after its checkpoint, and a log may not have it yet: how far
         # the one under way has made some, and the stored ones that wait, as (made, inputs).
         # A partitioner waits in that way for its key groups, whose checkpoints are the filter's.
-        self._partitions = spec.part is not None and spec.part.role == PARTITIONER
+        self._partitions = isinstance(spec.role, PartRole) and spec.role.part.role == PARTITIONER
         self._user_waits = False  # for the checkpoint under way
         self._made: Offsets = {}
         self._unlogged: deque[tuple[Offsets, Offsets]] = deque()

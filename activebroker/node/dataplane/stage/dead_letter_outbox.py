@@ -25,7 +25,8 @@ from activebroker.protocol.letters import (
     LettersPosted,
     Types,
 )
-from activebroker.protocol.specs import NOWHERE, Offset, Offsets, StageSpec
+from activebroker.protocol.specs import NOWHERE, Offset, Offsets
+from activebroker.protocol.stage_spec import StageSpec
 
 LETTERS_A_SECOND, BYTES_A_SECOND = 100, 128 << 10  # once as many as a channel keeps have gone
 MESSAGES, MESSAGES_A_SECOND = 100, 10

@@ -27,7 +27,8 @@ from activebroker.node.dataplane.stage.output_commit import Item, OutputCommit
 from activebroker.node.effects import RunStage
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.letters import MOST_LETTERS, FeedLetters, Letter, Replayed, Run
-from activebroker.protocol.specs import SavedOutput, StageSpec
+from activebroker.protocol.specs import SavedOutput
+from activebroker.protocol.stage_spec import StageSpec
 
 BUSY = "an earlier replay is still under way"
 ENDED = "its filter has ended, or has moved"

@@ -23,7 +23,11 @@ from activebroker.node.effects import AppendLog, Effect, OpenLog
 from activebroker.node.inputs import LogState
 from activebroker.protocol.flows import Mark
 from activebroker.protocol.numbered import is_numbered
-from activebroker.protocol.specs import NOWHERE, LogInfo, Offset, Offsets, StageSpec
+from activebroker.protocol.roles import (
+    LogRole,
+)
+from activebroker.protocol.specs import NOWHERE, LogInfo, Offset, Offsets
+from activebroker.protocol.stage_spec import StageSpec
 from derivation.protocol import Error
 
 log = logging.getLogger(__name__)
@@ -42,6 +46,8 @@ class LogStage(Stage):
 
     def __init__(self, spec: StageSpec, inlet: Inlet, outlet: LogOutlet) -> None:
         super().__init__(spec, inlet, outlet)
+        assert isinstance(spec.role, LogRole)
+        self._log, self.is_new = spec.role.log, spec.role.is_new
         self.trouble = ""  # the last failure, until the log has shown that it works
         self.nbytes = 0  # on disk
         self.failure: Error | None = None  # why it has to be opened again
@@ -74,8 +80,8 @@ class LogStage(Stage):
         had = self.outlet.offsets.items()
         lacks = any(state.offsets.get(name, NOWHERE) < at for name, at in had)
         failure = flatten(LATER_FABRIC) if is_later else state.failure
-        if failure is None and lacks and self.spec.durable and self.spec.log is not None:
-            failure = flatten(_lost(self.spec.log.path))  # stored positions would mean other events
+        if failure is None and lacks and self.spec.durable:
+            failure = flatten(_lost(self._log.path))  # stored positions would mean other events
         if failure:
             if not self._begun:
                 self.outlet.begin(replace(state, failure=failure))
@@ -86,7 +92,7 @@ class LogStage(Stage):
                 "log %r lacks events that it has acknowledged: its files were replaced",
                 self.spec.channel,
             )
-        if not self._begun and self.spec.derived_input:
+        if not self._begun and self.spec.input.derived:
             self._shift(state.offsets)
         inputs = {name: self._shifted(name, at, -1) for name, at in state.offsets.items()}
         self.checkpointer.inputs.update(inputs)
@@ -134,7 +140,7 @@ class LogStage(Stage):
             return OpenLog(self.spec.id)
         elif not self._begun:
             return None  # a checkpoint would say that the log has nothing
-        elif due and self._keeps is not None:
+        elif due and self._log.keep_seconds is not None:
             self._enter(StageState.WORKING)
             return AppendLog(self.spec.id, ())
         elif self.failure is None and not self.inbox:
@@ -149,7 +155,11 @@ class LogStage(Stage):
     def take_timer(self) -> float | None:
         """The seconds to which the log's timer has to be set now, if it has to."""
         least, most = RETENTION
-        wanted = [] if self._keeps is None else [min(max(least, self._keeps / 4), most)]
+        wanted = (
+            []
+            if self._log.keep_seconds is None
+            else [min(max(least, self._log.keep_seconds / 4), most)]
+        )
         if self.failure is not None:
             wanted = [self._retry]
         elif (self._timer is None or self._timer > SKIPPED) and self.outlet.has_skipped:
@@ -166,10 +176,6 @@ class LogStage(Stage):
         self.outlet.tell_skipped()
 
     # --- inside -------------------------------------------------------------------------------
-
-    @property
-    def _keeps(self) -> float | None:
-        return self.spec.log.keep_seconds if self.spec.log is not None else None
 
     def _fail(self, failure: Error) -> None:
         if not self.trouble:
@@ -228,9 +234,9 @@ class LogStage(Stage):
     def _next(self) -> bool:
         if self.failure is not None or self.checkpointer.holds:
             return False
-        if self.spec.sequenced_input or not self.spec.derived_input:
+        if self.spec.input.sequenced or not self.spec.input.derived:
             found = self.inbox.skip(self._has, counts=True)
-            if not (found and self.spec.derived_input and _first_count(self.inbox.items[0][1])):
+            if not (found and self.spec.input.derived and _first_count(self.inbox.items[0][1])):
                 return found
         # A filter repeats only what was written before this stage began.
         elif not self.inbox.skip(self._had, counts=True):

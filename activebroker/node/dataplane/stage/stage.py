@@ -20,6 +20,7 @@ from activebroker.core.streams import MERGED, suffix_of, supplier_in
 from activebroker.events import Batch
 from activebroker.filters import Envelope, RunResult
 from activebroker.filters.event_time.progress import events_in, is_progress
+from activebroker.filters.partitioned.parcels import group_prefix
 from activebroker.filters.partitioned.part import MERGER, PARTITIONER
 from activebroker.filters.shared import Update
 from activebroker.matching import COUNTED, Chunk
@@ -46,7 +47,14 @@ from activebroker.node.effects import (
 )
 from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
 from activebroker.protocol.letters import Replayed
-from activebroker.protocol.specs import NOWHERE, Offset, Offsets, StageSpec, later
+from activebroker.protocol.roles import (
+    BranchRole,
+    LogRole,
+    PartRole,
+    SinkRole,
+)
+from activebroker.protocol.specs import NOWHERE, Offset, Offsets, later
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.status import Usage
 from activebroker.protocol.totals import Counts
 from derivation.protocol import Error, State
@@ -55,9 +63,14 @@ from derivation.protocol import Error, State
 class Stage:
     def __init__(self, spec: StageSpec, inlet: Inlet, outlet: Outlet) -> None:
         self.spec = spec
+        self._part = spec.role.part if isinstance(spec.role, PartRole) else None
+        self._is_sink = isinstance(spec.role, SinkRole)
+        self.prefix = spec.role.prefix if isinstance(spec.role, BranchRole) else ""
+        if self._part is not None and self._part.role not in (MERGER, PARTITIONER):
+            self.prefix = group_prefix(self._part.number)
         self.inlet = inlet
         self.outlet = outlet
-        self.inbox = Inbox(spec.sequenced_input)
+        self.inbox = Inbox(spec.input.sequenced)
         self.state = StageState.LOADING
         self.moving = False  # a move of it is under way: it stays until that has ended
         self.lost_events = 0
@@ -78,11 +91,11 @@ class Stage:
         self._stream_ended: StreamEnded | None = None  # at the end of the work in hand
         self._in_hand: Offsets = {}  # how far the filter has come after the work in hand
         self._bytes_in_hand = self._events_in_hand = 0
-        self._pace = Pace(has_fixed_time=spec.engine == "spark" or spec.sink is not None)
+        self._pace = Pace(has_fixed_time=spec.engine == "spark" or self._is_sink)
         self.changing: FilterChange | None = None
         self._begun_change: FilterChange | None = None  # on which the driver works
         self._last_change = 0
-        self.marking = SwitchMarks(spec.id, spec.gated)
+        self.marking = SwitchMarks(spec.id, spec.input.gated)
         self.checkpointer = Checkpointer(spec, inlet, outlet)
         self.intercepting: InterceptHooks | None = None
         self.aligning: WatermarkMonitor | None = None
@@ -108,15 +121,17 @@ class Stage:
             self.replica = Replica(spec.id, envelope.shares == "by lease")
             if self.committing is not None:
                 self.committing.replica = self.replica
-        commits = envelope.commits if spec.part is None else spec.part.commits(envelope.commits)
-        aligns = envelope.alignment is not None and (not spec.part or spec.part.role == PARTITIONER)
+        commits = envelope.commits if self._part is None else self._part.commits(envelope.commits)
+        aligns = envelope.alignment is not None and (
+            not self._part or self._part.role == PARTITIONER
+        )
         # No flush could tell when a recovered filter has read a log as far as it had before.
-        commits |= aligns and spec.logged_input
+        commits |= aligns and spec.input.logged
         if self.aligning is not None:
             self.aligning.changed()
         elif aligns:
             # One that is upgraded to be aligned learns its suppliers as a recovered one does.
-            replays = (spec.replays and not spec.logged_input) or self.state in BUSY
+            replays = (spec.input.repeats and not spec.input.logged) or self.state in BUSY
             self.aligning = WatermarkMonitor(spec, self.checkpointer, replays and envelope.shared)
         if commits and self.committing is None:
             self.committing = OutputCommit(self.checkpointer, outlet, self.replica)
@@ -191,7 +206,7 @@ class Stage:
     @property
     def exact(self) -> bool:
         """Whether the predicate alone decides, so that the filter need not run."""
-        return self.spec.envelope is None or (self.spec.envelope.exact and not self.spec.sink)
+        return self.spec.envelope is None or (self.spec.envelope.exact and not self._is_sink)
 
     @property
     def stateless(self) -> bool:
@@ -228,7 +243,7 @@ class Stage:
     def is_transparent(self) -> bool:
         """Whether a batch that the predicate has decided would go straight to the outlet, and have
         no other consequence."""
-        if not (self.exact and self.rests) or self.spec.prefix or self.checkpointer.recovers:
+        if not (self.exact and self.rests) or self.prefix or self.checkpointer.recovers:
             return False
         if self.moving or self._captures or self.marking.gated or self.inbox.had:
             return False
@@ -248,7 +263,7 @@ class Stage:
         busy = {*self._in_hand, *offsets_after(item for _, item in self.inbox.items)}
         since = self.inlet.since
         began = {name: since[name] for name in suppliers if name in since and name not in busy}
-        if self.spec.log is None:  # a log covers only what it has stored
+        if not isinstance(self.spec.role, LogRole):  # a log covers only what it has stored
             self._go_past(began)
         self.checkpointer.urge()
 
@@ -388,7 +403,12 @@ class Stage:
     def _ends_next(self) -> bool:
         """Whether the end of a stream can be taken now. Each asks for a checkpoint of all other
         streams, so one has to do for thousands of partitions that end together."""
-        if self.spec.log or self.committing or self.changing or self.checkpointer.holds:
+        if (
+            isinstance(self.spec.role, LogRole)
+            or self.committing
+            or self.changing
+            or self.checkpointer.holds
+        ):
             return False
         return (
             self.outlet.ready and self._next() and isinstance(self.inbox.items[0][1], StreamEnded)
@@ -455,8 +475,8 @@ class Stage:
         if isinstance(item, Mark):
             self.outlet.mark(item)
             return
-        if self.spec.prefix:
-            self._emit([_renamed(item, self.spec.prefix)])
+        if self.prefix:
+            self._emit([_renamed(item, self.prefix)])
         elif not (isinstance(item, Chunk) and is_progress(item.batch)):
             self._emit([item])
         self._passed(flow, item)
@@ -495,7 +515,7 @@ class Stage:
             self._end(retains=True)
         elif self.outlet.ready and (self.inlet.complete or self.inlet.error):
             # After a failure no end hook runs: the filter has not seen all events.
-            if (self.inlet.failure is None or self.spec.sink) and not self.exact:
+            if (self.inlet.failure is None or self._is_sink) and not self.exact:
                 if not self._may_run():
                     return None
                 if self.aligning is not None and self.aligning.close():
@@ -531,7 +551,7 @@ class Stage:
         for batch in result.batches:
             if suffix:  # what is made of replayed events stays in their stream
                 batch = batch.of_supplier(batch.supplier + suffix)
-            if self.state is StageState.ENDING and self._lags(self.spec.prefix + batch.supplier):
+            if self.state is StageState.ENDING and self._lags(self.prefix + batch.supplier):
                 # The supplier died with the events after the checkpoint. What the end hook makes
                 # of that older state would contradict what subscribers have got already.
                 self.lost_events += batch.num_rows
@@ -547,11 +567,9 @@ class Stage:
             self._stream_ended = None
         if self.aligning is not None:
             made = _merged(result, "")
-        elif self.spec.part is not None:
-            merges = self.spec.part.role == MERGER
-            made = (
-                _merged(result, suffix) if merges else [_renamed(e, self.spec.prefix) for e in made]
-            )
+        elif self._part is not None:
+            merges = self._part.role == MERGER
+            made = _merged(result, suffix) if merges else [_renamed(e, self.prefix) for e in made]
         self.inbox.pay_all()
         if self._bytes_in_hand:
             output = sum(map(size_of, made))
@@ -719,10 +737,10 @@ class Stage:
             return True
         if isinstance(item, Chunk) and is_progress(item.batch) and self.spec.envelope is not None:
             # A branch passes it on. To any other filter it is a remnant of the version before.
-            return bool(self.spec.prefix) or not (self.spec.envelope.tracking or self.aligning)
+            return bool(self.prefix) or not (self.spec.envelope.tracking or self.aligning)
         certain = self.stateless if isinstance(item, StreamEnded) else item.certain
         certain = certain or self.sequences
-        is_branch = bool(self.spec.prefix) and self.spec.part is None
+        is_branch = bool(self.prefix) and self._part is None
         return self.spec.envelope is None or is_branch or (self.exact and certain)
 
     def _work(self, takes: bool = True) -> Effect:
@@ -754,7 +772,7 @@ class Stage:
                 self.python_events += rows
                 self.totals.python_events += rows
                 items.append(as_published(item.batch))
-                if self.spec.sink is not None:
+                if self._is_sink:
                     spans.append((supplier_of(item), item.upto))
                 if self.intercepting is not None:
                     self.intercepting.saw(item)
@@ -763,7 +781,7 @@ class Stage:
                 # The end of a stream is emitted after what the work forwards, so it ends the work.
                 items.append(supplier_in(item.supplier))
                 self._stream_ended = item
-            if self.spec.part is not None or self.aligning is not None:
+            if self._part is not None or self.aligning is not None:
                 spans.append((supplier_of(item), item.upto))
             self._in_hand[supplier_of(item)] = item.upto
             if self._stream_ended is not None:

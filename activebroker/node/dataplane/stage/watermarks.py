@@ -21,7 +21,7 @@ from activebroker.filters.event_time.alignment import Facts, Standing
 from activebroker.filters.event_time.placeholders import PARENT, SOURCE, is_placeholder
 from activebroker.node.dataplane.stage.checkpointer import Checkpointer
 from activebroker.node.dataplane.stage.stalls import Stalls
-from activebroker.protocol.specs import StageSpec
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.watermarks import (
     HoldWanted,
     IdlenessAsked,
@@ -43,13 +43,13 @@ class WatermarkMonitor:
     def __init__(self, spec: StageSpec, checkpointer: Checkpointer, replays: bool) -> None:
         self.standing = Standing()
         self.outgoing: list[ReviewWanted | HoldWanted | IdlenessAsked | StallSeen] = []
-        self.stalls = Stalls(spec.channel if spec.part is None else spec.part.whole)
+        self.stalls = Stalls(spec.known_as)
         self.by_supplier = False  # see `Facts`
         self.closing = False  # all events have come
         self.flushes = False  # the events that wait have to leave, before a mark
         self._spec, self._checkpointer = spec, checkpointer
-        self._opened = dict(spec.suppliers)
-        self._reopened = list(spec.suppliers if spec.replays else ())
+        self._opened = dict(spec.input.suppliers)
+        self._reopened = list(spec.input.suppliers if spec.input.repeats else ())
         self._gone: tuple[str, ...] = ()
         self._replays, self._reviewed = replays, False
         self._news = True  # the runner has something to learn

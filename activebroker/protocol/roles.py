@@ -1,0 +1,55 @@
+"""What a stage is there for. Each role carries the data that only it needs."""
+
+from __future__ import annotations
+
+import msgspec
+
+from activebroker.filters.partitioned.part import Part
+from activebroker.protocol.specs import ConnectorSpec, LogSpec
+
+
+class _Role(msgspec.Struct, frozen=True, tag=True, array_like=True):
+    pass
+
+
+class FilterRole(_Role, frozen=True):
+    """Runs a whole filter."""
+
+
+class RelayRole(_Role, frozen=True):
+    """Passes on the events of one supplier. Its stage has no envelope."""
+
+    name: str
+
+
+class BranchRole(_Role, frozen=True):
+    """Passes on the events of one parent of a join."""
+
+    prefix: str  # for the names of its streams, since parents may have the same suppliers
+
+
+class SequencerRole(_Role, frozen=True):
+    """Passes on the events of all suppliers in one order, which it checkpoints first."""
+
+
+class LogRole(_Role, frozen=True):
+    """Passes on events when they are on disk."""
+
+    log: LogSpec
+    is_new: bool = True  # a failure to open it is then an error for the user; otherwise it retries
+
+
+class SinkRole(_Role, frozen=True):
+    """Writes events to another system."""
+
+    sink: ConnectorSpec
+    is_new: bool = False  # no other place has it open
+
+
+class PartRole(_Role, frozen=True):
+    """Runs the partitioner, a key group or the merger of a filter on several brokers."""
+
+    part: Part
+
+
+Role = FilterRole | RelayRole | BranchRole | SequencerRole | LogRole | SinkRole | PartRole

@@ -1,0 +1,58 @@
+"""The description of a stage, which the directory sends to the stage's node."""
+
+from __future__ import annotations
+
+import msgspec
+
+from activebroker.filters import Envelope
+from activebroker.protocol.roles import FilterRole, PartRole, RelayRole, Role
+from activebroker.protocol.specs import Checkpoint, Horizon, is_foreign
+
+
+class InputSpec(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a stage has to know of the events that it gets."""
+
+    sequenced: bool = False  # see `StageSpec.sequenced`
+    derived: bool = False  # they come from a derived channel
+    gated: bool = False  # those before the marks of a switch are dropped
+    # Only for an aligned filter:
+    suppliers: dict[str, int] = {}  # the streams of those that are open
+    repeats: bool = False  # the filter was recovered, and may not have had all retained events
+    logged: bool = False  # the events come from a log
+
+
+class StageSpec(msgspec.Struct, frozen=True):
+    """A role at a place. The stage's inlet and outlet have its id."""
+
+    id: int
+    channel: str
+    engine: str  # "python", "spark", `LOG` or `SINK`
+    envelope: Envelope | None  # None at a relay
+    owner: str  # the node that derived the channel, and is notified of failures
+    recovers: bool = False  # if its node is lost, it continues elsewhere
+    checkpoint: Checkpoint | None = None  # to continue from
+    role: Role = FilterRole()
+    input: InputSpec = InputSpec()
+    stream: int = 0  # higher than the numbers of all streams that began before it
+    # The offsets of its output are the suppliers' sequence numbers. Otherwise they count what a
+    # filter has forwarded.
+    sequenced: bool = False
+    horizon: Horizon = Horizon()  # its intercept hooks are not called before that
+    restored: bool = False  # its program has derived it again, in a new fabric
+    # The stage has no flows, and only takes its state to this envelope; see
+    # `handlers/stopped_upgrades.py`.
+    successor: Envelope | None = None
+    durable: bool = False  # its fabric has data directories
+
+    @property
+    def known_as(self) -> str:
+        """The channel under whose name its failures are reported."""
+        return self.role.part.whole if isinstance(self.role, PartRole) else self.channel
+
+    @property
+    def makes(self) -> str:
+        """The channel, or the relay, whose stage this is."""
+        return self.role.name if isinstance(self.role, RelayRole) else self.channel
+
+    def is_foreign_to(self, node: str) -> bool:
+        return is_foreign(node, self.envelope)
