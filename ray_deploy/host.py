@@ -32,7 +32,7 @@ from activebroker.core.errors import (
 )
 from activebroker.directory.engine.context import REPLICAS
 from activebroker.fabric import JoinedHost
-from activebroker.fabric.broker.secret import signing_key
+from activebroker.fabric.broker.fabric_key import signing_key
 from activebroker.fabric.broker.startup import OnFailures, step_down
 from activebroker.fabric.broker.supervisor import LOOK_UP, Keeper, patiently
 from activebroker.protocol.requests import ReportStatus

@@ -13,13 +13,13 @@ from typing import Any
 from activebroker.core.errors import ActiveBrokerError, Closed, InvalidOption
 from activebroker.core.timeouts import CLOSE_TIMEOUT
 from activebroker.fabric import Fabric
-from activebroker.fabric.shutdown import Closing, time_left
+from activebroker.fabric.shutdown import Closeable, time_left
 
 log = logging.getLogger(__name__)
 REST = 10.0  # seconds after a failure, in which nothing is started or stopped
 
 
-class Scaling(Closing):
+class Scaling(Closeable):
     """A thread that looks at a fabric every `period` seconds; it ends with `close`, or with the
     fabric. The brokers that it has started stay then."""
 

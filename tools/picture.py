@@ -11,7 +11,7 @@ from PIL import Image
 from playwright.sync_api import sync_playwright
 
 import activebroker as ab
-from activebroker.cli.demo import filters, page, setting
+from activebroker.cli.demo import cluster, filters, page
 from activebroker.cli.demo.replay import CHANNEL
 
 PICTURE = Path(__file__).parents[1] / "docs/figures/live-page.png"
@@ -19,7 +19,7 @@ PICTURE = Path(__file__).parents[1] / "docs/figures/live-page.png"
 
 def main() -> None:
     with ExitStack() as stack:
-        demo = stack.enter_context(setting.in_this_process(1, 1.0, ab.Http("127.0.0.1:0")))
+        demo = stack.enter_context(cluster.in_this_process(1, 1.0, ab.Http("127.0.0.1:0")))
         flights = demo.fabric.channel(CHANNEL)
         for channel in (
             flights.derive(filters.LateDelta),

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import TypeVar
 
 import activebroker.fabric.connectors as blocking
-from activebroker.aio.calls import Calls
+from activebroker.aio.blocking_calls import Calls
 from activebroker.aio.dead_letters import DeadLetters
-from activebroker.aio.wrapper import ClosingWrapper, awaited
+from activebroker.aio.wrapper import CloseableWrapper, awaited
 
 H = TypeVar("H", blocking.SourceHandle, blocking.SinkHandle)
 
 
-class _Handle(ClosingWrapper[H]):
+class _Handle(CloseableWrapper[H]):
     @property
     def name(self) -> str:
         return self.sync.name

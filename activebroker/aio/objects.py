@@ -12,10 +12,10 @@ from os import PathLike
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
 
 import activebroker.fabric as blocking
-from activebroker.aio.calls import Calls
+from activebroker.aio.blocking_calls import Calls
 from activebroker.aio.connectors import SinkHandle, SourceHandle, handle_of
 from activebroker.aio.dead_letters import DeadLetters
-from activebroker.aio.wrapper import ClosingWrapper, Opening, Wrapper, awaited, making, opening
+from activebroker.aio.wrapper import CloseableWrapper, Opening, Wrapper, awaited, making, opening
 from activebroker.core import deprecated
 from activebroker.core.errors import DeadlineExceeded
 from activebroker.core.generics import T, T_co, T_contra
@@ -23,15 +23,15 @@ from activebroker.core.timeouts import CLOSE_TIMEOUT, PUBLISH_TIMEOUT
 from activebroker.events import Event, EventType
 from activebroker.events.match import Match
 from activebroker.fabric.callbacks.signature import check_callback
-from activebroker.fabric.failures import FailureLog
+from activebroker.fabric.failure_log import FailureLog
 from activebroker.fabric.requests.since import Since
-from activebroker.fabric.signatures import (
+from activebroker.fabric.subscription import Batches, NamedSubscription
+from activebroker.fabric.type_hints import (
     Placement,
     Record,
-    Selecting,
-    Transforming,
+    Selector,
+    Transformer,
 )
-from activebroker.fabric.subscription import Batches, NamedSubscription
 from activebroker.filters.event_time.operator import Operator
 from activebroker.node.group_member import EVERY
 from activebroker.protocol.specs import Ordering
@@ -46,7 +46,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class Subscription(ClosingWrapper[blocking.Subscription[T_co]]):
+class Subscription(CloseableWrapper[blocking.Subscription[T_co]]):
     """Iterate over events, or over `batches()`, with `async for`."""
 
     commit = awaited(blocking.Subscription.commit)
@@ -158,7 +158,7 @@ class Subscription(ClosingWrapper[blocking.Subscription[T_co]]):
             raise
 
 
-class Supplier(ClosingWrapper[blocking.Supplier[T_contra]]):
+class Supplier(CloseableWrapper[blocking.Supplier[T_contra]]):
     """Puts events into a channel."""
 
     offload = awaited(blocking.Supplier.offload)
@@ -238,24 +238,24 @@ class Channel(Wrapper[blocking.Channel[T]]):
         async def derive(self, filter: Operator, **kw: Unpack[Placement]) -> Channel: ...
         @overload
         async def derive(
-            self, filter: builtins.type[Transforming[T, Record]], **kw: Unpack[Placement]
+            self, filter: builtins.type[Transformer[T, Record]], **kw: Unpack[Placement]
         ) -> Channel[Record]: ...
         @overload
         async def derive(
             self,
-            filter: builtins.type[Transforming[T, object]] | tuple[Any, ...],
+            filter: builtins.type[Transformer[T, object]] | tuple[Any, ...],
             **kw: Unpack[Placement],
         ) -> Channel: ...
         @overload
         async def derive(
-            self, filter: Transforming[T, Record], **kw: Unpack[Placement]
+            self, filter: Transformer[T, Record], **kw: Unpack[Placement]
         ) -> Channel[Record]: ...
         @overload
         async def derive(
-            self, filter: Transforming[T, object], **kw: Unpack[Placement]
+            self, filter: Transformer[T, object], **kw: Unpack[Placement]
         ) -> Channel: ...
         @overload
-        async def derive(self, filter: Selecting[T], **kw: Unpack[Placement]) -> Channel[T]: ...
+        async def derive(self, filter: Selector[T], **kw: Unpack[Placement]) -> Channel[T]: ...
         async def derive(self, filter: object, **options: Any) -> Channel: ...
         async def derive_each(
             self, filters: Mapping[str, object], **options: Unpack[Placement]
@@ -369,7 +369,7 @@ class Channel(Wrapper[blocking.Channel[T]]):
         return Opening(make)
 
 
-class Balancing(ClosingWrapper[blocking.Balancing]):
+class Balancing(CloseableWrapper[blocking.Balancing]):
     """Moves filters by itself until it is closed."""
 
     @property
@@ -388,7 +388,7 @@ class Balancing(ClosingWrapper[blocking.Balancing]):
         return self.sync.active
 
 
-class Fabric(ClosingWrapper[blocking.Fabric]):
+class Fabric(CloseableWrapper[blocking.Fabric]):
     """Get it from `connect` or `open`."""
 
     connector = making(blocking.Fabric.connector, handle_of)

@@ -8,15 +8,15 @@ from collections.abc import Callable, Coroutine, Generator
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
-from activebroker.aio.calls import Calls
-from activebroker.fabric.shutdown import Closing
+from activebroker.aio.blocking_calls import Calls
+from activebroker.fabric.shutdown import Closeable
 from activebroker.runtime.consume.group_queue import closing_for, taker
 
 P = ParamSpec("P")
 R = TypeVar("R")
 S = TypeVar("S")
 W = TypeVar("W")
-C = TypeVar("C", bound=Closing)
+C = TypeVar("C", bound=Closeable)
 
 
 class Wrapper(Generic[S]):
@@ -35,7 +35,7 @@ class Wrapper(Generic[S]):
         return None if html is None else html()
 
 
-class ClosingWrapper(Wrapper[C]):
+class CloseableWrapper(Wrapper[C]):
     """Closes itself at the end of an `async with` block, as `sync` does after `with`."""
 
     async def close(self) -> None:
@@ -63,7 +63,7 @@ class ClosingWrapper(Wrapper[C]):
         await self._closed_by(lambda: self.sync.__exit__(kind, error, trace))
 
 
-A = TypeVar("A", bound=ClosingWrapper[Any])
+A = TypeVar("A", bound=CloseableWrapper[Any])
 
 
 class Opening(Generic[A]):

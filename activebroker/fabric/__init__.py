@@ -1,8 +1,8 @@
 """The user's objects. Start with `fabric.py`."""
 
 from activebroker.fabric.balancer import Balancing, Moved
+from activebroker.fabric.broker.fabric_key import find_key, user_key
 from activebroker.fabric.broker.host import Host, JoinedHost
-from activebroker.fabric.broker.secret import find_key, user_key
 from activebroker.fabric.broker.startup import serve
 from activebroker.fabric.channel import Channel
 from activebroker.fabric.fabric import Fabric, connect

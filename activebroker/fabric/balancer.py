@@ -14,7 +14,7 @@ from activebroker.core.errors import ActiveBrokerError, Closed, Unreachable
 from activebroker.core.timeouts import QUERY_TIMEOUT
 from activebroker.fabric.session.membership import Membership
 from activebroker.fabric.session.process_bound import Bound
-from activebroker.fabric.shutdown import Closing, time_left
+from activebroker.fabric.shutdown import Closeable, time_left
 from activebroker.protocol.requests import Offload
 from activebroker.protocol.status import Status
 from derivation.balance import Decision, Policy
@@ -34,7 +34,7 @@ class Moved:
     error: str | None = None  # why it failed, if it did
 
 
-class Balancing(Closing, Bound):
+class Balancing(Closeable, Bound):
     """A thread that looks at a fabric every `period` seconds and carries out what a policy decides.
 
     It ends with `close`, or with the fabric. A move that fails is counted and logged; the other

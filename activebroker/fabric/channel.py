@@ -35,14 +35,14 @@ from activebroker.fabric.requests.since import Since, place, starts, wanted
 from activebroker.fabric.requests.upgrade import Upgrades
 from activebroker.fabric.session.membership import Described, Membership
 from activebroker.fabric.session.process_bound import Bound
-from activebroker.fabric.signatures import (
-    Placement,
-    Record,
-    Selecting,
-    Transforming,
-)
 from activebroker.fabric.subscription import NamedSubscription, Subscription
 from activebroker.fabric.supplier import Supplier, check_keep
+from activebroker.fabric.type_hints import (
+    Placement,
+    Record,
+    Selector,
+    Transformer,
+)
 from activebroker.filters import FilterSpec, analyse, pack
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.filter import Everything
@@ -314,20 +314,20 @@ class Channel(Bound, Generic[T]):
     def derive(self, filter: Operator, **kw: Unpack[Placement]) -> Channel: ...
     @overload
     def derive(
-        self, filter: type[Transforming[T, Record]], **kw: Unpack[Placement]
+        self, filter: type[Transformer[T, Record]], **kw: Unpack[Placement]
     ) -> Channel[Record]: ...
     @overload
     def derive(
-        self, filter: type[Transforming[T, object]] | tuple[Any, ...], **kw: Unpack[Placement]
+        self, filter: type[Transformer[T, object]] | tuple[Any, ...], **kw: Unpack[Placement]
     ) -> Channel: ...
     @overload
     def derive(
-        self, filter: Transforming[T, Record], **kw: Unpack[Placement]
+        self, filter: Transformer[T, Record], **kw: Unpack[Placement]
     ) -> Channel[Record]: ...
     @overload
-    def derive(self, filter: Transforming[T, object], **kw: Unpack[Placement]) -> Channel: ...
+    def derive(self, filter: Transformer[T, object], **kw: Unpack[Placement]) -> Channel: ...
     @overload
-    def derive(self, filter: Selecting[T], **kw: Unpack[Placement]) -> Channel[T]: ...
+    def derive(self, filter: Selector[T], **kw: Unpack[Placement]) -> Channel[T]: ...
     def derive(
         self,
         filter: object,

@@ -35,7 +35,7 @@ from activebroker.events import EventType, describe
 from activebroker.fabric.dead_letters import DeadLetters
 from activebroker.fabric.session.membership import Membership
 from activebroker.fabric.session.process_bound import Bound
-from activebroker.fabric.shutdown import Closing, LastClosing, time_left
+from activebroker.fabric.shutdown import Closeable, LateCloseable, time_left
 from activebroker.filters.shipping.system_envelopes import pack_sink
 from activebroker.io import Connector, Sink, Source, Url
 from activebroker.io.schemes import sink_at, source_at
@@ -43,7 +43,7 @@ from activebroker.protocol.requests import CloseChannel, Derive
 from activebroker.protocol.sources import AddSource, ChangeSource, DescribeConnector
 from activebroker.protocol.specs import ConnectorSpec
 from activebroker.protocol.status import ConnectorStatus
-from activebroker.runtime.connectors import instances
+from activebroker.runtime.connectors import factory
 
 log = logging.getLogger(__name__)
 FIRST_LOOK, LAST_LOOK = 0.002, 0.1  # seconds between two looks at its status
@@ -51,7 +51,7 @@ Given = str | PathLike[str] | Connector
 C = TypeVar("C", bound=Connector)
 
 
-class _Handle(Closing, Bound):
+class _Handle(Closeable, Bound):
     def __init__(self, membership: Membership, name: str, channel: str) -> None:
         self.name = name
         self.channel = channel
@@ -108,7 +108,7 @@ class _Handle(Closing, Bound):
     def _forget(self) -> None:
         """It runs in this process no more."""
         self._membership.forget_connector(self.name)
-        instances.OWN.pop(_key(self._membership, self.name), None)
+        factory.OWN.pop(_key(self._membership, self.name), None)
 
     @property
     def _address(self) -> str | None:
@@ -214,7 +214,7 @@ class SinkHandle(_Handle):
         return f"<sink {self.name!r} of channel {self.channel!r}>"
 
 
-class _SourceRelease(Closing):
+class _SourceRelease(Closeable):
     """Stops a source of this process when the fabric is closed, and keeps its positions."""
 
     def __init__(self, source: SourceHandle) -> None:
@@ -230,7 +230,7 @@ class _SourceRelease(Closing):
             source._forget()
 
 
-class _SinkRelease(LastClosing):
+class _SinkRelease(LateCloseable):
     """Completes the output of a sink that ends with the fabric."""
 
     def __init__(self, sink: SinkHandle, completes: bool) -> None:
@@ -341,7 +341,7 @@ def _spec(
             f"{stem}-{connector.url.scheme}-{hashlib.sha256(same.encode()).hexdigest()[:8]}"
         )
     check_text(name, "name")
-    return instances.describe(name, connector, url, at is None, type)
+    return factory.describe(name, connector, url, at is None, type)
 
 
 def _added(
@@ -353,12 +353,12 @@ def _added(
 ) -> Any:
     """Ask for a connector, whose instance this process has ready meanwhile."""
     key = _key(membership, spec.name)
-    is_first = at is None and not spec.settings and instances.OWN.setdefault(key, connector)
+    is_first = at is None and not spec.settings and factory.OWN.setdefault(key, connector)
     try:
         answer = add()
     except BaseException:
         if is_first is connector:
-            del instances.OWN[key]
+            del factory.OWN[key]
         raise
     if answer.warning:
         log.warning("%s", answer.warning)

@@ -13,7 +13,7 @@ from msgspec import structs
 from activebroker.core.errors import Closed, DeadlineExceeded, InvalidOption, Unreachable
 from activebroker.core.timeouts import QUERY_TIMEOUT, REQUEST_TIMEOUT
 from activebroker.events import Event, EventType, TypeDescription, load
-from activebroker.fabric.failures import FailureLog
+from activebroker.fabric.failure_log import FailureLog
 from activebroker.filters import Failure
 from activebroker.protocol.letters import (
     MOST_LETTERS,

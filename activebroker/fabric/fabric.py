@@ -36,9 +36,9 @@ from activebroker.fabric.requests import invitations
 from activebroker.fabric.requests.since import Since
 from activebroker.fabric.session.membership import Membership
 from activebroker.fabric.session.process_bound import Bound
-from activebroker.fabric.shutdown import Closing
-from activebroker.fabric.signatures import Record
+from activebroker.fabric.shutdown import Closeable
 from activebroker.fabric.stream_join import derive_from
+from activebroker.fabric.type_hints import Record
 from activebroker.filters.shipping.system_envelopes import pack_sequencer
 from activebroker.protocol.members import Revoke
 from activebroker.protocol.requests import OpenChannel, TellStory
@@ -54,7 +54,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 
-class Fabric(Closing, Bound):
+class Fabric(Closeable, Bound):
     """The connected brokers and processes. Use it as a context manager, or call `close`.
 
     `Fabric()` is embedded: all of it runs in this process, without sockets or servers.
@@ -88,7 +88,7 @@ class Fabric(Closing, Bound):
         self._membership = Membership(
             host or EmbeddedHost(brokers, routing, data), lease, reconnect
         )
-        self._policies: list[Closing] = []  # threads that change the fabric by themselves
+        self._policies: list[Closeable] = []  # threads that change the fabric by themselves
         self._url: str | None = None
         atexit.register(self.close)
         if options is not None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from activebroker.core.errors import InvalidOption, MissingExtra, with_extra
-from activebroker.fabric.broker.secret import find_key, is_loopback
+from activebroker.fabric.broker.fabric_key import find_key, is_loopback
 from activebroker.transport.token import token_in
 
 if TYPE_CHECKING:

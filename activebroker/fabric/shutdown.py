@@ -40,7 +40,7 @@ def within(seconds: float) -> Iterator[None]:
         _deadline.reset(token)
 
 
-class Closing(ABC):
+class Closeable(ABC):
     """A context manager that closes itself.
 
     If an error, or Ctrl-C, ends the block, that is what the block raises. Closing still tries to
@@ -80,7 +80,7 @@ class Closing(ABC):
             log.warning("while closing %r after %s: %s", self, type(error).__name__, also)
 
 
-class Publishing(Closing):
+class Publisher(Closeable):
     """Has published events that other objects take; those are closed first."""
 
     @abstractmethod
@@ -88,7 +88,7 @@ class Publishing(Closing):
         """Publish no more, without waiting."""
 
 
-class LastClosing(Closing):
+class LateCloseable(Closeable):
     """Takes what was published, and so is closed after all suppliers."""
 
 

@@ -11,11 +11,11 @@ from activebroker.core.generics import T_co
 from activebroker.core.timeouts import CLOSE_TIMEOUT, REQUEST_TIMEOUT
 from activebroker.events import Batch, Event, Unreadable
 from activebroker.fabric.callbacks.dispatcher import CallbackTask
-from activebroker.fabric.failures import FailureLog
+from activebroker.fabric.failure_log import FailureLog
 from activebroker.fabric.requests.switch import Source, SwitchRequest
 from activebroker.fabric.session.membership import Membership
 from activebroker.fabric.session.process_bound import Bound
-from activebroker.fabric.shutdown import Closing, time_left
+from activebroker.fabric.shutdown import Closeable, time_left
 from activebroker.filters import Failure
 from activebroker.protocol.requests import Unsubscribe
 from activebroker.runtime import EventQueue, turn
@@ -27,7 +27,7 @@ TURN = 64  # events that woken coroutines take together before others of their l
 SAMPLES = 10  # rows of a batch that are shown if they cannot be decoded
 
 
-class Subscription(Closing, Bound, Generic[T_co]):
+class Subscription(Closeable, Bound, Generic[T_co]):
     """A consumer's position in a channel; `Subscription[T]` yields `Event[T]`.
 
     Get it from `channel.subscribe()`.

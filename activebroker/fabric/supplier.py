@@ -18,7 +18,7 @@ from activebroker.core.generics import T_contra
 from activebroker.core.timeouts import CLOSE_TIMEOUT, PUBLISH_TIMEOUT
 from activebroker.fabric.session.membership import Membership
 from activebroker.fabric.session.process_bound import Bound
-from activebroker.fabric.shutdown import Publishing, time_left
+from activebroker.fabric.shutdown import Publisher, time_left
 from activebroker.protocol.requests import CloseSupplier, Distribute, Offload
 from activebroker.runtime import PublishBuffer
 from activebroker.spark import SparkPlace
@@ -26,7 +26,7 @@ from activebroker.spark import SparkPlace
 log = logging.getLogger(__name__)
 
 
-class Supplier(Publishing, Bound, Generic[T_contra]):
+class Supplier(Publisher, Bound, Generic[T_contra]):
     """Publishes events to a channel; they arrive in order, each exactly once.
 
     Get it from `channel.supplier(name)`. `Supplier[T]` accepts contents of type `T`.

@@ -15,7 +15,7 @@ import uvicorn
 from activebroker.core.errors import ActiveBrokerError, InvalidOption
 from activebroker.fabric import Fabric
 from activebroker.fabric.http_port import Http
-from activebroker.fabric.shutdown import Closing
+from activebroker.fabric.shutdown import Closeable
 from activebroker.http.app import application
 from activebroker.http.connections import BACKLOG, KEEP_ALIVE_SECONDS, Connection, listening
 from activebroker.http.sessions import IDLE, Sessions
@@ -26,7 +26,7 @@ GRACE = 1  # seconds for the requests that are under way at the end
 RETRY = 1.0  # seconds between attempts to join
 
 
-class Port(Closing):
+class Port(Closeable):
     """Until it `serves` a fabric, or has `joined` one, it answers only health checks."""
 
     def __init__(self, options: Http, key: str) -> None:

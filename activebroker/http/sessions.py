@@ -20,7 +20,7 @@ import zmq
 from fastapi import Depends
 from starlette.requests import HTTPConnection
 
-from activebroker.aio.calls import Calls
+from activebroker.aio.blocking_calls import Calls
 from activebroker.core.errors import AccessDenied, ActiveBrokerError, Cause, Unreachable
 from activebroker.core.names import port_of
 from activebroker.fabric import Fabric, connect

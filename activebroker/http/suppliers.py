@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
-from activebroker.aio.calls import Calls
+from activebroker.aio.blocking_calls import Calls
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.fabric import Channel, Supplier
 from activebroker.http.errors import Refusal

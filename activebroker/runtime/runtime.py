@@ -103,8 +103,8 @@ from activebroker.protocol.roles import (
 )
 from activebroker.protocol.specs import REGISTRAR, SINK, DataId, Member, Offsets
 from activebroker.protocol.stage_spec import StageSpec
-from activebroker.runtime.connectors.target import SinkTarget
-from activebroker.runtime.connectors.threads import SourceThreads
+from activebroker.runtime.connectors.sink_target import SinkTarget
+from activebroker.runtime.connectors.source_threads import SourceThreads
 from activebroker.runtime.consume.queue import EventQueue
 from activebroker.runtime.consume.subscriptions import Subscriptions
 from activebroker.runtime.data_directory import DataWriter, load
@@ -112,9 +112,9 @@ from activebroker.runtime.publish.buffer import PublishBuffer
 from activebroker.runtime.publish.drain import drained, progress
 from activebroker.runtime.publish.supplies import PartitionBuffer, Supplies
 from activebroker.runtime.replies import Replies
-from activebroker.runtime.threads.helper import PortionHelper
 from activebroker.runtime.threads.pool import POOL
-from activebroker.runtime.threads.stage_workers import IN_THREADS, Workers
+from activebroker.runtime.threads.portion_helper import PortionHelper
+from activebroker.runtime.threads.stage_threads import IN_THREADS, StageThreads
 from activebroker.runtime.threads.work_division import Crew
 from activebroker.runtime.timers import Timers
 from activebroker.storage import DataDirectory
@@ -192,7 +192,7 @@ class Runtime:
             limits = structs.replace(limits, threads=True)
         engines = self._engines(engines, helpers)
         try:
-            self._workers = Workers(key, engines, self.registry, self.post, self.name, limits)
+            self._workers = StageThreads(key, engines, self.registry, self.post, self.name, limits)
         except RuntimeError as error:
             raise self._not_started(error) from error
         stored = None

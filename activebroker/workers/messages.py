@@ -1,7 +1,7 @@
 """What a broker and its workers send each other, in frames on Unix sockets.
 
 A worker trusts its broker, and gets pickles. The broker trusts no worker: it gets MessagePack of
-the types here, which `replies.py` checks further.
+the types here, which `reply_validation.py` checks further.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ from activebroker.core.cores import usable_cores
 from activebroker.core.errors import Closed, Unreachable
 from activebroker.core.timeouts import WORKER_CLOSE_TIMEOUT
 from activebroker.node.execution.jobs import MARK, TURN, UNTIMED
-from activebroker.workers.allowance import Allowance
+from activebroker.workers.job_limits import Allowance
 from activebroker.workers.policy import Grant
 from activebroker.workers.process import Lane, Process, Verdict
 from activebroker.workers.template import Template

@@ -21,9 +21,9 @@ from typing import NamedTuple
 from activebroker.core.timeouts import WORKER_CLOSE_TIMEOUT, WORKER_START_TIMEOUT
 from activebroker.node.execution.jobs import CELLS
 from activebroker.workers import pidfd
+from activebroker.workers.environment import Watch
 from activebroker.workers.messages import DISCONNECTED, RETIRE, Connection, Reply, Setup
 from activebroker.workers.policy import Grant
-from activebroker.workers.surroundings import Watch
 from activebroker.workers.template import Template
 
 _TRACE = struct.Struct(f"{len(CELLS)}q")

@@ -1,4 +1,4 @@
-"""The broker's side of a template process (`forks.py`)."""
+"""The broker's side of a template process (`template_main.py`)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ from activebroker.workers.messages import NUMBER
 
 _START = (
     "import sys; _, file, broker, confined, *sys.path = sys.argv; del sys.argv[1:]\n"
-    "from activebroker.workers.forks import main; main(int(file), int(broker), bool(confined))"
+    "from activebroker.workers.template_main import main; "
+    "main(int(file), int(broker), bool(confined))"
 )
 _SECRET = "ACTIVEBROKER_KEY"
 _HARMLESS = ("LANG", "LC_ALL", "LD_LIBRARY_PATH", "PYTHONHOME", "TZ")

@@ -31,7 +31,7 @@ from activebroker.node.execution.executor import python_runner
 from activebroker.node.inputs import Input, StageMeasured
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.runtime import warm_up
-from activebroker.runtime.threads.stage_workers import Workers
+from activebroker.runtime.threads.stage_threads import StageThreads
 from benchmarks.lib.processes import Quote, quotes
 from benchmarks.lib.tables import Figures
 
@@ -74,7 +74,7 @@ class Node:
         self._answers: queue.SimpleQueue[Any] = queue.SimpleQueue()
         engines: Any = {"python": python_runner}
         limits = ab.Policy(threads=threads)
-        self._workers = Workers(KEY, engines, TypeRegistry(), self._post, "broker", limits)
+        self._workers = StageThreads(KEY, engines, TypeRegistry(), self._post, "broker", limits)
         self._stages = 0
 
     def _post(self, input: Input) -> None:

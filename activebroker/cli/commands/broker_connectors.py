@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
+from activebroker.cli.support.code_loader import load_type
 from activebroker.cli.support.session import visit
-from activebroker.cli.support.targets import load_type
 from activebroker.core.errors import (
     ActiveBrokerError,
     Closed,

@@ -12,8 +12,8 @@ from typing import Annotated, Any
 import typer
 
 from activebroker.cli.commands.channels import check_lasting
+from activebroker.cli.support.code_loader import load, load_filter, load_type
 from activebroker.cli.support.session import Address, AsJson, Key, report_outcome, visit
-from activebroker.cli.support.targets import load, load_filter, load_type
 from activebroker.core.errors import (
     InvalidOption,
     NameTaken,

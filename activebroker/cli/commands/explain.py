@@ -21,9 +21,9 @@ import typer
 from rich.console import Console
 from rich.progress import Progress
 
+from activebroker.cli.support.code_loader import filters_in, load, load_type
 from activebroker.cli.support.console import console
 from activebroker.cli.support.session import Key, visit
-from activebroker.cli.support.targets import filters_in, load, load_type
 from activebroker.core.cores import usable_cores
 from activebroker.core.errors import (
     InvalidFilter,

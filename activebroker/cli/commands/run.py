@@ -110,7 +110,7 @@ def run(
     """
     from activebroker.cli.runner import process, progress, start
     from activebroker.cli.runner.job import Job
-    from activebroker.cli.support.targets import load_type
+    from activebroker.cli.support.code_loader import load_type
     from activebroker.filters.rules.loader import source_roots
 
     if target is None and not sources and where is None and os.isatty(0):

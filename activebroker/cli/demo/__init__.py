@@ -1,4 +1,4 @@
-"""`activebroker demo`: a year of real flights, end to end. Start with `show.py`."""
+"""`activebroker demo`: a year of real flights, end to end. Start with `scenario.py`."""
 
 from activebroker.cli.demo.command import demo
 

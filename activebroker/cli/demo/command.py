@@ -32,7 +32,7 @@ def demo(
     The exit code is 1 where anything differs, or where a process is left behind.
     """
     try:
-        from activebroker.cli.demo.show import show
+        from activebroker.cli.demo.scenario import show
     except ImportError as error:
         raise MissingExtra(
             f"The demo needs more than the core ({error}). {with_extra('demo')}"

@@ -18,7 +18,7 @@ from contextlib import suppress
 from activebroker import connect
 from activebroker.cli.demo.replay import Replay
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, MoveFailed, Unreachable
-from activebroker.fabric.broker.secret import VARIABLE
+from activebroker.fabric.broker.fabric_key import VARIABLE
 
 MODULE = "activebroker.cli.demo.supplier"
 START = 60.0  # seconds for a process to start, read its flights and join

@@ -15,7 +15,7 @@ from activebroker.cli.runner.inputs import Input
 from activebroker.cli.runner.job import Job
 from activebroker.cli.runner.process import Interruption
 from activebroker.cli.runner.progress import Reporter, Status, Totals
-from activebroker.cli.runner.saved import Saved
+from activebroker.cli.runner.saved_state import Saved
 from activebroker.cli.support.pipes import BROKEN_PIPE, LOST, counted, has_hung_up
 from activebroker.core.errors import (
     ActiveBrokerError,
@@ -49,7 +49,7 @@ class _Failures:
 
 
 @dataclass
-class _Reading:
+class _RunningSource:
     input: Input
     handle: SourceHandle
     status: Status = field(default_factory=dict)
@@ -69,7 +69,7 @@ class Execution:
     ) -> None:
         self._job, self._inputs, self._chain, self._saved = job, inputs, chain, saved
         self._fabric, self._reporter, self._interruption = fabric, reporter, interruption
-        self._waiting, self._readings = deque(inputs), list[_Reading]()
+        self._waiting, self._readings = deque(inputs), list[_RunningSource]()
         self._away: dict[str, str] = {}  # by connector: its last error
         self._is_paused = False
         self._is_ending = False  # a signal has said that an endless input is complete
@@ -189,7 +189,7 @@ class Execution:
             handle = self._chain[0].add_source(input, name=fitted(name), keep=keep)
         except ConnectorFailed as error:
             return self._worded(error)
-        self._readings.append(_Reading(input, handle, handle.status()))
+        self._readings.append(_RunningSource(input, handle, handle.status()))
         return None
 
     def _finish(self) -> None:

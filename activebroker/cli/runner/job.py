@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Any, cast
 
 from activebroker.cli.runner import FILTER, INPUT, WHERE
-from activebroker.cli.runner.access import Access, declared_type
+from activebroker.cli.runner.content_access import Access, declared_type
 from activebroker.cli.runner.inputs import Input
 from activebroker.cli.runner.parquet_type import parquet_shape
 from activebroker.cli.runner.progress import Reporter
-from activebroker.cli.runner.saved import Saved
+from activebroker.cli.runner.saved_state import Saved
 from activebroker.cli.runner.type_sample import Needs, Sample
 from activebroker.core.errors import ChannelTypeConflict, InvalidOption, UpgradeFailed, shortened
 from activebroker.events import JSON, EventType

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pyarrow as pa
 
-from activebroker.cli.runner.access import Access, longest
+from activebroker.cli.runner.content_access import Access, longest
 from activebroker.cli.runner.inputs import Input
 from activebroker.cli.runner.type_sample import Sample
 from activebroker.events import EventType

@@ -12,12 +12,12 @@ from pathlib import Path
 from activebroker.cli.runner.execution import Execution
 from activebroker.cli.runner.inputs import Input
 from activebroker.cli.runner.job import Job, absolute
-from activebroker.cli.runner.overlap import check_apart
+from activebroker.cli.runner.overwrite_guard import check_apart
 from activebroker.cli.runner.process import Interruption
 from activebroker.cli.runner.progress import Reporter
-from activebroker.cli.runner.saved import Saved, claim
+from activebroker.cli.runner.saved_state import Saved, claim
+from activebroker.cli.support.code_loader import load_filter
 from activebroker.cli.support.pipes import LOST
-from activebroker.cli.support.targets import load_filter
 from activebroker.core.errors import FilterWarning, InvalidFilter
 from activebroker.events import JSON
 from activebroker.fabric import Fabric

@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 
 import pyarrow as pa
 
-from activebroker.cli.runner.access import Access, dotted_names, longest
+from activebroker.cli.runner.content_access import Access, dotted_names, longest
+from activebroker.cli.runner.dotted_names import with_spellings
 from activebroker.cli.runner.inputs import Input
-from activebroker.cli.runner.spellings import with_spellings
 from activebroker.cli.runner.type_scan import Misfits, blocks_of
 from activebroker.core.errors import InvalidOption, UnknownField, shortened, suggestion
 from activebroker.events import EventType

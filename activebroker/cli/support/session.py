@@ -11,8 +11,8 @@ from typing import Annotated, Any
 import typer
 
 from activebroker.cli.app import ADDRESS
+from activebroker.cli.support.code_loader import load_type
 from activebroker.cli.support.console import console, print_json
-from activebroker.cli.support.targets import load_type
 from activebroker.core.errors import UnknownChannel, Unreachable, suggestion
 from activebroker.fabric import Channel, Fabric, connect
 

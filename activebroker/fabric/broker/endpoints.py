@@ -17,7 +17,7 @@ from activebroker.core.errors import (
     Unreachable,
 )
 from activebroker.core.timeouts import ADVERTISED_ADDRESS_TIMEOUT
-from activebroker.fabric.broker.secret import is_loopback
+from activebroker.fabric.broker.fabric_key import is_loopback
 from activebroker.protocol.specs import REGISTRAR
 from activebroker.transport import Hello, host_of, probe
 from activebroker.transport.addresses import (

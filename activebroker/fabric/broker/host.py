@@ -21,7 +21,7 @@ from activebroker.fabric.broker.endpoints import (
     check_listening,
     outermost,
 )
-from activebroker.fabric.broker.secret import find_key, first_of, signing_key
+from activebroker.fabric.broker.fabric_key import find_key, first_of, signing_key
 from activebroker.fabric.broker.startup import (
     OnFailures,
     check_name,

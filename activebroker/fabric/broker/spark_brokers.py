@@ -29,7 +29,7 @@ from activebroker.fabric.broker.host import Host
 from activebroker.fabric.broker.startup import serve, step_down
 from activebroker.fabric.shutdown import time_left
 from activebroker.protocol.requests import Dismiss
-from activebroker.runtime.threads.stage_workers import IN_THREADS
+from activebroker.runtime.threads.stage_threads import IN_THREADS
 from activebroker.spark.jobs.executors import check
 from activebroker.spark.jobs.job import reason
 from activebroker.spark.jobs.place import SparkPlace

@@ -32,7 +32,7 @@ from activebroker.fabric.broker.endpoints import (
     check_listening,
     facing,
 )
-from activebroker.fabric.broker.secret import guest_of, signing_key
+from activebroker.fabric.broker.fabric_key import guest_of, signing_key
 from activebroker.filters import Envelope, Payload, Runner
 from activebroker.node.execution.log_writer import LogWriter
 from activebroker.protocol.copies import EMPTY, Head, Holder, Roster

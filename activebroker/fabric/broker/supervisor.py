@@ -39,8 +39,8 @@ from activebroker.core.timeouts import (
     FOUNDER_TURN_TIMEOUT,
 )
 from activebroker.fabric.broker.endpoints import check_listening
+from activebroker.fabric.broker.fabric_key import guest_of
 from activebroker.fabric.broker.quorum import Quorum
-from activebroker.fabric.broker.secret import guest_of
 from activebroker.fabric.broker.startup import KNOCKING, answering, check_name, serve
 from activebroker.protocol.requests import ClaimName
 from activebroker.protocol.specs import DataId, Member

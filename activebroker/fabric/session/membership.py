@@ -42,9 +42,9 @@ from activebroker.fabric.session.arguments import check_request
 from activebroker.fabric.session.reconnect import Reconnector
 from activebroker.fabric.session.stall_detection import Stalls
 from activebroker.fabric.shutdown import (
-    Closing,
-    LastClosing,
-    Publishing,
+    Closeable,
+    LateCloseable,
+    Publisher,
     deadline,
     time_left,
     within,
@@ -79,7 +79,7 @@ from activebroker.spark import SparkPlace
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
-C = TypeVar("C", bound=Closing)
+C = TypeVar("C", bound=Closeable)
 
 
 class Described(NamedTuple):
@@ -108,8 +108,8 @@ class Membership:
         self._failures: dict[str, DeadLetters] = {}
         self._program: Program[EventQueue, PublishBuffer] = Program()
         self._stalls = Stalls(self._program, lambda: self._runtime, host.signing_key)
-        self._open: dict[int, Closing] = {}
-        self._connectors: dict[str, Closing] = {}  # by name: what ends those of this process
+        self._open: dict[int, Closeable] = {}
+        self._connectors: dict[str, Closeable] = {}  # by name: what ends those of this process
         self._inlets = itertools.count(secrets.randbits(60))
         self._names = itertools.count(1)
         self._spark = SparkPlaces(self, host)
@@ -400,10 +400,10 @@ class Membership:
         self._open[id(each)] = each
         return each
 
-    def forget(self, each: Closing) -> None:
+    def forget(self, each: Closeable) -> None:
         self._open.pop(id(each), None)
 
-    def remember_connector(self, name: str, release: Closing) -> None:
+    def remember_connector(self, name: str, release: Closeable) -> None:
         self._connectors[name] = release
 
     def forget_connector(self, name: str) -> None:
@@ -411,7 +411,7 @@ class Membership:
 
     # --- the end ------------------------------------------------------------------------------
 
-    def close(self, first: Iterable[Closing]) -> None:
+    def close(self, first: Iterable[Closeable]) -> None:
         """Deliver what was published, then end all threads, sockets and processes of this fabric;
         see `Fabric.close`. `first` is closed before all that users have opened."""
         if self._closed:
@@ -428,17 +428,17 @@ class Membership:
                 self._host.stop_sources()
             # Suppliers come later, when consumers have taken what was published.
             opened = *first, *self._connectors.values(), *self._open.values()
-            others = [each for each in opened if not isinstance(each, Publishing | LastClosing)]
+            others = [each for each in opened if not isinstance(each, Publisher | LateCloseable)]
             failed = self._close_each(others, time_here * 0.2)
             failures += [each for each in failed if not isinstance(each, ActiveBrokerError)]
-            suppliers = [each for each in list(self._open.values()) if isinstance(each, Publishing)]
+            suppliers = [each for each in list(self._open.values()) if isinstance(each, Publisher)]
             for supplier in suppliers:
                 supplier.end()
             drained = self._runtime.wait_drained(time_here * 0.6, deadline() - time_here * 0.2)
             failed = self._close_each(suppliers, time_here * 0.2 if drained else 0.0)
             # If all was delivered, a late answer of the directory costs no event.
             failures += [e for e in failed if not (drained and isinstance(e, DeadlineExceeded))]
-            sinks = [each for each in opened if isinstance(each, LastClosing)]
+            sinks = [each for each in opened if isinstance(each, LateCloseable)]
             failures += self._close_each(sinks, PUBLISH_TIMEOUT if drained else 0.0)
             with within(time_here * 0.2):
                 if drained:
@@ -463,7 +463,7 @@ class Membership:
             if time_left(LAST_DEAD_LETTERS_TIMEOUT):
                 letters.read()
 
-    def _close_each(self, objects: Iterable[Closing], patience: float) -> list[Exception]:
+    def _close_each(self, objects: Iterable[Closeable], patience: float) -> list[Exception]:
         """Close objects one after another, and return the errors. `patience` is for each of them,
         until one has used it up; it is for all of them if closing has a deadline."""
         failures: list[Exception | None] = []

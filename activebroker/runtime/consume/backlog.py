@@ -59,7 +59,7 @@ class SlowPolicy:
         set_(self, "disconnects", self.when_slow == "disconnect")
 
 
-class Waiting(Struct, gc=False):
+class QueuedBatch(Struct, gc=False):
     """A batch that waits for the consumer."""
 
     flow: int
@@ -71,14 +71,14 @@ class Waiting(Struct, gc=False):
     def __len__(self) -> int:
         return len(self.batch)
 
-    def split(self, rows: int) -> tuple[Waiting, Waiting]:
+    def split(self, rows: int) -> tuple[QueuedBatch, QueuedBatch]:
         """The first `rows`, and the others."""
         first = self.batch.slice(0, rows)
         others = self.batch.slice(rows, len(self) - rows)
         nbytes = first.nbytes
         return (
-            Waiting(self.flow, first, nbytes, self.since, self.gap),
-            Waiting(self.flow, others, self.nbytes - nbytes, self.since),
+            QueuedBatch(self.flow, first, nbytes, self.since, self.gap),
+            QueuedBatch(self.flow, others, self.nbytes - nbytes, self.since),
         )
 
 
@@ -88,12 +88,12 @@ class Backlog:
     dropped = 0  # events
 
     def __init__(self) -> None:
-        self._waiting: deque[Waiting] = deque()
+        self._waiting: deque[QueuedBatch] = deque()
 
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def __iter__(self) -> Iterator[Waiting]:
+    def __iter__(self) -> Iterator[QueuedBatch]:
         return iter(self._waiting)
 
     @property
@@ -101,10 +101,10 @@ class Backlog:
         """The time since which the first batch waits."""
         return self._waiting[0].since if self._waiting else None
 
-    def put(self, waiting: Waiting) -> None:
+    def put(self, waiting: QueuedBatch) -> None:
         self._waiting.append(waiting)
 
-    def take(self, rows: int | None = None) -> Waiting | None:
+    def take(self, rows: int | None = None) -> QueuedBatch | None:
         """The first batch, or the first `rows` of it."""
         if not self._waiting:
             return None
@@ -130,7 +130,7 @@ class DroppingBacklog(Backlog):
         self._bytes = 0
         self._gap: Gap | None = None  # after all that waits
 
-    def put(self, waiting: Waiting) -> None:
+    def put(self, waiting: QueuedBatch) -> None:
         if self._newest:
             room = self._keep - self._rows if self._bytes < MAX_BACKLOG_BYTES else 0
             if len(waiting) > room:
@@ -146,7 +146,7 @@ class DroppingBacklog(Backlog):
         while self._bytes > MAX_BACKLOG_BYTES and len(self._waiting) > 1:
             self._drop_first(len(self._waiting[0]))
 
-    def take(self, rows: int | None = None) -> Waiting | None:
+    def take(self, rows: int | None = None) -> QueuedBatch | None:
         if (first := super().take(rows)) is not None:
             self._rows -= len(first)
             self._bytes -= first.nbytes
@@ -159,7 +159,7 @@ class DroppingBacklog(Backlog):
             gap, self._gap = self._gap, None
         return gap
 
-    def _append(self, waiting: Waiting) -> None:
+    def _append(self, waiting: QueuedBatch) -> None:
         if len(waiting) > 0:
             waiting.gap, self._gap = self._gap, None
             self._waiting.append(waiting)
@@ -173,7 +173,7 @@ class DroppingBacklog(Backlog):
         gap = self._drop(dropped, dropped.gap)
         following.gap = gap + following.gap if following.gap else gap
 
-    def _drop(self, dropped: Waiting, before: Gap | None) -> Gap:
+    def _drop(self, dropped: QueuedBatch, before: Gap | None) -> Gap:
         self.dropped += len(dropped)
         seqs = dropped.batch.first_seq, dropped.batch.last_seq
         gap = Gap(len(dropped), {dropped.batch.supplier: seqs})

@@ -23,7 +23,7 @@ from activebroker.matching.operands import Objects
 from activebroker.node.dataplane.flow.window import STEP_SECONDS, TRICKLE_BYTES
 from activebroker.protocol.specs import Since
 from activebroker.runtime.condition import Condition
-from activebroker.runtime.consume.backlog import SlowPolicy, Waiting, backlog_of
+from activebroker.runtime.consume.backlog import QueuedBatch, SlowPolicy, backlog_of
 
 log = logging.getLogger(__name__)
 
@@ -135,7 +135,7 @@ class EventQueue:
             self._consumed(flow, nbytes)
             return
         with self._lock:
-            self._backlog.put(Waiting(flow, batch, nbytes, time.monotonic()))
+            self._backlog.put(QueuedBatch(flow, batch, nbytes, time.monotonic()))
             self._changed.notify_all()
         self.attend()
         if self.policy.drops:
@@ -304,7 +304,7 @@ class EventQueue:
             raise self._error.with_traceback(None)  # it may be raised many times
         return not self._ended
 
-    def _take(self, rows: int | None) -> Waiting | None:
+    def _take(self, rows: int | None) -> QueuedBatch | None:
         while True:
             with self._lock:
                 gap = self._backlog.take_gap() if self.policy.drops else None

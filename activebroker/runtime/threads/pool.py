@@ -26,9 +26,9 @@ Task = Callable[[], None]
 
 
 class Strand:
-    """Runs tasks in order. Get it from `Pool.strand()`; it has to be ended."""
+    """Runs tasks in order. Get it from `ThreadPool.strand()`; it has to be ended."""
 
-    def __init__(self, pool: Pool, thread: _Thread) -> None:
+    def __init__(self, pool: ThreadPool, thread: _Thread) -> None:
         self._pool = pool
         self.thread = thread
         self.ending = False
@@ -58,7 +58,7 @@ class Strand:
 class _Thread:
     """One thread and its strands; it ends with the last of them."""
 
-    def __init__(self, pool: Pool) -> None:
+    def __init__(self, pool: ThreadPool) -> None:
         self.strands: dict[Strand, None] = {}
         self.tasks: deque[tuple[Strand, Task]] = deque()
         self._bell = threading.Lock()  # cheaper than a condition; each event may be a task
@@ -99,7 +99,7 @@ class _Thread:
             self._bell.acquire()
 
 
-class Pool:
+class ThreadPool:
     """The threads. There are at most `most` of them while no task runs long."""
 
     def __init__(self, most: int = THREADS) -> None:
@@ -168,4 +168,4 @@ class Pool:
         return thread
 
 
-POOL = Pool()
+POOL = ThreadPool()

@@ -22,7 +22,7 @@ from activebroker.core.errors import (
     PayloadRefused,
     Unreachable,
 )
-from activebroker.fabric.broker.secret import signing_key
+from activebroker.fabric.broker.fabric_key import signing_key
 from activebroker.fabric.broker.startup import serve
 from activebroker.filters import FilterSpec, analyse, pack
 from activebroker.filters.shipping.signed_envelope import signed

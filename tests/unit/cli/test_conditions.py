@@ -9,7 +9,7 @@ from uuid import UUID
 import pytest
 
 import activebroker as ab
-from activebroker.cli.runner.access import Access, longest
+from activebroker.cli.runner.content_access import Access, longest
 from activebroker.core.errors import InvalidOption
 from activebroker.events import JSON, EventType
 from activebroker.fabric.requests.conditions import where_of

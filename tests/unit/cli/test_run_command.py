@@ -12,7 +12,7 @@ import pytest
 from typer.testing import CliRunner
 
 from activebroker.cli import app
-from activebroker.cli.support import targets
+from activebroker.cli.support import code_loader
 
 SAMPLE = Path(__file__).parents[3] / "examples" / "orders"
 STORED = Path(__file__).with_name("stored")
@@ -110,7 +110,7 @@ def run(tmp_path, monkeypatch, capfd):
     Path("in.jsonl").write_text(lines(ORDERS))
 
     def run(*arguments, code=0):
-        targets._import_file.cache_clear()
+        code_loader._import_file.cache_clear()
         result = CliRunner().invoke(app, ["run", *map(str, arguments)])
         assert result.exit_code == code, (result.output, result.exception)
         assert not re.search("[\x00-\x08\x0b-\x1f\u202e]", result.stderr)
@@ -118,7 +118,7 @@ def run(tmp_path, monkeypatch, capfd):
         return result.stdout + written.out, result.stderr + written.err
 
     yield run
-    targets._import_file.cache_clear()
+    code_loader._import_file.cache_clear()
 
 
 def test_the_sample(run):

@@ -17,7 +17,7 @@ from trading_for_tests import PATIENCE, Count, Dear, Trade, eventually, prices, 
 import activebroker as ab
 from activebroker import Event, aio
 from activebroker import fabric as blocking
-from activebroker.aio.calls import CALLS, Calls
+from activebroker.aio.blocking_calls import CALLS, Calls
 from activebroker.core.errors import (
     Closed,
     DeadlineExceeded,

@@ -8,7 +8,7 @@ from trading_for_tests import PATIENCE, Count, Counted, Dear, Trade, prices, tra
 import activebroker as ab
 from activebroker import Event, FIFOFilter
 from activebroker.core.errors import FilterStopped
-from activebroker.fabric.failures import KEPT, FailureLog
+from activebroker.fabric.failure_log import KEPT, FailureLog
 from activebroker.filters import Failure
 
 PLACES = ["supplier", "consumer", "atlanta"]

@@ -13,7 +13,7 @@ import yaml
 import activebroker as ab
 from activebroker.core.errors import AccessDenied
 from activebroker.fabric import serve
-from activebroker.fabric.broker import secret as keys
+from activebroker.fabric.broker import fabric_key as keys
 from activebroker.transport.curve import key_pair
 
 HERE = "tcp://127.0.0.1:7400"

@@ -11,7 +11,7 @@ import pytest
 
 import activebroker as ab
 from activebroker.core.errors import AccessDenied
-from activebroker.fabric.broker import secret as keys
+from activebroker.fabric.broker import fabric_key as keys
 
 HERE = "tcp://127.0.0.1:7400"
 

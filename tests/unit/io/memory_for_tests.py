@@ -11,7 +11,7 @@ import activebroker as ab
 from activebroker.events import Misfit
 from activebroker.io import Records, Refused, Sink, Source, Url
 from activebroker.records import BadRecord, Block, Decoded
-from activebroker.runtime.connectors.instances import OWN
+from activebroker.runtime.connectors.factory import OWN
 
 SYSTEMS = {}  # by name: a connector that is pickled for a broker finds its system here
 

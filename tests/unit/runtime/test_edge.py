@@ -66,7 +66,7 @@ from activebroker.node.inputs import FrameArrived, InletClosed, SourceDriven
 from activebroker.protocol.portions import EndHelp
 from activebroker.protocol.requests import ReportStatus
 from activebroker.runtime import Runtime
-from activebroker.runtime.threads.stage_workers import Workers
+from activebroker.runtime.threads.stage_threads import StageThreads
 from activebroker.transport import LocalTransport
 
 PATIENCE = 30.0
@@ -213,7 +213,7 @@ def test_closing_does_not_look_at_a_node_in_the_middle_of_an_input(
 
 
 @pytest.mark.parametrize(
-    ("owner", "part"), [(Runtime, "_end_users"), (Workers, "close"), (LocalTransport, "close")]
+    ("owner", "part"), [(Runtime, "_end_users"), (StageThreads, "close"), (LocalTransport, "close")]
 )
 def test_what_fails_at_the_end_keeps_nothing_else_from_ending(
     owner: type, part: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
@@ -224,12 +224,12 @@ def test_what_fails_at_the_end_keeps_nothing_else_from_ending(
         close = owner.close  # type: ignore[attr-defined]
         return lambda self: ended.append(owner) or close(self)
 
-    for each in (Workers, LocalTransport):
+    for each in (StageThreads, LocalTransport):
         monkeypatch.setattr(each, "close", note(each))
     monkeypatch.setattr(owner, part, raising)
     fabric = ab.Fabric()
     fabric.close()
-    assert ended == [each for each in (Workers, LocalTransport) if each is not owner]
+    assert ended == [each for each in (StageThreads, LocalTransport) if each is not owner]
     assert isinstance(fabric._membership._runtime.failure, Planted)
     assert caplog.text.count("has failed and ends") == 1
 

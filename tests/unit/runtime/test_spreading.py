@@ -22,7 +22,7 @@ from activebroker.protocol.portions import Batches, BeginHelp, EndHelp, Help, Po
 from activebroker.protocol.specs import Member
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.runtime.threads import work_division as spreading
-from activebroker.runtime.threads.helper import PortionHelper
+from activebroker.runtime.threads.portion_helper import PortionHelper
 from activebroker.runtime.threads.work_division import Crew, Pace
 
 KEY = b"key"

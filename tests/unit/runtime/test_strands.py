@@ -10,14 +10,14 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from activebroker.runtime.threads import pool as pool_module
-from activebroker.runtime.threads.pool import Pool, Strand
+from activebroker.runtime.threads.pool import Strand, ThreadPool
 
 DEADLINE = 30.0
 
 
 @pytest.fixture
-def pool() -> Iterator[Pool]:
-    pool = Pool(most=3)
+def pool() -> Iterator[ThreadPool]:
+    pool = ThreadPool(most=3)
     yield pool
     eventually(lambda: not pool.threads, "threads are left")
 
@@ -42,7 +42,7 @@ def end(*strands: Strand) -> None:
         strand.end()
 
 
-def test_many_strands_share_few_threads_and_each_keeps_its_own(pool: Pool) -> None:
+def test_many_strands_share_few_threads_and_each_keeps_its_own(pool: ThreadPool) -> None:
     strands = [pool.strand() for _ in range(100)]
     first = [result_of(strand) for strand in strands]
     assert len(set(first)) == len(pool.threads) == 3
@@ -50,7 +50,7 @@ def test_many_strands_share_few_threads_and_each_keeps_its_own(pool: Pool) -> No
     end(*strands)
 
 
-def test_tasks_of_a_strand_run_in_order_and_the_last_is_that_of_its_end(pool: Pool) -> None:
+def test_tasks_of_a_strand_run_in_order_and_the_last_is_that_of_its_end(pool: ThreadPool) -> None:
     strands, seen = [pool.strand() for _ in range(5)], []
     for number in range(50):
         for place, strand in enumerate(strands):
@@ -64,7 +64,7 @@ def test_tasks_of_a_strand_run_in_order_and_the_last_is_that_of_its_end(pool: Po
 
 
 def test_who_waits_for_a_task_that_runs_long_gets_another_thread(
-    pool: Pool, monkeypatch: pytest.MonkeyPatch
+    pool: ThreadPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pool_module, "LONG", 0.0)
     strands, enough = [pool.strand() for _ in range(9)], threading.Event()
@@ -82,14 +82,16 @@ def test_who_waits_for_a_task_that_runs_long_gets_another_thread(
     end(*strands)
 
 
-def test_nobody_has_to_look_while_nobody_waits(pool: Pool) -> None:
+def test_nobody_has_to_look_while_nobody_waits(pool: ThreadPool) -> None:
     strand = pool.strand()
     result_of(strand)
     assert pool.relieve() is None
     end(strand)
 
 
-def test_a_task_that_raises_ends_nothing(pool: Pool, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_task_that_raises_ends_nothing(
+    pool: ThreadPool, caplog: pytest.LogCaptureFixture
+) -> None:
     strand = pool.strand()
     before = result_of(strand)
     for error in (ValueError("planted"), SystemExit(3)):
@@ -99,7 +101,7 @@ def test_a_task_that_raises_ends_nothing(pool: Pool, caplog: pytest.LogCaptureFi
     strand.end(lambda: (_ for _ in ()).throw(ValueError("at the end")))
 
 
-def test_a_thread_that_waits_keeps_nothing_of_its_last_task(pool: Pool) -> None:
+def test_a_thread_that_waits_keeps_nothing_of_its_last_task(pool: ThreadPool) -> None:
     class Filter:
         def close(self) -> None: ...
 
@@ -114,7 +116,7 @@ def test_a_thread_that_waits_keeps_nothing_of_its_last_task(pool: Pool) -> None:
 
 
 def test_where_the_system_gives_no_thread_strands_share_those_there_are(
-    pool: Pool, monkeypatch: pytest.MonkeyPatch
+    pool: ThreadPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reserve = pool.strand()
 
@@ -125,5 +127,5 @@ def test_where_the_system_gives_no_thread_strands_share_those_there_are(
     strands = [pool.strand() for _ in range(5)]
     assert {result_of(strand) for strand in strands} == {result_of(reserve)}
     with pytest.raises(RuntimeError, match="gives this process no thread"):
-        Pool().strand()
+        ThreadPool().strand()
     end(reserve, *strands)

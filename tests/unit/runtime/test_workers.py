@@ -19,7 +19,7 @@ from activebroker.node.execution.executor import python_runner
 from activebroker.node.inputs import Input, StageLoaded, StateFailed, StateSnapshotted, WorkDone
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.runtime.threads.pool import POOL
-from activebroker.runtime.threads.stage_workers import Workers
+from activebroker.runtime.threads.stage_threads import StageThreads
 
 KEY = b"k" * 32
 
@@ -74,7 +74,7 @@ class Bench:
     def __init__(self) -> None:
         self.posted: queue.Queue[Input] = queue.Queue()
         engines = {"python": python_runner}
-        self.workers = Workers(KEY, engines, TypeRegistry(), self.posted.put)
+        self.workers = StageThreads(KEY, engines, TypeRegistry(), self.posted.put)
 
     def load(self, filter: type[ab.FIFOFilter], engine: str = "python") -> Input:
         spec = FilterSpec.of(filter)
@@ -177,7 +177,7 @@ class Connected(Count):
 
 def test_a_filter_stays_on_its_thread(bench: Bench) -> None:
     bench.load(Connected)
-    others = [Workers(KEY, {}, TypeRegistry(), bench.posted.put) for _ in range(20)]
+    others = [StageThreads(KEY, {}, TypeRegistry(), bench.posted.put) for _ in range(20)]
     for number in range(20):
         assert not bench.run(number).result.failures
     for each in others:

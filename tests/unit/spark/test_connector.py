@@ -15,7 +15,6 @@ import pytest
 from fields_for_tests import Thing, thing
 
 import activebroker as ab
-from activebroker.connector.options import Endpoint
 from activebroker.core.errors import (
     EventTypeError,
     InvalidOption,
@@ -25,6 +24,7 @@ from activebroker.core.errors import (
     UnknownField,
 )
 from activebroker.fabric import serve
+from activebroker.spark_datasource.options import Endpoint
 
 KEY = ab.generate_key()
 
@@ -49,7 +49,7 @@ class Scene:
         return channel
 
     def source(self, **options: object) -> Any:
-        from activebroker.connector.format import format_of
+        from activebroker.spark_datasource.format import format_of
 
         format = format_of(Endpoint(self.fabric.address, KEY), "activebroker")
         return format({name.lower(): str(value) for name, value in options.items()})
@@ -78,7 +78,7 @@ def publish(channel: ab.Channel, *contents: object) -> None:
 
 
 def test_a_field_of_every_kind_goes_to_spark_and_back(scene: Scene) -> None:
-    from activebroker.connector.spark_sink import Rows
+    from activebroker.spark_datasource.writers import Rows
 
     random = Random(1)
     there, back = scene.logged("there", Thing), scene.logged("back", Thing)

@@ -17,7 +17,7 @@ from activebroker.node.effects import RunStage, SnapshotStage
 from activebroker.node.execution.jobs import Job
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.workers.messages import Piece, Reply, Result
-from activebroker.workers.replies import Replies
+from activebroker.workers.reply_validation import ReplyValidator
 from derivation.protocol import InBlocks
 
 
@@ -41,7 +41,7 @@ FAILURE = Failure("another's channel", "F", "A", 0, "x" * 1_000_000, "")
 def answers(work, output=1 << 30, **told):
     spec = FilterSpec.of(lambda tick: hash(tick))
     envelope = pack(spec, TICK, analyse(spec, TICK), key=member_key(bytes(32), "alice"))
-    replies = Replies(StageSpec(7, "ticks", "python", envelope, "owner"), TypeRegistry())
+    replies = ReplyValidator(StageSpec(7, "ticks", "python", envelope, "owner"), TypeRegistry())
     return replies.outcome(
         Job(work), Reply(types=[describe(TICK), describe(OTHER)], **told), output
     ).answers

@@ -46,8 +46,8 @@ from activebroker.node.inputs import (
     StateRestored,
 )
 from activebroker.protocol.stage_spec import StageSpec
-from activebroker.runtime.threads.stage_workers import Workers
-from activebroker.workers import allowance, confinement, pidfd
+from activebroker.runtime.threads.stage_threads import StageThreads
+from activebroker.workers import confinement, job_limits, pidfd
 from activebroker.workers.pool import CORES
 
 pytestmark = [
@@ -77,7 +77,7 @@ class Bench:
     def __init__(self, limits):
         self.posted, self.measured, self.ids = queue.Queue(), {}, count(1)
         engines = {"python": python_runner}
-        self.workers = Workers(KEY, engines, TypeRegistry(), self.post, "here", limits)
+        self.workers = StageThreads(KEY, engines, TypeRegistry(), self.post, "here", limits)
 
     def post(self, input):
         if isinstance(input, StageMeasured):
@@ -619,7 +619,7 @@ def test_what_cannot_be_confined_is_refused(bench, monkeypatch):
 @confined
 @pytest.mark.parametrize("sent", [b"\x7f" * 16, (1).to_bytes(8) + b"\xc1"], ids=["huge", "garbled"])
 def test_nonsense_from_a_worker_costs_its_event(bench, sent):
-    lane = "sys.modules['activebroker.workers.worker']._LANE.get()"
+    lane = "sys.modules['activebroker.workers.worker_main']._LANE.get()"
     stage = bench.load(Looks, author="alice")
     stage.run(Tick(0, f"{lane}._connection.socket.send({sent!r})"), Tick(0, "1"))
     assert stage.lost == [(0, "FilterCrashed")] and "nonsense" in stage.result.failures[0].error
@@ -657,7 +657,7 @@ class Tampers(ab.FIFOFilter):
     ],
 )
 def test_a_member_s_filter_that_tampers_with_its_worker_is_stopped(bench, monkeypatch, how, error):
-    monkeypatch.setattr(allowance, "LEAST", ab.Needs())
+    monkeypatch.setattr(job_limits, "LEAST", ab.Needs())
     neighbour = bench.load(Sum, author="alice")
     stage = bench.load(Tampers, author="alice")
     assert stage.run(1) == neighbour.run(1) == [1]
@@ -680,6 +680,6 @@ class Unhurried(ab.FIFOFilter):
 @confined
 @pytest.mark.slow
 def test_a_member_s_filter_within_its_limits_is_within_their_sum(bench, monkeypatch):
-    monkeypatch.setattr(allowance, "LEAST", ab.Needs())
+    monkeypatch.setattr(job_limits, "LEAST", ab.Needs())
     stage = bench.load(Unhurried, author="alice")
     assert stage.run(*range(10)) == list(range(10)) and not stage.lost

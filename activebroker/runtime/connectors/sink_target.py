@@ -13,7 +13,7 @@ from activebroker.io.driver.monitor import FIRST_WAIT, Monitor, is_final
 from activebroker.io.schemes import sink_at
 from activebroker.node.inputs import Input
 from activebroker.protocol.specs import ConnectorSpec
-from activebroker.runtime.connectors.instances import OWN, unpack
+from activebroker.runtime.connectors.factory import OWN, unpack
 
 log = logging.getLogger(__name__)
 

@@ -36,7 +36,7 @@ LONGEST_NAME = 4096  # of a stream
 LARGEST = 1 << 62
 
 
-class Replies:
+class ReplyValidator:
     """Reads the replies for one stage. `envelope` is that of its present filter."""
 
     def __init__(self, spec: StageSpec, registry: TypeRegistry) -> None:

@@ -39,12 +39,12 @@ from activebroker.protocol.roles import (
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.status import Usage
 from activebroker.workers import confinement
-from activebroker.workers.allowance import Account, Allowance
+from activebroker.workers.job_limits import Account, Allowance
 from activebroker.workers.messages import MAIN, Check, Fetch, Forwarded, Logged, Reply
 from activebroker.workers.policy import DEFAULT, Grant, Policy
 from activebroker.workers.pool import SLOW, Call, Pool, Worker
 from activebroker.workers.process import Lane, Process, Verdict
-from activebroker.workers.replies import Replies
+from activebroker.workers.reply_validation import ReplyValidator
 
 log = logging.getLogger(__name__)
 MOST_RECORDS = 100  # that a confined filter may log in one job
@@ -66,7 +66,7 @@ class Place:
     post: Callable[[StageMeasured], None]
 
 
-class ProcessSeat:
+class StageProxy:
     """A `Seat` for a supervisor, and a `Tenant` of the pool."""
 
     def __init__(self, place: Place, spec: StageSpec, wanted: Worker | None = None) -> None:
@@ -77,7 +77,7 @@ class ProcessSeat:
         self.slow_at = -math.inf
         self.cpu_seconds = 0.0
         self._place, self._spec, self._wanted = place, spec, wanted
-        self._replies = Replies(spec, place.registry)
+        self._replies = ReplyValidator(spec, place.registry)
         self._account = Account()
         self._deaths = self._largest = 0
         self._reported: Usage | None = None

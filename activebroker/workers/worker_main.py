@@ -46,6 +46,7 @@ from activebroker.node.inputs import (
     WorkDone,
 )
 from activebroker.workers.confinement import confine
+from activebroker.workers.environment import Follower, Surroundings
 from activebroker.workers.messages import (
     DISCONNECTED,
     MAIN,
@@ -61,9 +62,8 @@ from activebroker.workers.messages import (
     Result,
     Setup,
 )
-from activebroker.workers.retirement import LANE, retire
 from activebroker.workers.spill_table import SpillTable
-from activebroker.workers.surroundings import Follower, Surroundings
+from activebroker.workers.worker_exit import LANE, retire
 
 MOST_FILES = 512  # of a confined worker
 RESERVE = 2 << 30  # bytes that it may reserve beyond twice its memory: stacks, and libraries
@@ -92,7 +92,7 @@ def serve(control: socket.socket) -> NoReturn:
                 end.close()
 
     table = {} if setup.grant.confined else SpillTable()
-    residents = Residents(unpack, {"python": python_runner}, _Fetching(table, setup.block_bytes))
+    residents = Residents(unpack, {"python": python_runner}, _RemoteStore(table, setup.block_bytes))
     os.register_at_fork(after_in_child=forked)
     connection.to_broker(Reply())
     follower = Follower()
@@ -143,7 +143,7 @@ def _of_main(name: str) -> Any:
     return vars(sys.modules["__main__"]).setdefault(name, pickler.loads(data))
 
 
-class _Fetching(Store):
+class _RemoteStore(Store):
     """The blocks of states are at the broker."""
 
     def get(self, name: str) -> bytes:

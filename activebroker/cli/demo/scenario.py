@@ -13,8 +13,7 @@ import pandas as pd
 from rich.console import Console
 
 from activebroker import Fabric
-from activebroker.cli.demo import expected, page, report, setting
-from activebroker.cli.demo.board import Board
+from activebroker.cli.demo import cluster, expected, page, report
 from activebroker.cli.demo.consumers import Consumer, gaps
 from activebroker.cli.demo.filters import (
     LATE_AGAIN,
@@ -24,6 +23,7 @@ from activebroker.cli.demo.filters import (
     StrongWind,
 )
 from activebroker.cli.demo.flights import Flight, days
+from activebroker.cli.demo.live_display import Board
 from activebroker.cli.demo.processes import Processes
 from activebroker.cli.demo.replay import CHANNEL
 from activebroker.cli.demo.traffic import Traffic
@@ -129,7 +129,7 @@ class _Run:
             given_up = threading.Event()
             started = stack.enter_context(ThreadPoolExecutor(1)).submit(_warm_up, given_up)
             stack.callback(given_up.set)
-        open_setting = setting.on_ray if self._on_ray else setting.in_this_process
+        open_setting = cluster.on_ray if self._on_ray else cluster.in_this_process
         pace = (SECONDS if self._http is None else WATCHED)[self._months] / DAYS[self._months]
         self._setting = stack.enter_context(open_setting(self._months, pace, self._http))
         if started is not None:

@@ -1,17 +1,17 @@
 """Channels as a source and a sink of Spark's own queries, by its Python Data Source API.
 
-Importing this package does not import pyspark; its modules other than `options` do.
+This is the public name of `spark_datasource`. Importing it does not import pyspark.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from activebroker.connector.options import Endpoint
-from activebroker.fabric.broker.secret import find_key
+from activebroker.fabric.broker.fabric_key import find_key
 from activebroker.spark.jobs.executors import check
 from activebroker.spark.jvm.session import require_extra
 from activebroker.spark.jvm.versions import require_version
+from activebroker.spark_datasource.options import Endpoint
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -33,7 +33,7 @@ def register(
     """
     require_extra()
     require_version((4, 2), "The connector")
-    from activebroker.connector.format import format_of
+    from activebroker.spark_datasource.format import format_of
 
     endpoint = Endpoint(address, find_key(key, address=address))
     endpoint.connect().close()  # a mistake raises our error here, and not Spark's in a query

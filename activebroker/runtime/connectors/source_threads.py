@@ -19,7 +19,7 @@ from activebroker.io.schemes import source_at
 from activebroker.node.inputs import Input
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.sources import StartSource
-from activebroker.runtime.connectors.instances import OWN, unpack
+from activebroker.runtime.connectors.factory import OWN, unpack
 
 
 class Driver(Protocol):

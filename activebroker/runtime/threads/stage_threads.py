@@ -31,14 +31,14 @@ from activebroker.protocol.stage_spec import StageSpec
 from activebroker.runtime.threads.pool import POOL, Strand
 from activebroker.workers.policy import Policy
 from activebroker.workers.pool import Pool
-from activebroker.workers.seat import Place, ProcessSeat
 from activebroker.workers.spill_table import SpillTable
+from activebroker.workers.stage_proxy import Place, StageProxy
 
 Post = Callable[[Input], None]
 IN_THREADS = Policy(threads=True)
 
 
-class Workers:
+class StageThreads:
     """The filters of one node's stages. `post` puts an input into the node's queue; `name` is the
     node's."""
 
@@ -55,27 +55,27 @@ class Workers:
         self._registry = registry
         self._engines = engines
         self._post = post
-        self._stages: dict[int, _Worker] = {}
+        self._stages: dict[int, _StageStrand] = {}
         # It stores blocks, and is a thread for filters even when the system gives no more.
         self._reserve = POOL.strand()
         self.blocks = SpillTable()
         self._store = Store(self.blocks, lock=threading.Lock())
         self._place = Place(name, key, limits, Pool(self._store.size), registry, post)
-        self._ahead: dict[str, ProcessSeat] = {}  # by channel: the worker that has read its state
+        self._ahead: dict[str, StageProxy] = {}  # by channel: the worker that has read its state
         self._closing: list[threading.Event] = []  # of logs, sinks and workers
         self._reading: Strand | None = None  # reads ahead, which takes long
 
     def load(self, spec: StageSpec) -> None:
         """Verify and unpack a payload, outside the node's thread, since imports can take long."""
-        seat: ProcessSeat | None = None
+        seat: StageProxy | None = None
         executor: Executor | Supervisor
         if self._is_contained(spec):
             ahead = self._ahead.get(spec.channel)
-            seat = ProcessSeat(self._place, spec, ahead.worker if ahead else None)
+            seat = StageProxy(self._place, spec, ahead.worker if ahead else None)
             executor = Supervisor(spec, seat, self._store)
         else:
             executor = Executor(spec, self._unpack, self._engines, self._store)
-        worker = self._stages[spec.id] = _Worker(executor, seat, self._post)
+        worker = self._stages[spec.id] = _StageStrand(executor, seat, self._post)
         worker.strand.do(lambda: self._post(executor.load()))
         if isinstance(spec.role, SinkRole) and spec.role.is_new:
             worker.strand.do(lambda: executor.sink.prepare() if executor.sink else None)
@@ -109,7 +109,7 @@ class Workers:
         seat = self._ahead.get(work.channel)
         if seat is None and (work.envelope is None or not self._is_contained(spec)):
             return self._store.read_ahead(work, self._unpack)
-        seat = self._ahead[work.channel] = seat or ProcessSeat(self._place, spec)
+        seat = self._ahead[work.channel] = seat or StageProxy(self._place, spec)
         own = {name: name for name in blocks_of(work.state)}
         with suppress(ActiveBrokerError, Died):
             if work.envelope is not None and not seat.admit(work.envelope):
@@ -150,11 +150,11 @@ class Workers:
         return load(envelope, self._key, self._registry)
 
 
-class _Worker:
+class _StageStrand:
     """One stage's filter and strand. Answers to work report the time that the filter took."""
 
     def __init__(
-        self, executor: Executor | Supervisor, seat: ProcessSeat | None, post: Post
+        self, executor: Executor | Supervisor, seat: StageProxy | None, post: Post
     ) -> None:
         self.executor = executor
         self.seat = seat

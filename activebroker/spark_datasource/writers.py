@@ -20,8 +20,8 @@ from pyspark.sql.datasource import (
     WriterCommitMessage,
 )
 
-from activebroker.connector.options import Endpoint, WriteOptions, freeze_once
-from activebroker.connector.spark_source import HEADER
+from activebroker.spark_datasource.options import Endpoint, WriteOptions, freeze_once
+from activebroker.spark_datasource.readers import HEADER
 
 
 @dataclass

@@ -20,13 +20,13 @@ from pyspark.sql.pandas.types import from_arrow_schema, to_arrow_schema
 from pyspark.sql.streaming.datasource import ReadLimit, ReadMaxRows, SupportsTriggerAvailableNow
 from pyspark.sql.types import StructType
 
-from activebroker.connector.options import Endpoint, ReadOptions
 from activebroker.core.errors import EventRefused, InvalidOption, NotInLog, UnknownField, suggestion
 from activebroker.core.streams import supplier_in
 from activebroker.events import Batch
 from activebroker.fabric import Channel
 from activebroker.fabric.requests.since import predicate_of
 from activebroker.spark.jobs.columns import readable, reshape
+from activebroker.spark_datasource.options import Endpoint, ReadOptions
 
 Offset = dict[str, int]
 VERSION = 1  # of offsets; those without one have a position only

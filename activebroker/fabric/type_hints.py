@@ -35,7 +35,7 @@ Record = TypeVar(
 )
 
 
-class Transforming(Protocol[In, Out]):
+class Transformer(Protocol[In, Out]):
     """A filter with an `output`."""
 
     @property
@@ -45,7 +45,7 @@ class Transforming(Protocol[In, Out]):
 
 # What `derive` accepts beside these. A class is tried before an instance, in overloads of its own:
 # pyright remembers that a class object does not match a protocol, and then rejects the class.
-Selecting: TypeAlias = Callable[[In], object] | FIFOFilter[In] | type[FIFOFilter[In]]
+Selector: TypeAlias = Callable[[In], object] | FIFOFilter[In] | type[FIFOFilter[In]]
 
 
 class Placement(TypedDict, total=False):

@@ -24,7 +24,7 @@ from typing import NoReturn
 
 import pyarrow as pa
 
-from activebroker.workers import confinement, worker
+from activebroker.workers import confinement, worker_main
 from activebroker.workers.messages import NUMBER
 
 PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36
@@ -118,7 +118,7 @@ def _fork(control: socket.socket, file: int, libc: ctypes.CDLL) -> int:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
         if os.getppid() == template:
-            worker.serve(socket.socket(fileno=file))
+            worker_main.serve(socket.socket(fileno=file))
     except Exception:  # noqa: BLE001 - it must not continue as a template
         traceback.print_exc()
     finally:

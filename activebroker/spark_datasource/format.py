@@ -5,10 +5,10 @@ from __future__ import annotations
 from pyspark.sql.datasource import DataSource
 from pyspark.sql.types import StructType
 
-from activebroker.connector.options import Endpoint, ReadOptions, WriteOptions
-from activebroker.connector.spark_sink import BatchWriter, StreamWriter
-from activebroker.connector.spark_source import BatchReader, StreamReader, schema_of
 from activebroker.core.errors import InvalidOption
+from activebroker.spark_datasource.options import Endpoint, ReadOptions, WriteOptions
+from activebroker.spark_datasource.readers import BatchReader, StreamReader, schema_of
+from activebroker.spark_datasource.writers import BatchWriter, StreamWriter
 
 
 def format_of(endpoint: Endpoint, name: str) -> type[DataSource]:

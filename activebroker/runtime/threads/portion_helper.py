@@ -1,4 +1,4 @@
-"""A broker as the helper of others: it runs portions of their filters' work (see `spreading`)."""
+"""Runs portions of the filters of other brokers, which `work_division.py` sends."""
 
 from __future__ import annotations
 

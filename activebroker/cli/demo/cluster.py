@@ -18,7 +18,7 @@ CLUSTERS = "activebroker.clusters"
 
 
 @dataclass(frozen=True, slots=True)
-class Setting:
+class Cluster:
     """A fabric with two brokers, and the three airports, ready to start."""
 
     fabric: Fabric
@@ -29,21 +29,21 @@ class Setting:
 
 
 @contextmanager
-def in_this_process(months: int, pace: float, http: Http | None = None) -> Iterator[Setting]:
+def in_this_process(months: int, pace: float, http: Http | None = None) -> Iterator[Cluster]:
     """Brokers and suppliers are threads."""
     http = http and replace(http, key=generate_key())  # the demo needs no key file
     with Fabric(brokers=BROKERS, http=http) as fabric:
         airports: list[Replay] = []
         try:
             airports.extend(Replay(fabric, origin, months, pace) for origin in ORIGINS)
-            yield Setting(fabric, tuple(airports))
+            yield Cluster(fabric, tuple(airports))
         finally:
             for airport in airports:
                 airport.stop()
 
 
 @contextmanager
-def on_ray(months: int, pace: float, http: Http | None = None) -> Iterator[Setting]:
+def on_ray(months: int, pace: float, http: Http | None = None) -> Iterator[Cluster]:
     """A cluster with a node for each broker; the suppliers are processes outside it."""
     (cluster,) = entry_points(group=CLUSTERS, name="ray")
     with cluster.load()(BROKERS, http=http) as fabric:
@@ -53,7 +53,7 @@ def on_ray(months: int, pace: float, http: Http | None = None) -> Iterator[Setti
                 airports.append(ReplayProcess(fabric.address, fabric.key, origin, months, pace))
             for airport in airports:
                 airport.wait_ready()
-            yield Setting(fabric, tuple(airports))
+            yield Cluster(fabric, tuple(airports))
         finally:
             for airport in airports:
                 airport.stop()
