@@ -22,7 +22,7 @@ from activebroker.filters.event_time.timescale import LAST_NUMBER, LAST_YEAR
 from activebroker.filters.filter import FIFOFilter
 from activebroker.filters.keyed import KeyedFilter, scale_of
 
-_FIXED = ("key", "time", "lateness", "ttl", "max_keys")  # only the class can set these
+_FIXED = ("key", "time")  # only the class can set these
 
 
 class Lost(NamedTuple):

@@ -170,8 +170,6 @@ def _change_parts(
     assert first is not None
     dormant = [e for e in (merger, *merger.parts) if upgrades and upgrades.is_dormant(e)]
     relays = _relays(wiring.graph, first)
-    if relays and not body.upgrades:
-        return _relayed(relays[0])
     if not dormant:
         until = context.now + body.patience
         if (
@@ -202,11 +200,6 @@ def _relays(graph: Graph, channel: Derived) -> list[Relay]:
     return [relay for outlet in outlets if (relay := graph.relay_at(outlet)) is not None]
 
 
-def _relayed(relay: Relay) -> Failure:
-    why = f"supplier {relay.supplier!r} has handed it over to {relay.at!r}. Derive it anew"
-    return Failure(Cause.RELAYED, f"{STAYS}: {why}")
-
-
 def _wide(graph: Graph, channel: Derived, envelope: Envelope) -> Interest:
     """What a filter wants now, or with another envelope."""
     wanted = [channel.interest, *(each.interest for each in graph.feeding_inlets(channel))]
@@ -222,8 +215,6 @@ def _change(
     graph, pushdown = wiring.graph, wiring.pushdown
     feeds = [(outlet, flows) for outlet, flows in graph.feeds(channel) if flows]
     relays = _relays(graph, channel)
-    if relays and not body.upgrades:
-        return _relayed(relays[0])
     wide = _wide(graph, channel, envelope)
     change = graph.begin_change(channel, envelope)
     if channel.onward != EVERYTHING:

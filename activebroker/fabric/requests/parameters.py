@@ -8,17 +8,20 @@ from collections.abc import Mapping
 from typing import Any
 
 from activebroker.core.errors import Cause, InvalidFilter, ReconfigurationFailed, suggestion
+from activebroker.core.names import is_partial
 from activebroker.fabric.session.membership import Membership
 from activebroker.filters import analyse, pack, unpack
 from activebroker.filters.shared import News, Replicas, shared_objects
+from activebroker.filters.shipping.join_branches import pack_join
+from activebroker.filters.shipping.next_version import branch_steps, without_migration
 from activebroker.protocol.requests import ReadShared, Reconfigure
 from predicate_extract import Extraction
 
 
 def reconfigure(
     membership: Membership, channel: str, values: Mapping[str, object], timeout: float
-) -> Extraction:
-    """See `Channel.reconfigure`. Returns what the analysis finds with the new values."""
+) -> Extraction | None:
+    """See `Channel.reconfigure`. Returns the new analysis; a join has none."""
     until = time.monotonic() + timeout
     while True:
         try:
@@ -31,21 +34,24 @@ def reconfigure(
 
 def _attempt(
     membership: Membership, channel: str, values: Mapping[str, object], timeout: float
-) -> Extraction:
+) -> Extraction | None:
     info, key = membership.describe_filter(channel), membership.signing_key
-    if info.branches:
-        raise InvalidFilter(
-            f"The filter of channel {channel!r} has several parents, and keeps its "
-            "parameters: send new ones as the events of a further parent."
-        )
     running = unpack(info.envelope, key)
     assert running.spec is not None
     spec = running.spec.reconfigured(values)
-    extraction = analyse(spec, running.input)
-    envelope = pack(spec, running.input, extraction, key=key)
+    if spec.operator is not None and is_partial(first := info.parents[0].name):
+        return _attempt(membership, first, values, timeout)  # that half judges what is late
+    extraction = None
+    if running.parents:
+        envelope, _, branches = pack_join(spec, list(running.parents.items()), key=key)
+    else:
+        extraction = analyse(spec, running.input)
+        envelope, branches = pack(spec, running.input, extraction, key=key), ()
+    envelope = without_migration(envelope, key)  # the state is of this version already
+    after, between = branch_steps(info.branches, branches, key)
     replaces = info.envelope.code_hash
     membership.change_filter(
-        Reconfigure(channel, envelope, membership.node, timeout, replaces=replaces)
+        Reconfigure(channel, envelope, membership.node, timeout, False, after, between, replaces)
     )
     return extraction
 

@@ -14,13 +14,12 @@ from activebroker.filters.shipping.lineage import Version
 from activebroker.filters.shipping.next_version import (
     Migrate,
     Successor,
-    for_both,
+    branch_steps,
     has_code_of,
     pack_successor,
     version_of,
     without_migration,
 )
-from activebroker.filters.shipping.signed_envelope import signed
 from activebroker.protocol.requests import Reconfigure
 
 log = logging.getLogger(__name__)
@@ -87,12 +86,7 @@ class Upgrades:
                 *(self._name, envelope.name, running.name, self._name),
             )
             return None, False
-        pairs = zip(info.branches, new.branches, strict=True)
-        # A branch keeps its kind of offsets.
-        after = tuple((name, signed(e, key, in_step=old.in_step)) for old, (name, e) in pairs)
-        between = tuple(
-            for_both(old, e, key) for old, (_, e) in zip(info.branches, after, strict=True)
-        )
+        after, between = branch_steps(info.branches, new.branches, key)
         membership.change_filter(
             Reconfigure(self._name, envelope, membership.node, timeout, True, after, between)
         )

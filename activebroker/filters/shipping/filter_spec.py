@@ -23,6 +23,7 @@ from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.pickling.definitions import classes_of, meant
 from activebroker.filters.shipping.lineage import Lineage
 from activebroker.filters.shipping.partitioning import scheme_of
+from activebroker.filters.shipping.runner_settings import Filter, setting_names, variant
 from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.filters.shipping.validation import check_class, check_function
 from predicate_extract import Extraction
@@ -39,6 +40,7 @@ class FilterSpec:
     values: Mapping[str, Any] = field(default_factory=dict)
     lineage: Lineage = field(default_factory=Lineage)  # of the filters before it
     identity: str = ""  # of its envelope, if it has been packed before
+    original: Filter | None = None  # if `cls` and `instance` are a variant with `settings`
     # An operator makes a class for its results: once, so that it is the one that is shipped.
     _outputs: dict[Any, EventType] = field(default_factory=dict, compare=False, repr=False)
 
@@ -58,7 +60,22 @@ class FilterSpec:
     @property
     def code(self) -> tuple[Any, ...]:
         """All that is the user's."""
-        return self.cls, self.args, self.instance, dict(self.values)
+        cls, instance = self.original or (self.cls, self.instance)
+        return cls, self.args, instance, dict(self.values)
+
+    @property
+    def settings(self) -> dict[str, Any]:
+        """The values that are for its runner."""
+        names = setting_names(self.cls, self.values)
+        return {name: value for name, value in self.values.items() if name in names}
+
+    def with_values(self, values: Mapping[str, Any]) -> FilterSpec:
+        spec = replace(self, values=values)
+        if not spec.settings:
+            return spec
+        original = self.original or (self.cls, self.instance)
+        cls, instance = variant(original, spec.settings)
+        return replace(spec, cls=cls, instance=instance, original=original)
 
     @property
     def module(self) -> str:
@@ -135,9 +152,9 @@ class FilterSpec:
     def reconfigured(self, values: Mapping[str, Any]) -> FilterSpec:
         """The same filter with other values of some attributes.
 
-        Raises InvalidFilter where its class does not name one of them in `parameters`.
+        Raises InvalidFilter for one that is neither in its `parameters` nor a runner's setting.
         """
-        known = parameters(self.cls)
+        known = tuple(dict.fromkeys((*parameters(self.cls), *setting_names(self.cls, values))))
         if not values:
             raise InvalidFilter(
                 "reconfigure needs a parameter and its value: reconfigure(limit=200)."
@@ -147,13 +164,11 @@ class FilterSpec:
             if name not in known:
                 raise InvalidFilter(
                     f"{self.name} has no parameter {name!r} to reconfigure."
-                    + (
-                        suggestion(name, known)
-                        if known
-                        else f" Name it in the class: parameters = ({name!r},)."
-                    )
+                    + (suggestion(name, known) if known else "")
+                    + f" Name it in the class: parameters = ({name!r},)."
+                    * (not parameters(self.cls) and self.operator is None)
                 )
-        return replace(self, values={**self.values, **values})
+        return self.with_values({**self.values, **values})
 
     @property
     def name(self) -> str:

@@ -17,6 +17,7 @@ from activebroker.events import EventType
 from activebroker.events.match import match_type
 from activebroker.filters.declarations import parameters
 from activebroker.filters.event_time.alignment import Alignment
+from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.pickling.identity import identity
 from activebroker.filters.pickling.pickler import dumps, functions_in
 from activebroker.filters.shipping.analysis import analyse
@@ -90,7 +91,7 @@ def pack_successor(
         )
         return Successor(envelope, FilterSpec(Each), input, match_type(input), together)
     spec = replace(FilterSpec.of(filter), lineage=lineage)
-    spec = replace(spec, values=_values(running, spec, key))
+    spec = spec.with_values(_values(running, spec, key))
     types = [(name, spec.input_type(each)) for name, each in parents]
     input = types[0][1]
     if len(parents) > 1:
@@ -128,6 +129,15 @@ def without_migration(envelope: Envelope, key: bytes) -> Envelope:
     return signed(envelope, key, lineage=structs.replace(envelope.lineage, migration=b""))
 
 
+def branch_steps(
+    old: Sequence[Envelope], new: Branches, key: bytes
+) -> tuple[Branches, tuple[Envelope, ...]]:
+    """A join's branches after a change, each with its former kind of offsets; and meanwhile."""
+    pairs = zip(old, new, strict=True)
+    after = tuple((name, signed(now, key, in_step=was.in_step)) for was, (name, now) in pairs)
+    return after, tuple(for_both(was, now, key) for was, (_, now) in zip(old, after, strict=True))
+
+
 def for_both(old: Envelope, new: Envelope, key: bytes) -> Envelope:
     """A branch that passes on what either of two does."""
     try:
@@ -159,13 +169,18 @@ def _next_lineage(running: Envelope, migrate: Migrate | None) -> Lineage:
 
 def _values(running: Envelope, new: FilterSpec, key: bytes) -> dict[str, Any]:
     """What `reconfigure` has set, as far as the new filter has these parameters. New arguments
-    replace all of it."""
+    replace all of it, and new code replaces the settings that it declares differently."""
     known = parameters(new.cls)
-    if known and new.instance is None:
+    if (known or issubclass(new.cls, KeyedFilter)) and new.instance is None:
         with suppress(PayloadRefused):
             old = spec_of(running, key)
             if old.values and identity(old.args) == identity(new.args):
-                return {name: each for name, each in old.values.items() if name in known}
+                same = [
+                    name
+                    for name in old.settings
+                    if getattr(old.code[0], name, None) == getattr(new.cls, name, None)
+                ]
+                return {name: old.values[name] for name in (*known, *same) if name in old.values}
     return {}
 
 

@@ -94,8 +94,9 @@ def pack(
         body = dumps((*spec.code, input_type.cls, output.cls, special, classes))
         digest, text = spec.identity, spec.lineage.text
         if named and not digest:
-            given = spec.args, getattr(spec.instance, "__dict__", None)
-            digest, text = identity(spec.code[:3]), text_digest(spec.cls, *given)
+            cls, args, instance, _ = spec.code
+            given = args, getattr(instance, "__dict__", None)
+            digest, text = identity(spec.code[:3]), text_digest(cls, *given)
     except Exception as error:
         raise FilterNotPicklable(
             f"Filter {spec.name} cannot be shipped: {error}. Create such objects in on_start, "

@@ -70,6 +70,12 @@ class Payload:
             known = (known or batch.type).latest()
         return batch if known is None or known is batch.type else batch.as_type(known)
 
+    def needs_new_runner(self, before: Payload) -> bool:
+        """Whether a reconfiguration has changed more than attributes of instances."""
+        if self.spec is None or before.spec is None:
+            return False
+        return self.spec.operator is not None or self.spec.settings != before.spec.settings
+
     def reconfigure(self, instance: FIFOFilter) -> None:
         """Give an instance its parameters: copies, so that instances share nothing."""
         if self.values:
@@ -132,6 +138,7 @@ def unpack(envelope: Envelope, key: bytes) -> Payload:
     try:
         shipped, defined, imported = load_code(envelope.body, FIFOFilter)
         cls, args, instance, values, input_cls, output_cls, special, parents = shipped
+        spec = FilterSpec(cls, args, instance).with_values(values).continuing(envelope)
     except Exception as error:
         raise PayloadRefused(
             f"Filter {envelope.name} cannot be loaded here: {type(error).__name__}: {error}. "
@@ -141,10 +148,10 @@ def unpack(envelope: Envelope, key: bytes) -> Payload:
     def make() -> FIFOFilter:
         # Copies, so that the instances of several streams share nothing.
         made: FIFOFilter
-        if instance is not None:
-            made = copy.deepcopy(instance)
+        if spec.instance is not None:
+            made = copy.deepcopy(spec.instance)
         else:
-            made = cls(*copy.deepcopy(args)) if args else cls()
+            made = spec.cls(*copy.deepcopy(args)) if args else spec.cls()
         payload.reconfigure(made)
         return made
 
@@ -152,10 +159,10 @@ def unpack(envelope: Envelope, key: bytes) -> Payload:
         make,
         event_type_of(input_cls),
         event_type_of(output_cls),
-        values,
+        {name: value for name, value in values.items() if name not in spec.settings},
         live=is_live(args[0] if cls is FunctionFilter else cls),
-        cls=cls,
-        spec=FilterSpec(cls, args, instance, values).continuing(envelope),
+        cls=spec.cls,
+        spec=spec,
         parents={name: event_type_of(each) for name, each in parents.items()},
         namespace=Namespace(defined, imported, cls),
     )

@@ -217,17 +217,27 @@ class Executor:
                 return [*told, StateSnapshotted(stage, *taken)]
             case ChangeFilter(prepares=True):
                 return [StageChanged(stage, {}, self._prepare(runner, work))]
-            case ChangeFilter(_, envelope, known):
-                try:
-                    if _number(envelope) != _number(self.spec.envelope):
-                        raise ActiveBrokerError("Its new code was not prepared here.")
-                    runner.reconfigure(payload := self._unpack(envelope), envelope)
-                except BaseException as error:  # noqa: BLE001 - a payload can raise anything
-                    return [StageChanged(stage, {}, error_line(error))]
-                self._payload, self.spec = payload, replace(self.spec, envelope=envelope)
-                taken, told = self._snapshot(runner, known)
-                return [*told, StageChanged(stage, taken.state, None, taken.blocks)]
+            case ChangeFilter():
+                return self._reconfigure(runner, work)
         return []  # for a log, and this is none
+
+    def _reconfigure(self, runner: Runner, work: ChangeFilter) -> list[Answer]:
+        """Set parameters in place; for a runner's own settings, take the steps of an upgrade."""
+        stage, envelope = self.spec.id, work.envelope
+        assert self._payload is not None
+        try:
+            if _number(envelope) != _number(self.spec.envelope):
+                raise ActiveBrokerError("Its new code was not prepared here.")
+            if (payload := self._unpack(envelope)).needs_new_runner(self._payload):
+                failed = self._prepare(runner, work)
+                prepared, self._next = self._next, None
+                return self._become(*prepared) if prepared else [StageChanged(stage, {}, failed)]
+            runner.reconfigure(payload, envelope)
+        except BaseException as error:  # noqa: BLE001 - a payload can raise anything
+            return [StageChanged(stage, {}, error_line(error))]
+        self._payload, self.spec = payload, replace(self.spec, envelope=envelope)
+        taken, told = self._snapshot(runner, work.known)
+        return [*told, StageChanged(stage, taken.state, None, taken.blocks)]
 
     def _run(self, runner: Runner, work: RunStage) -> RunResult:
         def run() -> RunResult:
@@ -268,19 +278,20 @@ class Executor:
         if (failed := new.load().error) is not None:
             return f"its new code cannot be loaded: {failed}"
         try:
-            self._next = new, new._succeed(self, self._in_process(runner), work.saves)
+            self._next = new, new._succeed(self, self._in_process(runner), work)
         except BaseException as error:
             log.info("the state of channel %r was not migrated", self.spec.channel, exc_info=True)
             new.close()
             return f"its state cannot be migrated: {error_line(error)}{_place_of(error)}"
         return None
 
-    def _succeed(self, old: Executor, running: FilterRunner, saves: bool) -> Taken:
+    def _succeed(self, old: Executor, running: FilterRunner, work: ChangeFilter) -> Taken:
         """Continue the streams of the version before. Returns a snapshot, if the stage `saves`."""
         runner, before, after = self._runner, old.spec.envelope, self.spec.envelope
         assert runner is not None and not isinstance(runner, LogWriter | SinkWriter)
         assert old._payload and before and self._payload and after
-        self._payload.make()  # even if no instance is needed yet
+        payload = self._payload
+        payload.make()  # even if no instance is needed yet
         migration = Migration(old._payload, before, self._payload, after, old._stands_in)
         if self._replicas is not None and old._replicas is not None:
             self._replicas.take_over(old._replicas, migration.copied)
@@ -295,7 +306,9 @@ class Executor:
                 local.succeed(running, migration)
                 if local is not runner:
                     runner.restore(local.snapshot())
-            return self._states.take(runner.snapshot, ()) if saves else Taken({}, {})
+            if payload.values and not work.prepares:  # they replace what the state has
+                runner.reconfigure(payload, after)
+            return self._states.take(runner.snapshot, ()) if work.saves else Taken({}, {})
 
         return self._during(succeed)
 

@@ -154,10 +154,3 @@ def test_what_a_node_refuses_ends_it_as_it_began(bench: Bench) -> None:
 def test_a_channel_with_suppliers_has_no_filter(bench: Bench) -> None:
     with pytest.raises(InvalidFilter, match="it has no filter"):
         bench.change("x")
-
-
-def test_what_was_handed_over_to_a_relay_is_not_changed(bench: Bench) -> None:
-    bench.trade.offload("b2")
-    with pytest.raises(ReconfigurationFailed, match="has handed it over to 'b2'"):
-        bench.change()
-    assert bench.asked == []

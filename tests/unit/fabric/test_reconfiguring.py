@@ -213,14 +213,16 @@ def test_what_cannot_be_reconfigured_is_told(channel: ab.Channel) -> None:
         channel.reconfigure(rest=1)
 
 
-def test_where_a_supplier_has_handed_over_the_filter_stays(
-    fabric: ab.Fabric, channel: ab.Channel
+@pytest.mark.parametrize("filter", [Every, CountEvery])
+@pytest.mark.parametrize("at", ["atlanta", "consumer"])
+def test_a_filter_behind_a_relay_is_reconfigured(
+    channel: ab.Channel, filter: type, at: str
 ) -> None:
     with channel.supplier("NYSE") as nyse:
-        derived = channel.derive(Every, at="atlanta")
-        nyse.offload("dallas")
-        with pytest.raises(ReconfigurationFailed, match="has handed it over to 'dallas'"):
-            derived.reconfigure(rest=1)
+        derived = channel.derive(filter, at=at)
         with derived.subscribe(timeout=PATIENCE) as events:
-            nyse.publish_batch(trades(0, 1, 3))
-            assert prices(itertools.islice(events, 2)) == [0, 3]
+            nyse.offload("dallas")
+            for rest in (1, 2, 0):
+                nyse.publish_batch(trades(*range(6)))
+                derived.reconfigure(rest=rest)
+            assert prices(itertools.islice(events, 6)) == [0, 3, 1, 4, 2, 5]

@@ -166,7 +166,7 @@ def test_with_asyncio() -> None:
         (lambda f, p: f.derive(p, Both).derive(Watching), errors.InvalidFilter, "intercept hooks"),
         (lambda f, p: f.derive(p, Both, at="supplier"), errors.InvalidFilter, "several parents"),
         (lambda f, p: f.derive(p, Both).move("supplier"), errors.InvalidFilter, "several parents"),
-        (lambda f, p: f.derive(p, Both).reconfigure(a=1), errors.InvalidFilter, "further parent"),
+        (lambda f, p: f.derive(p, Both).reconfigure(a=1), errors.InvalidFilter, "no parameter"),
         (
             lambda f, p: f.derive(p, Both, at=["atlanta"]),
             errors.InvalidName,

@@ -330,7 +330,7 @@ def on_idle(self: KeyedFilter) -> None: ...
         ({"max_keys": 0}, "1 or more"),
         ({"idle_after": 1.0}, "a keyed filter uses event time"),
         ({"on_idle": on_idle}, "a keyed filter uses event time"),
-        ({"parameters": ("ttl",)}, "which only the class can set"),
+        ({"parameters": ("time",)}, "which only the class can set"),
         ({"on_timer": lambda self: None}, "cannot be called with"),
     ],
 )

@@ -1,0 +1,42 @@
+"""The values of `reconfigure` that a filter's runner reads, such as `ttl`.
+
+A runner reads them from the class or the operator, once. So they make a variant of the filter,
+which takes over the state as in an upgrade. The envelope has the user's own code and the values.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Mapping
+from types import new_class
+from typing import Any
+
+from activebroker.filters.event_time.operator import Operator
+from activebroker.filters.event_time.settings import Watermark, length
+from activebroker.filters.filter import FIFOFilter
+from activebroker.filters.keyed import KeyedFilter, watermark_of
+
+Filter = tuple[type[FIFOFilter], FIFOFilter | None]  # a class, and the user's instance of it
+
+
+def setting_names(cls: type[FIFOFilter], values: Mapping[str, Any]) -> tuple[str, ...]:
+    if not issubclass(cls, KeyedFilter):
+        return ("lateness",) if issubclass(cls, Operator) else ()
+    # A subclass may use the name `watermark` for something of its own.
+    is_free = watermark_of(cls) is not None or not hasattr(cls, "watermark")
+    has_options = is_free and isinstance(values.get("watermark"), Watermark)
+    return "lateness", "ttl", "max_keys", *(["watermark"] if has_options else [])
+
+
+def variant(original: Filter, settings: Mapping[str, Any]) -> Filter:
+    """Raises InvalidFilter."""
+    cls, instance = original[0], copy.deepcopy(original[1])
+    if isinstance(instance, Operator):
+        lateness = instance.watermark._in_unit(settings["lateness"])
+        instance.lateness = length("lateness", lateness, zero=True)
+        return cls, instance
+    names = {"__module__": cls.__module__, "__qualname__": cls.__qualname__, "__slots__": ()}
+    cls = new_class(cls.__name__, (cls,), exec_body=lambda body: body.update(names, **settings))
+    if instance is not None:
+        instance.__class__ = cls
+    return cls, instance
