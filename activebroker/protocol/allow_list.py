@@ -116,12 +116,14 @@ _KINDS: dict[Rule, tuple[type, ...]] = {
     ),
     Rule.OWN_VIEW: (requests.ReportStatus, requests.ListChannels),
     Rule.NEVER: (
+        messages.CutsMade,  # a member's process runs no partitioner
         # Only the directory says these.
         *get_args(Order),
         messages.MembersChanged,
         messages.Greet,
         messages.ExpectFlow,
         messages.CheckpointStored,
+        messages.CutsStored,
         messages.PrepareMove,
         messages.SwapFlows,
         moves.Proceed,

@@ -26,6 +26,7 @@ from activebroker.protocol.flows import (
     FlowOpened,
     FlowRewound,
     Mark,
+    Placement,
     Skipped,
     StreamEnded,
     TypeAnnounced,
@@ -42,7 +43,7 @@ from activebroker.protocol.requests import (
 )
 from activebroker.protocol.routing import ClientsChanged, RoutesChanged, ToRouter
 from activebroker.protocol.sharing import FromHome, JoinHome, ToHome
-from activebroker.protocol.specs import Checkpoint, FlowSpec, Member, Offset
+from activebroker.protocol.specs import Checkpoint, Cut, FlowSpec, Member, Offset
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.watermarks import HoldWanted, IdlenessAsked, ReviewWanted, StallSeen
 from derivation.protocol import (
@@ -124,6 +125,20 @@ class CheckpointStored(Message, frozen=True):
     stage: int
 
 
+class CutsMade(Message, frozen=True):
+    """A partitioner's node to the directory: these rounds leave when their cuts are stored."""
+
+    channel: str
+    stage: int
+    cuts: tuple[Cut, ...]
+
+
+class CutsStored(Message, frozen=True):
+    """Directory to a partitioner's node: it has the last cuts of the stage."""
+
+    stage: int
+
+
 Bundled = Acknowledged | CheckpointTaken | CheckpointStored
 
 
@@ -201,6 +216,7 @@ class ChunkHead(msgspec.Struct, frozen=True, array_like=True):
     certain: bool
     buffers: int  # how many of them are this item's
     upto: Offset
+    placement: Placement | None = None
 
 
 class Heard(Message, frozen=True):
@@ -216,6 +232,7 @@ class Expelled(Message, frozen=True):
 # Reports to the directory, which it does not answer.
 ToDirectory = (
     CheckpointTaken
+    | CutsMade
     | OutletDrained
     | LettersPosted
     | FlowRefused
@@ -263,6 +280,8 @@ Body = (
     | AcknowledgementWanted
     | CheckpointTaken
     | CheckpointStored
+    | CutsMade
+    | CutsStored
     | JoinHome
     | ToHome
     | FromHome

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from activebroker.filters.partitioned.part import Part
-from activebroker.protocol.specs import ConnectorSpec, LogSpec
+from activebroker.protocol.specs import ConnectorSpec, Cut, LogSpec
 
 
 class _Role(msgspec.Struct, frozen=True, tag=True, array_like=True):
@@ -50,6 +50,7 @@ class PartRole(_Role, frozen=True):
     """Runs the partitioner, a key group or the merger of a filter on several brokers."""
 
     part: Part
+    cuts: tuple[Cut, ...] = ()  # of a partitioner: those since its last checkpoint
 
 
 Role = FilterRole | RelayRole | BranchRole | SequencerRole | LogRole | SinkRole | PartRole

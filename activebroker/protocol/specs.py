@@ -193,6 +193,7 @@ class FlowSpec(msgspec.Struct, frozen=True):
     right: str = ""  # it carries only the rows that this allows: see `matching/rights.py`
     member: str = ""  # the invited member whose subscription or filter it is
     aligns: bool = False  # the subscriber puts events in time order itself
+    cuts: bool = False  # the subscriber is a partitioner, and needs the offset of each row
 
 
 class SavedOutput(msgspec.Struct, frozen=True, array_like=True):
@@ -202,6 +203,14 @@ class SavedOutput(msgspec.Struct, frozen=True, array_like=True):
     upto: Offset
     type: TypeDescription | None = None
     buffers: tuple[bytes, ...] = ()
+
+
+class Cut(msgspec.Struct, frozen=True, array_like=True):
+    """Where a partitioner has cut a round out of its input. It is stored."""
+
+    supplier: str
+    upto: Offset  # of the output, after the round
+    data: bytes  # what its runner needs to make the round again
 
 
 class Checkpoint(msgspec.Struct, frozen=True):

@@ -19,15 +19,8 @@ import numpy as np
 from activebroker.core import decoding
 from activebroker.events import Batch
 from activebroker.events.small_batch import Ints, SmallBatch
-from activebroker.filters.aligned.waiting import (
-    LATE,
-    TIMELESS,
-    Marks,
-    Place,
-    Run,
-    Shelved,
-    Waiting,
-)
+from activebroker.filters.aligned.cuts import MergeCut, Position, divided, position_after
+from activebroker.filters.aligned.waiting import LATE, TIMELESS, Marks, Place, Run, Shelved, Waiting
 from activebroker.filters.event_time.jumps import confirmed
 from activebroker.filters.event_time.placeholders import PARENT, is_placeholder, stands_for
 from activebroker.filters.event_time.timescale import Mask, Time, Times, TimeScale
@@ -62,6 +55,7 @@ class Merge(msgspec.Struct):
     flush: Time | None = None  # the events before this go with that advance
     runs: int = 0
     released: int = 0
+    last: Position | None = None  # of the events that were released, if cuts are recorded
 
 
 class Saved(msgspec.Struct, array_like=True):
@@ -230,13 +224,50 @@ class Aligner:
 
     def release(self, closing: bool) -> Released | None:
         """The next events in order, if there are any."""
+        return self._released(self._waiting.take(self._next(closing)))
+
+    def cut(self, released: Released | None) -> MergeCut:
+        """After each `release` and `settle`: what `repeat` needs to do the same."""
         merge = self.merge
-        before, most = self._next(closing), None
+        if released is not None:
+            merge.last = position_after(released.runs, merge.last)
+        return MergeCut(merge.last, merge.released, merge.watermark)
+
+    def lacking(self, cut: MergeCut) -> list[str]:
+        """The suppliers that may have yet to send events from before a cut."""
+        self._complete_advance()
+        self._waiting.shelve()
+        if (last := cut.last) is None or last == self.merge.last or self.advances:
+            return []
+        places = [(self._watermark(self.merge.suppliers[name]), name) for name in self.counting()]
+        if (behind := [each for each in places if each <= last[:2]]) == [last[:2]]:
+            for run in (runs := self._waiting.take((*last[:2], math.inf), whole=True)):
+                self._waiting.add(run)
+            if divided(runs, self.merge.last, last)[2]:
+                return []
+        return [name for _, name in behind]
+
+    def repeat(self, cut: MergeCut) -> Released | None:
+        """Release the events up to a cut, as far as they are here, and take its watermark."""
+        merge, released = self.merge, None
+        if cut.last is not None and cut.last != merge.last:
+            runs = self._waiting.take((*cut.last[:2], math.inf), whole=True)
+            inside, beyond, _ = divided(runs, merge.last, cut.last)
+            for run in beyond:
+                self._waiting.add(run)
+            released = self._released(inside)
+        self._complete_advance()
+        merge.last, merge.watermark = cut.last, cut.watermark
+        merge.released = max(merge.released, cut.released)
+        return released
+
+    def _released(self, runs: list[Run]) -> Released | None:
+        if not runs:
+            return None
+        merge, most = self.merge, None
         if merge.flush is not None:
             most = _later(merge.floor, merge.watermark)
             most = self._scale.first if most is None else most
-        if not (runs := self._waiting.take(before)):
-            return None
         runs.sort(key=lambda run: (run.supplier, run.number))
         keys = runs[0].keys if len(runs) == 1 else np.concatenate([run.keys for run in runs])
         order = marks = None
@@ -256,11 +287,7 @@ class Aligner:
     def settle(self, closing: bool) -> Time | None:
         """After `release`: advance the watermark as far as is possible, and return it."""
         merge = self.merge
-        if not self.has_more(closing) and merge.flush is not None:
-            merge.watermark = _later(merge.watermark, merge.floor)
-            merge.floor = merge.flush = None
-            self._waiting.copy(self._later)
-            self._later.close()
+        self._complete_advance()
         if not self.has_more(closing) and merge.newest is not None:
             time = min(self.bound[0], self.latest)
             merge.watermark = _later(merge.watermark, time if time > self._scale.first else None)
@@ -358,6 +385,14 @@ class Aligner:
         self._later.close()
 
     # -- inside ----------------------------------------------------------------------------------
+
+    def _complete_advance(self) -> None:
+        merge = self.merge
+        if self.advances and not self.has_more(closing=False):
+            merge.watermark = _later(merge.watermark, merge.floor)
+            merge.floor = merge.flush = None
+            self._waiting.copy(self._later)
+            self._later.close()
 
     def _find_placeholders(self) -> None:
         self.awaited = tuple(filter(is_placeholder, self.merge.suppliers))

@@ -14,6 +14,7 @@ from activebroker.core.errors import InvalidFilter, PayloadRefused
 from activebroker.events import Batch
 from activebroker.events.small_batch import Ints
 from activebroker.filters.aligned.aligner import Aligner, Released, Saved
+from activebroker.filters.aligned.cuts import MergeCut
 from activebroker.filters.aligned.waiting import Waiting
 from activebroker.filters.event_time.alignment import Facts, Standing
 from activebroker.filters.event_time.progress import is_progress, time_in
@@ -80,6 +81,7 @@ class AlignedRunner(FilterRunner):
     """`table` takes events that spill. Without `select`, the filter gets all that come."""
 
     timing: Timing
+    makes_rounds = False  # it is a partitioner: its consumer makes one batch for each `advance`
 
     def __init__(self, payload: Payload, envelope: Envelope, channel: str) -> None:
         stops = envelope.on_error == "stop"
@@ -111,13 +113,17 @@ class AlignedRunner(FilterRunner):
             self._lane(SHARED)
         for item, (name, (stream, _)) in zip(items, context.spans, strict=True):
             self._admit(item, name, stream, result)
-        for name, lane in list(self._lanes.items()):
+        cuts = context.cuts
+        for lane in self._lanes.values():
             lane.frozen &= facts.saves and not facts.thaws
+            self._learn(lane.aligner, facts)
+            if not all(self._repeat(lane, cut, facts, result) for _, cut in cuts):
+                continue
             if self._decide(lane, facts):
                 lane.frozen = facts.saves
             if not lane.frozen and not result.stopped:
-                self._release(name, lane, facts.closing, result)
-        result.standing = self._standing(facts, before)
+                self._release(lane, facts.closing, result)
+        result.standing = self._standing(facts, before, repeats=len(result.cuts) < len(cuts))
         result.keys = sum(lane.consumer.keys() for lane in self._lanes.values())
         return result
 
@@ -177,23 +183,51 @@ class AlignedRunner(FilterRunner):
     def _units(self) -> UnitCheck:
         return UnitCheck(self._channel, self._name, self.timing.watermark)
 
-    def _release(self, name: str, lane: Lane, closing: bool, result: RunResult) -> None:
-        aligner, first = lane.aligner, len(result.output)
+    def _release(self, lane: Lane, closing: bool, result: RunResult) -> None:
+        aligner = lane.aligner
         before = aligner.merge.watermark
-        if (released := aligner.release(closing)) is not None:
+        released = aligner.release(closing)
+        if aligner.settle(closing) != before or released:
+            self._consume(lane, released, result)
+            if self.makes_rounds:
+                result.cuts.append(msgspec.msgpack.encode(aligner.cut(released)))
+
+    def _repeat(self, lane: Lane, data: bytes, facts: Facts, result: RunResult) -> bool:
+        """Make a round of an earlier place again, if all of its events have come that ever will.
+        Returns whether it has."""
+        if lane.frozen:
+            return False
+        lacking = lane.aligner.lacking(cut := decoding.decode(data, type=MergeCut))
+        all_came = facts.closing or (facts.decides and not facts.logged)
+        if lacking and not all_came:
+            silent = [] if facts.heard is None else [e for e in lacking if e not in facts.heard]
+            idle = [each for each in silent if each in (facts.idle or ())]
+            # News that a supplier is gone follows a flush of all others.
+            if set(lacking).isdisjoint(facts.gone) and idle != lacking:
+                self._silent += silent
+                return False
+        self._consume(lane, lane.aligner.repeat(cut), result)
+        result.cuts.append(data)
+        return True
+
+    def _consume(self, lane: Lane, released: Released | None, result: RunResult) -> None:
+        merge, first = lane.aligner.merge, len(result.output)
+        if released is not None:
             result.given += [run.batch for run in released.runs if run.batch is not None]
             lane.consumer.take(released, result)
-        watermark = aligner.settle(closing)
-        if watermark is not None and (released or watermark != before) and not result.stopped:
+        watermark = merge.watermark
+        if watermark is None and self.makes_rounds:  # one may have only ends, or timeless events
+            watermark = self.timing.scale.first
+        if watermark is not None and not result.stopped:
             lane.consumer.advance(watermark, result)
         self._number(lane, result, first)
         for run in () if released is None else released.runs:
             if run.batch is None:
-                aligner.merge.ending.pop(run.supplier, None)
+                merge.ending.pop(run.supplier, None)
 
     def _finish(self, name: str, lane: Lane, result: RunResult) -> None:
         while not result.stopped and (lane.aligner.has_more(True) or lane.aligner.advances):
-            self._release(name, lane, True, result)
+            self._release(lane, True, result)
         first = len(result.output)
         if not result.stopped:
             lane.consumer.finish(result)
@@ -211,13 +245,15 @@ class AlignedRunner(FilterRunner):
 
     # -- decisions -------------------------------------------------------------------------------
 
-    def _decide(self, lane: Lane, facts: Facts) -> bool:
-        """Returns whether it has decided anything."""
-        aligner, decided = lane.aligner, False
+    def _learn(self, aligner: Aligner, facts: Facts) -> None:
         for name, stream in facts.opened.items() if self._shared else ():
             aligner.announce(name, stream)
         for name in facts.reopened if self._shared else ():
             aligner.wake(name)
+
+    def _decide(self, lane: Lane, facts: Facts) -> bool:
+        """Returns whether it has decided anything."""
+        aligner, decided = lane.aligner, False
         if lane.stream and not facts.decides:  # without one it has made nothing, anywhere
             return False
         if not lane.stream:
@@ -289,10 +325,12 @@ class AlignedRunner(FilterRunner):
     def _released(self) -> int:
         return sum(lane.aligner.merge.released for lane in self._lanes.values())
 
-    def _standing(self, facts: Facts, before: int) -> Standing:
+    def _standing(self, facts: Facts, before: int, repeats: bool) -> Standing:
         lanes, timing = self._lanes.values(), self.timing
         heard = facts.heard
-        pending = [e for e in lanes if e.aligner.first_waiting is not None or e.consumer.due()]
+        pending = [
+            e for e in lanes if repeats or e.aligner.first_waiting is not None or e.consumer.due()
+        ]
         all_idle = heard is not None and all(each.aligner.silent(heard)[1] for each in lanes)
         patiences = [p for each in pending if (p := self._patience(each, all_idle)) is not None]
         standing = Standing(
@@ -300,7 +338,8 @@ class AlignedRunner(FilterRunner):
             idle_timeout=timing.watermark.idle_timeout,
             patience=min(patiences, default=None),
             frozen=any(lane.frozen for lane in lanes),
-            more=any(not e.frozen and e.aligner.has_more(facts.closing) for e in lanes),
+            more=not repeats
+            and any(not e.frozen and e.aligner.has_more(facts.closing) for e in lanes),
             all_idle=all_idle,
             pending=bool(pending),
             silent=tuple(self._silent),

@@ -106,12 +106,12 @@ class Waiting:
         heapq.heappush(self._heap, (each.place, each))
         self._count(each, 1)
 
-    def take(self, before: Place) -> list[Run]:
-        """Take out the events before a place; the first of them, if they are many."""
+    def take(self, before: Place, whole: bool = False) -> list[Run]:
+        """Take out the events before a place. Unless `whole`, only the first if they are many."""
         runs: list[Run] = []
         room = RELEASED
         while self._heap and self.first < before:
-            if room <= 0:
+            if room <= 0 and not whole:
                 before = self.first
                 break
             _, each = heapq.heappop(self._heap)

@@ -24,6 +24,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     reopened: tuple[str, ...] = ()  # of these, those that may have been away, and so are not idle
     stream: int = 1  # a number for the filter's own stream, should it need one
     decides: bool = True  # False: the filter may still be repeating what an earlier place has made
+    logged: bool = False  # it reads a log: even if it `decides`, events may have yet to come again
     saves: bool = False  # a decision freezes it
     thaws: bool = False  # the last decision is saved
     heard: frozenset[str] | None = None  # the suppliers that are not silent, if it is time to look

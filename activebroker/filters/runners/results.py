@@ -61,6 +61,10 @@ class RunContext(msgspec.Struct, frozen=True):
     spans: Sequence[tuple[str, tuple[int, int]]] = ()
     facts: Facts | None = None  # for an aligned filter, unless the items are dead letters
     only: str = ""  # of the filters of `derive_each`, the one that gets the items
+    # For a partitioner: the cuts that it has to repeat, in order, each with its output's supplier.
+    cuts: Sequence[tuple[str, bytes]] = ()
+    # And of each item, its rows' offsets as int64; empty if those are their sequence numbers.
+    counts: Sequence[bytes] = ()
 
     @property
     def offsets(self) -> list[tuple[int, int]]:
@@ -86,6 +90,7 @@ class RunResult:
     # Where to look for those events, if not among the items of the run.
     given: list[Batch | str] = field(default_factory=list, kw_only=True)
     standing: Standing | None = field(default=None, kw_only=True)  # of an aligned filter
+    cuts: list[bytes] = field(default_factory=list, kw_only=True)  # of a partitioner's batches
     keys: int = 0  # instances of a keyed filter now
     changed: bool = False  # intercept hooks have changed the state, if that was asked
     update: Update | None = None  # of shared objects
