@@ -15,6 +15,7 @@ from activebroker.filters.event_time.operator import Context, Operator
 from activebroker.filters.event_time.ordered import Ordered
 from activebroker.filters.event_time.timescale import LAST_NUMBER, Time
 from activebroker.filters.filter import truth
+from activebroker.filters.state.parts import parts_in, snapshot_of
 from activebroker.patterns.analysis import Tests
 from activebroker.patterns.automaton import Automaton
 from activebroker.patterns.partial_match import (
@@ -29,7 +30,7 @@ from activebroker.patterns.partial_match import (
 )
 from activebroker.patterns.piece import Piece
 from activebroker.patterns.selector import Selector
-from activebroker.patterns.snapshot import flattened, restored
+from activebroker.patterns.snapshot import Pages
 from activebroker.patterns.steps import Skip, Step, conditions
 from activebroker.patterns.writer import Writer
 
@@ -69,6 +70,7 @@ class Matcher:
         self._reading = [(bit, s.function) for bit, s in conditions(steps) if s.history]
         self._reading_bits = sum(bit for bit, _ in self._reading)
         self._keys: dict[Any, Partials] = {}
+        self._pages, self._layout = Pages(), pattern.layout()
         self._timers: deque[Start] = deque()
         self._most_timers = _FEW_TIMERS
 
@@ -81,7 +83,10 @@ class Matcher:
         unusual = self._reading_bits if usual else -1  # the conditions that need `_step`
         max_length, max_keys, write = plan.max_length, plan.max_keys, self._writer.add
         piece, deadline = Piece(), self._deadline()
+        changed = self._pages.changed
         for number, bits, key, time, event in self._selector.rows(events, piece):
+            if changed is not None:
+                changed[key] = None
             if time >= deadline:
                 self._expire(time)
                 deadline = self._deadline()
@@ -127,6 +132,7 @@ class Matcher:
         self._writer.flush(piece)
         if piece.parts:
             piece.keep(keys)
+        self._pages.limit()
         if len(timers) > self._most_timers:
             self._set_timers()
 
@@ -144,6 +150,7 @@ class Matcher:
         for last, start in sorted(freed, key=lambda each: number_of(each[0])):
             self._writer.add(last, start, last[1][0], END_OF_TIME, number_of(last))
         self._keys.clear()
+        self._pages.clear()
         self._writer.flush()
 
     def due(self) -> tuple[Time, Time] | None:
@@ -161,10 +168,12 @@ class Matcher:
         return len(self._keys)
 
     def snapshot(self) -> Any:
-        return flattened(self._keys)
+        return snapshot_of(self._layout, {"partial matches": self._pages.save(self._keys)})
 
     def restore(self, state: Any) -> None:
-        self._keys = restored(state, self._automaton)
+        parts = parts_in(state, self._layout)
+        saved = parts["partial matches"] if parts else state[1:]
+        self._keys = self._pages.load(saved, self._automaton)
         self._set_timers()
 
     def _step(self, its: Partials | None, bits: int, event: Any, own: Start) -> None:
@@ -242,6 +251,8 @@ class Matcher:
             began, number, key = timer = timers.popleft()
             if key not in self._keys or self._is_stale(timer, 0):
                 continue
+            if self._pages.changed is not None:
+                self._pages.changed[key] = None
             its, end, expired = self._keys[key], min(began + within, END_OF_TIME), 0
             done: list[Complete] = []
             for state, last, start in its.open:

@@ -1,6 +1,6 @@
-"""The partial matches of all keys as plain data, with each event and each link once.
+"""Partial matches as plain data, with each event and each link once.
 
-Format 1 is `(1, events, links, keys)`:
+Some keys are `(events, links, keys)`:
 
 - an event is `(time, number, content, seq, (channel, supplier, type name))`;
 - a link is `(step, index of its event, index of the link before or -1)`;
@@ -8,18 +8,72 @@ Format 1 is `(1, events, links, keys)`:
   partial match, and `held` the index of the last link of each match that waits.
 
 Chains are flat here, since pickle would follow a long one by recursion.
+
+Few keys are stored together. Many are a `StateDict` of pages with a few keys each, so that a
+checkpoint writes only the pages whose keys have had events.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
-from activebroker.core.errors import InvalidFilter
 from activebroker.filters.key_selector import normal
+from activebroker.filters.state.blocks import WRITING
+from activebroker.filters.statedict import StateDict
 from activebroker.patterns.automaton import Automaton
 from activebroker.patterns.partial_match import Link, Partials, Taken
 
-FORMAT = 1
+PAGE = 8  # keys
+KEY_BYTES = 128  # assumed, to decide whether pages are worthwhile
+
+
+class Pages:
+    """The stored form of a matcher's keys. While `changed` is a dict, the matcher notes there each
+    key that may have changed."""
+
+    def __init__(self) -> None:
+        self.clear()
+
+    def clear(self) -> None:
+        self.changed: dict[Any, None] | None = None
+        self._pages: StateDict[int, tuple[Any, ...]] = StateDict()
+        self._homes: dict[Any, int] = {}  # the page of each key
+        self._count = 0
+
+    def limit(self) -> None:
+        """Bound the notes where no checkpoint comes: the next one writes all keys."""
+        if self.changed is not None and len(self.changed) > 2 * len(self._homes):
+            self.clear()
+
+    def save(self, keys: dict[Any, Partials]) -> Any:
+        if (writing := WRITING.get()) is None:
+            return flattened(keys)
+        if len(keys) * KEY_BYTES <= writing.size:
+            self.clear()
+            return flattened(keys)
+        changed = dict.fromkeys(keys) if self.changed is None else self.changed
+        for page in sorted({self._homes[key] for key in changed if key in self._homes}):
+            for written, *_ in self._pages.pop(page)[2]:
+                del self._homes[key := normal(written)]
+                changed[key] = None
+        left, self.changed = [key for key in changed if key in keys], {}
+        for at in range(0, len(left), PAGE):
+            some = {key: keys[key] for key in left[at : at + PAGE]}
+            self._count += 1
+            self._pages[self._count] = flattened(some)
+            self._homes.update(dict.fromkeys(some, self._count))
+        return self._pages
+
+    def load(self, saved: Any, automaton: Automaton) -> dict[Any, Partials]:
+        self.clear()
+        if not isinstance(saved, StateDict):
+            return restored(saved, automaton)
+        self.changed, self._pages, self._count = {}, saved, max(saved)
+        keys: dict[Any, Partials] = {}
+        for page, stored in saved._data.items():  # a look-up would count as a change
+            keys |= (some := restored(stored, automaton))
+            self._homes.update(dict.fromkeys(some, page))
+        return keys
 
 
 def flattened(keys: dict[Any, Partials]) -> tuple[Any, ...]:
@@ -49,17 +103,11 @@ def flattened(keys: dict[Any, Partials]) -> tuple[Any, ...]:
         )
         for key, its in keys.items()
     ]
-    return FORMAT, [event for _, event in events.values()], links, stored
+    return [event for _, event in events.values()], links, stored
 
 
 def restored(snapshot: Any, automaton: Automaton) -> dict[Any, Partials]:
-    """Raises InvalidFilter for a newer format."""
-    if snapshot[0] != FORMAT:
-        raise InvalidFilter(
-            f"The state of this pattern has format {snapshot[0]}, and this release reads format "
-            f"{FORMAT}: upgrade activebroker here."
-        )
-    _, events, links, stored = snapshot
+    events, links, stored = snapshot
     chains: list[Link] = []
     firsts: list[Taken] = []
     for step, index, before in links:

@@ -10,19 +10,21 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from activebroker.core.errors import InvalidFilter, suggestion
-from activebroker.events import EventType
+from activebroker.core.errors import ChannelTypeConflict, InvalidFilter, suggestion
+from activebroker.events import ANY, EventType
 from activebroker.filters.event_time.operator import Context, Evaluation, Inputs, Operator
 from activebroker.filters.event_time.settings import Watermark
 from activebroker.filters.event_time.timescale import Time, TimeScale
 from activebroker.filters.pickling.identity import is_equal
 from activebroker.filters.shipping.filter_spec import event_type_of
+from activebroker.filters.shipping.lineage import Lineage
 from activebroker.windows.condition import Condition, analysis_of, as_part_of, extraction_of, stored
-from activebroker.windows.evaluation import Aggregation, Binding
+from activebroker.windows.evaluation import Aggregation, BoundAggregate
 from activebroker.windows.fields import Field
 from activebroker.windows.functions import Collect, Fold, Function
+from activebroker.windows.layouts import Part
 from activebroker.windows.output import result_class
-from activebroker.windows.partial import Merging, Panes, has_plain_keys, partial_columns
+from activebroker.windows.partial import PaneMerger, Panes, has_plain_keys, partial_columns
 from activebroker.windows.shapes import Session, Shape
 from predicate_extract import Extraction
 
@@ -56,9 +58,14 @@ class Aggregate(Operator):
     `max_open`
         The most windows that may be open, counted for each key; 5 million by default. An event
         that would open one more is a dead letter.
+
+    `Channel.upgrade` may add aggregates, which are None in the windows that are open by then.
     """
 
     _analysis: tuple[str, bool] | None = None  # of `where`: its predicate, and if that is exact
+    # `Lineage.parts`, after an upgrade. It is the channel's, so `derive` does not compare it.
+    _history: dict[str, int] | None = None
+    __not_identity__ = ("_history",)
 
     def __init__(self, window: Shape, /, **arguments: Any) -> None:
         if not isinstance(window, Shape):
@@ -116,26 +123,58 @@ class Aggregate(Operator):
         return grid.end(first).item() if first <= last else None
 
     def layout(self) -> Any:
+        first = (self.aggregates[name] for name, number in self._added().items() if not number)
+        return *self._shape(), tuple(each._layout() for each in first)
+
+    def _shape(self) -> Any:
         window = type(self.window).__name__, *map(Fraction, astuple(self.window))
-        functions = tuple(each._layout() for each in self.aggregates.values())
-        return tuple(map(str, window)), self.time, functions
+        return tuple(map(str, window)), self.time
+
+    def _added(self) -> dict[str, int]:
+        return self._history or dict.fromkeys(self.aggregates, 0)
 
     def _state_owners(self) -> tuple[str, ...]:
         names = tuple(name for name, each in self.aggregates.items() if isinstance(each, Fold))
         return names if len(names) > 1 else ()
 
-    def _swaps_state(self, old: Aggregate) -> bool:
-        # The code of a fold may change, and so may its name; but neither to that of another.
-        before = {name: each for name, each in old.aggregates.items() if isinstance(each, Fold)}
-        after = {name: each for name, each in self.aggregates.items() if isinstance(each, Fold)}
-        for (former, was), (name, fold) in zip(before.items(), after.items(), strict=True):
-            if name != former and name in before:
-                return True
-            if None not in (was.field, fold.field) and was.field != fold.field:
-                return True
-            if not _folds_alike(fold, was) and any(_folds_alike(fold, e) for e in before.values()):
-                return True
-        return False
+    def _after(self, old: Operator, inputs: Inputs, lineage: Lineage) -> Aggregate:
+        if not isinstance(old, Aggregate):
+            return self
+        before = dict(lineage.parts) if lineage.parts else old._added()
+        lacking = [name for name in before if not before[name] and name not in self.aggregates]
+        if lacking and (self.partial or ANY not in inputs.values()):
+            raise ChannelTypeConflict(
+                f"The new Aggregate lacks {lacking[0]!r}, which readers of this channel rely on: "
+                "only an aggregate that an upgrade has added has a default, and can be removed. "
+                "Keep it, or derive a new channel."
+            )
+        made = copy.copy(self)
+        made._history = {name: added for name, added in before.items() if name in self.aggregates}
+        made._history |= {name: lineage.number for name in self.aggregates if name not in before}
+        return made
+
+    def _conflict(self, old: Any) -> str:
+        if not isinstance(old, Aggregate):
+            return "is another kind of filter"
+        if self._shape() != old._shape():
+            return "has another window or time"
+        for name, new in self.aggregates.items():
+            if name in old.aggregates and old._is_redefined(name, new):
+                return (
+                    f"defines {name!r} in another way, or has its folds in another order (a new "
+                    "definition needs a new name)"
+                )
+        return ""
+
+    def _is_redefined(self, name: str, new: Function) -> bool:
+        """The code of a fold may change, but not to that of another."""
+        old = self.aggregates[name]
+        if not isinstance(old, Fold) or not isinstance(new, Fold):
+            return old._layout() != new._layout()
+        if None not in (old.field, new.field) and old.field != new.field:
+            return True
+        folds = (each for each in self.aggregates.values() if isinstance(each, Fold))
+        return not _folds_alike(new, old) and any(_folds_alike(new, each) for each in folds)
 
     def _named_fields(self, parent: str) -> tuple[str, ...]:
         named = (each.field for each in self.aggregates.values() if each.field is not None)
@@ -146,7 +185,7 @@ class Aggregate(Operator):
         lines = [f"{self.window}{by}, on {self.time or 'the time of publication'}"]
         return "\n".join(lines + [f"  {name} = {each!r}" for name, each in self.aggregates.items()])
 
-    def _bind(self, inputs: Inputs) -> Binding:
+    def _bind(self, inputs: Inputs) -> BoundAggregate:
         scale = self.scale(inputs)
         (parent, type_), *others = inputs.items()
         key = self.key_fields(parent)
@@ -156,8 +195,16 @@ class Aggregate(Operator):
                 "channels that convert them, or use IntervalJoin."
             )
         keys = [Field(type_, name, self.operator_name) for name in key]
-        reducers = {name: each._reducer(type_, scale) for name, each in self.aggregates.items()}
-        return Binding(self.window, type_, scale, keys, reducers, self.max_open)
+        parts = []
+        for name, number in self._added().items():
+            function = self.aggregates[name]
+            parts.append(
+                Part(name, function._layout(), function._reducer(type_, scale), number > 0)
+            )
+        shape, is_upgraded = self._shape(), self._history is not None
+        return BoundAggregate(
+            self.window, type_, scale, keys, parts, self.max_open, shape, is_upgraded
+        )
 
     def _check_partial(self) -> None:
         for name, each in self.aggregates.items():
@@ -177,7 +224,7 @@ class Aggregate(Operator):
                 "idle_timeout would close windows without it. Leave out one of the two."
             )
 
-    def _condition(self, binding: Binding, context: Context) -> Condition | None:
+    def _condition(self, binding: BoundAggregate, context: Context) -> Condition | None:
         if self.where is None:
             return None
         analysis = self._analysis or self.prepared(context.inputs)._analysis
@@ -185,7 +232,27 @@ class Aggregate(Operator):
         return Condition(self.where, *analysis, binding.type, context.results)
 
 
-class PartialAggregate(Operator):
+class Half(Operator):
+    """One of the two filters that a `whole` with `partial` runs as."""
+
+    whole: Aggregate
+
+    def _added(self) -> dict[str, int]:
+        return self.whole._added()
+
+    def _after(self, old: Operator, inputs: Inputs, lineage: Lineage) -> Operator:
+        made = copy.copy(self)
+        if isinstance(old, Half):
+            made.whole = self.whole._after(old.whole, inputs, lineage)
+        return made
+
+    def _conflict(self, old: Any) -> str:
+        if type(old) is not type(self):
+            return "differs in the option partial"
+        return self.whole._conflict(old.whole)
+
+
+class PartialAggregate(Half):
     """The half at the suppliers. It takes all events, since the others also move its marks."""
 
     shared: ClassVar[bool] = False
@@ -213,7 +280,8 @@ class PartialAggregate(Operator):
     def output_class(self, inputs: Inputs) -> type:
         # By this name an upgrade tells whether the other half could read these results.
         digest = hashlib.sha256(repr(self.layout()).encode()).hexdigest()[:8]
-        return result_class(f"Partial_{digest}", partial_columns(self.whole._bind(inputs)), [])
+        columns = partial_columns(self.whole._bind(inputs), self.whole._added())
+        return result_class(f"Partial_{digest}", columns, [])
 
     def evaluation(self, context: Context) -> Evaluation:
         binding = self.whole._bind(context.inputs)
@@ -222,8 +290,17 @@ class PartialAggregate(Operator):
     def layout(self) -> Any:
         return self.key_fields(""), self.whole.layout()
 
-    def _swaps_state(self, old: PartialAggregate) -> bool:
-        return self.whole._swaps_state(old.whole)
+    def _after(self, old: Operator, inputs: Inputs, lineage: Lineage) -> Operator:
+        made = super()._after(old, inputs, lineage)
+        if old is not self and made.layout() != old.layout():
+            raise InvalidFilter(
+                "This channel merges partial results, so its next version must have the same "
+                "window, key and time, and define its aggregates as before. Give a new definition "
+                "a new name, or derive a new channel."
+            )
+        if "merged_at" in vars(old):  # by which `derive` finds a kept channel without a name
+            vars(made)["merged_at"] = vars(old)["merged_at"]
+        return made
 
     def _named_fields(self, parent: str) -> tuple[str, ...]:
         return self.whole._named_fields(parent)
@@ -232,7 +309,7 @@ class PartialAggregate(Operator):
         return f"Each supplier's part of {self.whole.describe()}"
 
 
-class FinalAggregate(Operator):
+class FinalAggregate(Half):
     """The half that merges. `events` is the type that the other half gets."""
 
     def __init__(self, whole: Aggregate, events: EventType) -> None:
@@ -256,13 +333,10 @@ class FinalAggregate(Operator):
         return self.whole.output_class({"": event_type_of(self.events)})
 
     def evaluation(self, context: Context) -> Evaluation:
-        return Merging(self.whole._bind({"": event_type_of(self.events)}), context)
+        return PaneMerger(self.whole._bind({"": event_type_of(self.events)}), context)
 
     def layout(self) -> Any:
         return "final", self.whole.layout()
-
-    def _swaps_state(self, old: FinalAggregate) -> bool:
-        return self.whole._swaps_state(old.whole)
 
     def describe(self) -> str:
         return f"Merges the suppliers' parts of {self.whole.describe()}"

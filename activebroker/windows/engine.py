@@ -2,27 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-import msgspec
 import numpy as np
 
-from activebroker.core.errors import PayloadRefused, TooManyKeys
-from activebroker.events.small_batch import Ints
+from activebroker.core.errors import TooManyKeys
 from activebroker.filters.event_time.timescale import Time
 from activebroker.filters.state.format import loads
 from activebroker.windows.fields import Values
 from activebroker.windows.folds import Folder, Scan, Step, scan
 from activebroker.windows.grid import Grid
 from activebroker.windows.keys import Keys
-from activebroker.windows.reducers import Reducer
+from activebroker.windows.layouts import Layout, Part, fitted, layout_of
+from activebroker.windows.segments import Segments, read
 from activebroker.windows.slots import Windows
 from activebroker.windows.stores import GridStore, Plan, Rows, Store, taken
 
-FORMAT = 1  # of snapshots
 MOST_PAIRS = 1 << 20  # of a row and a window, at a time
 SCANNED = 1024  # rows at a time with folds: after one that raises, the rest is planned again
 
@@ -31,20 +28,29 @@ Lose = Callable[[int, BaseException], None]  # takes the index of an event
 
 class Engine:
     """Rows enter `store`. If that has the panes of `hopping` windows, a complete pane is merged
-    into each of its windows, so that an event costs the same however much these overlap."""
+    into each of its windows, so that an event costs the same however much these overlap.
+
+    If it `renames`, it continues a state whose aggregates differ only in their names, as a Spark
+    query may.
+    """
 
     def __init__(
         self,
         store: Store,
-        reducers: Sequence[Reducer],
+        parts: Sequence[Part],
         emit: Callable[[Windows], None],
         max_open: int,
         hopping: Grid | None = None,
+        renames: bool = False,
     ) -> None:
+        self._parts, self._layout, self._renames = parts, layout_of(parts), renames
+        reducers = [part.reducer for part in parts]
         self._store, self._reducers, self._emit, self._max_open = store, reducers, emit, max_open
         self._merged = None if hopping is None else GridStore(hopping, reducers)
         self._stores = [store] if self._merged is None else [store, self._merged]
         self.last = self._stores[-1]  # the store of the windows that it emits
+        names = ("panes", "windows")[-len(self._stores) :]
+        self._tables = {n: (s, Segments(s.slots)) for n, s in zip(names, self._stores, strict=True)}
         folders = {i: each for i, each in enumerate(reducers) if isinstance(each, Folder)}
         self._folds = sorted(folders, key=lambda i: folders[i].may_mutate)  # those can't be undone
         self._most = max(1, min(MOST_PAIRS // store.overlap, SCANNED if self._folds else 1 << 30))
@@ -99,6 +105,7 @@ class Engine:
 
     def _scan(self, rows: Rows, plan: Plan) -> Scan:
         work = []
+        self._store.slots.changed[plan.slots[plan.slots >= 0]] = True  # even by a step that raises
         for index in self._folds:
             folder: Any = self._reducers[index]
             before = self._store.slots.table.states[index][0][plan.slots]
@@ -114,6 +121,7 @@ class Engine:
 
     def _apply(self, store: Store, rows: Rows, plan: Plan, scanned: Scan | None = None) -> None:
         slots = store.commit(rows, plan)
+        store.slots.changed[plan.slots] = True
         values, times, suppliers = rows.values, rows.times, rows.suppliers
         if plan.rows is not None:
             values, times = [taken(each, plan.rows) for each in values], times[plan.rows]
@@ -123,7 +131,7 @@ class Engine:
             values = [folded.get(index, each) for index, each in enumerate(values)]
         states = store.slots.table.states
         for reducer, state, own in zip(self._reducers, states, values, strict=True):
-            if rows.merge and not isinstance(reducer, Folder):
+            if rows.merge and (scanned is None or not isinstance(reducer, Folder)):
                 reducer.merge(state, slots, own, suppliers)
             elif own is None or own.valid is None or not reducer.skips_nulls:
                 reducer.add(state, slots, own, times)
@@ -137,12 +145,15 @@ class Engine:
             closed = self._store.close(watermark)
             if self._merged is not None:
                 if closed is not None:
-                    keys = Keys.of(closed.key.tolist())
-                    rows = Rows(closed.start, closed.number, keys, closed.states, merge=True)
-                    self._apply(self._merged, rows, self._merged.plan(rows))
+                    self._merge(closed)
                 closed = self._merged.close(watermark)
             if closed is not None:
                 self._emit(closed)
+
+    def _merge(self, panes: Windows) -> None:
+        keys = Keys.of(panes.key.tolist())
+        rows = Rows(panes.start, panes.number, keys, panes.states, merge=True)
+        self._apply(self.last, rows, self.last.plan(rows))
 
     def finish(self) -> None:
         self.advance(self._store.slots.never)
@@ -164,46 +175,34 @@ class Engine:
     def keys(self) -> int:
         return max(each.keys() for each in self._stores)
 
-    def snapshot(self) -> tuple[Any, ...]:
-        """The format, then for each store its columns; see docs/internals/stored-formats.md."""
-        return FORMAT, *([_packed(column) for column in s.slots.dump()] for s in self._stores)
+    def save(self) -> dict[str, Any]:
+        """Its parts of a snapshot; see docs/internals/stored-formats.md."""
+        tables = {name: segments.save() for name, (_, segments) in self._tables.items()}
+        return {"aggregates": self._layout, **tables}
 
-    def restore(self, state: tuple[Any, ...]) -> None:
-        check_format(state)
-        for store, columns in zip(self._stores, state[1:], strict=True):
-            store.load(list(map(_unpacked, columns)))
+    def named(self, state: tuple[Any, ...]) -> dict[str, Any]:
+        """The parts of a snapshot of format 1, which has no aggregate that an upgrade has added."""
+        tables = zip(("windows", "panes"), reversed(state[1:]), strict=False)
+        return {"aggregates": layout_of([p for p in self._parts if not p.is_added]), **dict(tables)}
 
-
-def check_format(state: tuple[Any, ...]) -> None:
-    if state[0] > FORMAT:
-        raise PayloadRefused(
-            f"The state of these windows has format {state[0]}, and this release reads up to "
-            f"{FORMAT}. Upgrade activebroker here.",
-            cause="newer-format",
-            format=state[0],
-        )
+    def load(self, saved: Mapping[str, Any]) -> None:
+        layout: Layout = saved["aggregates"]
+        if self._renames and [each[1:] for each in layout] == [each[1:] for each in self._layout]:
+            layout = self._layout
+        for name, (store, segments) in self._tables.items():
+            if name in saved:
+                columns, stored = read(saved[name])
+                store.load(fitted(columns, layout, self._parts))
+                if stored and layout == self._layout:
+                    segments.adopt(stored)
+        if "panes" in saved and self._merged is None:  # hopping windows have gained a fold
+            panes = self.last.slots.windows(fitted(read(saved["panes"])[0], layout, self._parts))
+            if len(panes.end):
+                with np.errstate(all="ignore"):
+                    self._merge(panes)
 
 
 def _merged(combine: Step, held: Any, data: bytes) -> Any:
     """Each window decodes a partial result anew: `combine` may keep or change it."""
     other = loads(data)
     return held if other is None else combine(held, other[0])
-
-
-def _packed(column: Ints) -> Any:
-    """Without numpy's own pickles, whose names change between its releases."""
-    if column.dtype != object:
-        return column.dtype.str, column.tobytes()
-    items = column.tolist()
-    if set(map(type, items)) == {str}:  # a million keys: pickle would note each of them
-        with suppress(UnicodeError):
-            return msgspec.msgpack.encode(items)
-    return items
-
-
-def _unpacked(stored: Any) -> Any:
-    if isinstance(stored, bytes):
-        stored = msgspec.msgpack.decode(stored)
-    if isinstance(stored, list):
-        return np.fromiter(stored, object, len(stored))
-    return np.frombuffer(stored[1], stored[0])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any
 
@@ -13,13 +13,15 @@ from activebroker.events import EventType, piecewise, sketch
 from activebroker.events.small_batch import Ints
 from activebroker.filters.event_time.operator import Context, Results
 from activebroker.filters.event_time.ordered import Ordered
-from activebroker.filters.event_time.timescale import Time, TimeScale
+from activebroker.filters.event_time.timescale import Mask, Time, TimeScale
+from activebroker.filters.state.parts import parts_in, snapshot_of
 from activebroker.windows.condition import Condition
 from activebroker.windows.engine import Engine
-from activebroker.windows.fields import Field, Picked, optional
+from activebroker.windows.fields import Field, Picked, Values, optional
 from activebroker.windows.folds import Folder
 from activebroker.windows.grid import Grid, exact
 from activebroker.windows.keys import KeyReader, key_columns
+from activebroker.windows.layouts import Part, gap_of
 from activebroker.windows.output import (
     Column,
     Output,
@@ -28,13 +30,13 @@ from activebroker.windows.output import (
     time_column,
     time_values,
 )
-from activebroker.windows.reducers import Reducer
+from activebroker.windows.reducers import Gap, Problem, Reducer, State
 from activebroker.windows.shapes import Hopping, Session, Shape
 from activebroker.windows.slots import Windows
 from activebroker.windows.stores import GridStore, Rows, SessionStore, Store
 
 
-class Binding:
+class BoundAggregate:
     """An aggregate, fitted to the type of its events."""
 
     def __init__(
@@ -43,11 +45,16 @@ class Binding:
         type_: EventType,
         scale: TimeScale,
         keys: Sequence[Field],
-        reducers: Mapping[str, Reducer],
+        aggregates: Sequence[Part],
         max_open: int,
+        layout: Any,
+        is_upgraded: bool,
     ) -> None:
         self.type, self.scale, self.keys, self.max_open = type_, scale, keys, max_open
-        self.names, self.reducers = list(reducers), list(reducers.values())
+        self.aggregates, self.layout, self.is_upgraded = aggregates, layout, is_upgraded
+        gaps = [Part(gap_of(a.name), (), Gap(None), True) for a in aggregates if a.is_added]
+        self.parts = [*aggregates, *gaps]
+        self.reducers = [part.reducer for part in self.parts]
         self.gap: Time | None = None
         if isinstance(window, Session):  # its grid has the panes of partial results
             size = hop = exact(scale, window.gap)
@@ -65,11 +72,10 @@ class Binding:
 
     def columns(self) -> list[Column]:
         """The fields of the results."""
-        own = zip(self.names, self.reducers, strict=True)
         return [
             *self.key_columns(),
             *(time_column(name, self.scale) for name in ("start", "end")),
-            *(Column(name, each.annotation, each.raw, each.unchecked) for name, each in own),
+            *map(_column, self.aggregates),
         ]
 
     def store(self) -> Store:
@@ -78,12 +84,18 @@ class Binding:
         return SessionStore(self.scale, self.gap, self.reducers)
 
 
+def _column(aggregate: Part) -> Column:
+    name, _, reducer, is_added = aggregate
+    column = Column(name, optional(reducer.annotation, is_added), reducer.raw, reducer.unchecked)
+    return column._replace(default=None) if is_added else column
+
+
 class Reader:
     """Makes rows of events. An event that cannot be a row is lost."""
 
     def __init__(
         self,
-        binding: Binding,
+        binding: BoundAggregate,
         reducers: Sequence[Reducer],
         condition: Condition | None,
         reach: tuple[Time, Time],
@@ -137,18 +149,23 @@ def pieces(events: Ordered, chosen: Ints | None, make: Any, results: Results) ->
 class Writer:
     """Makes results of complete windows."""
 
-    def __init__(self, binding: Binding, context: Context, store: Store) -> None:
+    def __init__(self, binding: BoundAggregate, context: Context, store: Store) -> None:
         self._binding, self._results, self._due = binding, context.results, store.due
         self._output = Output(context, binding.columns(), binding.scale)
 
     def __call__(self, closed: Windows) -> None:
         binding, problem = self._binding, partial(self._problem, closed)
-        own = zip(binding.names, binding.reducers, closed.states, strict=True)
         values = [
             *key_columns(binding.keys, closed.key),
             *(time_values(each, binding.scale) for each in (closed.start, closed.end)),
-            *(reducer.result(state, partial(problem, name)) for name, reducer, state in own),
         ]
+        gaps = iter(closed.states[len(binding.aggregates) :])
+        for part, state in zip(binding.aggregates, closed.states, strict=False):
+            own = partial(problem, part.name)
+            if part.is_added and (missed := next(gaps)[0]).any():
+                values.append(_only(~missed, part.reducer, state, own))
+            else:
+                values.append(part.reducer.result(state, own))
         self._output.add(values, self._due(closed.end), closed.number, problem)
 
     def _problem(self, closed: Windows, name: str, row: int, cause: BaseException) -> None:
@@ -161,17 +178,30 @@ class Writer:
         self._results.report(error)
 
 
+def _only(valid: Mask, reducer: Reducer, state: State, problem: Problem) -> Values:
+    """The results of some windows, and None for the others."""
+    rows = np.flatnonzero(valid)
+    found = reducer.result([c[rows] for c in state], lambda n, error: problem(int(rows[n]), error))
+    data = np.zeros(len(valid), found.data.dtype)
+    data[rows], valid[rows] = found.data, True if found.valid is None else found.valid
+    return Values(data, valid)
+
+
 class Aggregation:
     """The evaluation of an `Aggregate`."""
 
-    def __init__(self, binding: Binding, condition: Condition | None, context: Context) -> None:
-        self._results = context.results
+    def __init__(
+        self, binding: BoundAggregate, condition: Condition | None, context: Context
+    ) -> None:
+        self._results, self._layout = context.results, binding.layout
         reducers, store, hopping = binding.reducers, binding.store(), None
         writer, reach = Writer(binding, context, store), store.reach
         # A fold sees the events of each window, so that what it raises is about one event.
         if store.overlap > 1 and not any(isinstance(each, Folder) for each in reducers):
             store, hopping = GridStore(binding.grid.panes(), reducers), binding.grid
-        self._engine = Engine(store, reducers, writer, binding.max_open, hopping)
+        self._engine = Engine(
+            store, binding.parts, writer, binding.max_open, hopping, not binding.is_upgraded
+        )
         self._reader = Reader(binding, reducers, condition, reach, context.results)
 
     def process(self, events: Ordered) -> None:
@@ -191,7 +221,7 @@ class Aggregation:
         return self._engine.keys()
 
     def snapshot(self) -> Any:
-        return self._engine.snapshot()
+        return snapshot_of(self._layout, self._engine.save())
 
     def restore(self, state: Any) -> None:
-        self._engine.restore(state)
+        self._engine.load(parts_in(state, self._layout) or self._engine.named(state))

@@ -46,6 +46,9 @@ class Folder(Reducer):
         """Store what `scan` has made: of the values for one slot, the last stays."""
         state[0][slots] = values.data
 
+    def merge(self, state: State, slots: Ints, other: State, suppliers: Array | None) -> None:
+        """Only panes from before the fold was added come here; `scan` takes partial results."""
+
     def result(self, state: State, problem: Problem) -> Values:
         results = []
         for row, held in enumerate(state[0]):

@@ -205,7 +205,7 @@ class Collect(Function):
             raise InvalidFilter(f"limit is a number of values, 1 or more; got {self.limit!r}.")
 
     def _reducer(self, type_: EventType, scale: TimeScale) -> Reducer:
-        return reducers.Listing(self._field(type_), self.limit)
+        return reducers.Collector(self._field(type_), self.limit)
 
 
 @dataclass(frozen=True, repr=False)

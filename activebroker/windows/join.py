@@ -20,7 +20,8 @@ from activebroker.filters.event_time.ordered import Ordered
 from activebroker.filters.event_time.settings import Span
 from activebroker.filters.event_time.timescale import Time
 from activebroker.filters.key_selector import in_utc
-from activebroker.windows.engine import FORMAT, check_format
+from activebroker.filters.state.parts import parts_in, snapshot_of
+from activebroker.filters.statedict import StateDict
 from activebroker.windows.fields import Field, Values, contents_of, objects, optional
 from activebroker.windows.grid import CALENDAR
 from activebroker.windows.keys import canonical
@@ -36,6 +37,7 @@ from activebroker.windows.shapes import signed
 
 MAX_EVENTS = 1_000_000
 AT_ONCE = 65_536  # results: few events can make very many
+PAGE = 16  # events that a checkpoint writes together
 _LAST = {"timestamp": CALENDAR[1], "int": 2**63 - 2, "publication": 2**63 - 2}
 _OUTER = {
     "inner": (False, False),
@@ -96,7 +98,11 @@ class IntervalJoin(Operator):
         return result_class(f"{name}Pair", columns, types)
 
     def evaluation(self, context: Context) -> Evaluation:
-        return _Joining(self, context)
+        return _Joiner(self, context)
+
+    def due(self, inputs: Inputs, watermark: Time, newest: Time) -> Time | None:
+        longest = self.scale(inputs).span(max(map(abs, self.between)))
+        return watermark if self.how != "inner" and watermark <= newest + longest else None
 
     def layout(self) -> Any:
         return self.time, self.between, self.how
@@ -156,7 +162,8 @@ class _Kept:
     number: int
     key: tuple[Any, ...] | None  # None if it can have no partner
     content: Any
-    paired: bool = False
+    paired: bool = False  # it matters on an outer side only
+    place: int = 0  # among all that its side has kept
 
 
 class _Side:
@@ -166,8 +173,42 @@ class _Side:
         self.key, self.low, self.high, self.outer = key, low, high, outer
         self.events: deque[_Kept] = deque()
         self.by_key: dict[Any, deque[_Kept]] = {}
+        self.changed: set[int] = set()  # pages, since the last snapshot
+        self._pages: dict[int, list[_Kept]] = {}  # by `place // PAGE`
+        self._saved: StateDict[int, list[tuple[Any, ...]]] = StateDict()  # the same, as stored
+        self._count = 0
+
+    def save(self) -> tuple[int, Any]:
+        """The place of the first event that still waits, and the pages."""
+        for page in sorted(self.changed):
+            rows = self._pages[page]
+            self._saved[page] = [
+                (e.time, e.until, e.number, e.key, e.content, e.paired) for e in rows
+            ]
+        self.changed.clear()
+        return self._count - len(self.events), self._saved
+
+    def load(self, saved: Any) -> None:
+        """Continue from `save`, or from the list of format 1."""
+        self.events, self.by_key, self._pages = deque(), {}, {}
+        self.changed, self._saved, self._count = set(), StateDict(), 0
+        if isinstance(saved, list):
+            for row in saved:
+                self.keep(_Kept(*row))
+            return
+        self._count, self._saved = saved
+        for page, rows in sorted(self._saved._data.items()):  # a look-up would count as a change
+            expired = self._count - page * PAGE
+            self._pages[page] = [_Kept(*row) for row in rows[:expired]]
+            for row in rows[expired:]:
+                self.keep(_Kept(*row))
+        self.changed.clear()
 
     def keep(self, event: _Kept) -> None:
+        event.place, page = self._count, self._count // PAGE
+        self._count += 1
+        self._pages.setdefault(page, []).append(event)
+        self.changed.add(page)
         self.events.append(event)
         if event.key is not None:
             self.by_key.setdefault(event.key, deque()).append(event)
@@ -177,6 +218,8 @@ class _Side:
         events, lonely = self.events, []
         while events and events[0].until < watermark:
             event = events.popleft()
+            if event.place % PAGE == PAGE - 1 or not events:
+                self._drop(event.place // PAGE)
             if event.key is not None:
                 self.by_key[event.key].popleft()
                 if not self.by_key[event.key]:
@@ -185,13 +228,20 @@ class _Side:
                 lonely.append(event)
         return lonely
 
+    def _drop(self, page: int) -> None:
+        del self._pages[page]
+        self.changed.discard(page)
+        if page in self._saved:
+            del self._saved[page]
+        self._count = max(self._count, (page + 1) * PAGE)
 
-class _Joining:
+
+class _Joiner:
     """Events come in time order, so each pair is made when its later event comes."""
 
     def __init__(self, join: IntervalJoin, context: Context) -> None:
         self._results, self._scale, self._most = context.results, context.scale, join.max_events
-        self._parents = list(context.inputs)
+        self._parents, self._layout = list(context.inputs), join.layout()
         low, high = (self._scale.span(abs(b)) * (1 if b > 0 else -1) for b in join.between)
         if self._scale.kind != "float":
             low, high = math.ceil(low), math.floor(high)
@@ -238,6 +288,8 @@ class _Joining:
         for partner in partners if other.high >= 0 else ():
             if partner.time + other.low > time:
                 break
+            if other.outer and not partner.paired:
+                other.changed.add(partner.place // PAGE)
             partner.paired = event.paired = True
             pair = (partner.content, content) if side else (content, partner.content)
             self._made.append((time, number, time, *pair))
@@ -296,14 +348,10 @@ class _Joining:
         return max(len(side.by_key) for side in self._sides)
 
     def snapshot(self) -> Any:
-        return FORMAT, *(
-            [(e.time, e.until, e.number, e.key, e.content, e.paired) for e in side.events]
-            for side in self._sides
-        )
+        left, right = self._sides
+        return snapshot_of(self._layout, {"left": left.save(), "right": right.save()})
 
     def restore(self, state: Any) -> None:
-        check_format(state)
-        for side, events in zip(self._sides, state[1:], strict=True):
-            side.events, side.by_key = deque(), {}
-            for each in events:
-                side.keep(_Kept(*each))
+        parts = parts_in(state, self._layout)
+        for number, name in enumerate(("left", "right")):
+            self._sides[number].load(parts[name] if parts else state[1 + number])

@@ -6,7 +6,7 @@ import keyword
 import re
 import unicodedata
 from collections.abc import Callable, Sequence
-from dataclasses import make_dataclass
+from dataclasses import MISSING, make_dataclass
 from functools import lru_cache, partial
 from types import SimpleNamespace
 from typing import Any, NamedTuple
@@ -32,6 +32,7 @@ class Column(NamedTuple):
     annotation: Any
     raw: bool = True
     unchecked: bool = False
+    default: Any = MISSING  # of a field that an upgrade has added; these come last
 
 
 def time_column(name: str, scale: TimeScale) -> Column:
@@ -71,14 +72,19 @@ def result_class(name: str, columns: Sequence[Column], inputs: Sequence[EventTyp
     if any(each is ANY for each in inputs):
         return object
     try:
-        return _made(name, tuple(each[:2] for each in columns))
+        first = tuple(each[:2] for each in columns if each.default is MISSING)
+        if added := tuple((*each[:2], each.default) for each in columns[len(first) :]):
+            # A fingerprint covers the base class, but no defaults. Without the base, a process that
+            # knows these fields from a new channel would take them to have none.
+            return _made(name, added, _made(f"{name}Base", first))
+        return _made(name, first)
     except EventTypeError as error:
         raise InvalidFilter(f"The results can have no event type: {error}") from None
 
 
 @lru_cache(maxsize=256)
-def _made(name: str, fields: tuple[tuple[str, Any], ...]) -> type:
-    made = make_dataclass(name, fields, frozen=True)
+def _made(name: str, fields: tuple[Any, ...], *bases: type) -> type:
+    made = make_dataclass(name, fields, bases=bases, frozen=True)
     made.__module__ = "types"  # from Python 3.12 on it would be this one, which may be renamed
     EventType.of(made)
     return made

@@ -8,19 +8,22 @@ pane with an event, the supplier sends
 
 The marks are what advances time below, where no event arrives. They follow from the events alone,
 so recovery repeats them. An OPEN without its CLOSE shows that a supplier's events are missing.
+
+The fields for an aggregate that an upgrade adds have defaults, which say that the pane lacks it. So
+the two filters need not change at the same event.
 """
 
 from __future__ import annotations
 
 import pickle
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
 
-from activebroker.core.errors import EventRefused, error_line
+from activebroker.core.errors import EventRefused, InvalidFilter, error_line
 from activebroker.events.columns.generic import annotation_of
 from activebroker.events.small_batch import Ints
 from activebroker.filters.event_time.operator import Context
@@ -28,12 +31,14 @@ from activebroker.filters.event_time.ordered import Ordered
 from activebroker.filters.event_time.timescale import Time, Times
 from activebroker.filters.pickling.namespace import current
 from activebroker.filters.state.format import dumps, loads
+from activebroker.filters.state.parts import parts_in, snapshot_of
 from activebroker.windows.condition import Condition
-from activebroker.windows.engine import FORMAT, Engine, check_format
-from activebroker.windows.evaluation import Binding, Reader, Writer, pieces
+from activebroker.windows.engine import Engine
+from activebroker.windows.evaluation import BoundAggregate, Reader, Writer, pieces
 from activebroker.windows.fields import Array, Field, Picked, Values, objects, optional
 from activebroker.windows.folds import Folder
 from activebroker.windows.keys import KeyReader, Keys, key_columns
+from activebroker.windows.layouts import Part, gap_of
 from activebroker.windows.output import Column, Output, shown_time
 from activebroker.windows.reducers import Extent, Reducer
 from activebroker.windows.slots import Windows
@@ -52,38 +57,68 @@ def _is_raw(reducer: Reducer) -> bool:
     return reducer.field is not None and reducer.field.raw
 
 
-def has_plain_keys(binding: Binding) -> bool:
+def has_plain_keys(binding: BoundAggregate) -> bool:
     return all(each.raw for each in binding.keys)
 
 
-def partial_columns(binding: Binding) -> list[Column]:
+def partial_columns(binding: BoundAggregate, added: Mapping[str, int]) -> list[Column]:
     """Of partial results. `until` is the end of the pane; in a session's STATE, its last time."""
     time = annotation_of(pa.field("at", binding.scale.arrow, nullable=False))
     keys = [Column(f"k{i}", optional(each.annotation)) for i, each in enumerate(binding.keys)]
     return [
         *(Column("mark", int), Column("at", time), Column("until", time)),
         *(keys if has_plain_keys(binding) else [Column("pickled_key", bytes)]),
-        *(
-            Column(f"a{i}_{j}", _ANNOTATIONS[np.dtype(reducer.accumulators[j].dtype).kind])
-            for i, reducer in enumerate(binding.reducers)
-            for j in _sent(reducer)
-        ),
+        *(column for columns in _state_columns(binding, added) for column in columns),
     ]
+
+
+def _state_columns(binding: BoundAggregate, added: Mapping[str, int]) -> Iterator[list[Column]]:
+    """By part. The names for an aggregate that was `added` have the number of that upgrade, so that
+    it never reads the panes of an earlier aggregate with its name."""
+    stems = {name: f"added{number}_{name}" for name, number in added.items()}
+    stems |= {gap_of(name): f"gap{number}_{name}" for name, number in added.items()}
+    for i, (name, _, reducer, is_added) in enumerate(binding.parts):
+        columns = []
+        for j, (dtype, value) in zip(_sent(reducer), reducer.unknown(), strict=False):
+            cls = _ANNOTATIONS[np.dtype(dtype).kind]
+            if is_added:
+                value = value() if callable(value) else value
+                default = pickle.dumps(value, protocol=5) if cls is bytes else cls(value)
+                columns.append(Column(f"{stems[name]}_{j}", cls, default=default))
+            else:
+                columns.append(Column(f"a{i}_{j}", cls))
+        yield columns
+
+
+def _added_in(binding: BoundAggregate, fields: Sequence[str]) -> dict[str, int]:
+    """The `added` with which partial results have got these fields."""
+    gaps = (name[len("gap") : -len("_0")].partition("_") for name in fields if name[0] == "g")
+    added = {name: int(number) for number, _, name in gaps}
+    if lacking := [a.name for a in binding.aggregates if a.is_added and a.name not in added]:
+        raise InvalidFilter(
+            f"The suppliers send no partial results for {lacking[0]!r}, since another upgrade came "
+            "between. Call upgrade again."
+        )
+    return added
 
 
 class Panes:
     """The evaluation of one supplier's events."""
 
-    def __init__(self, binding: Binding, condition: Condition | None, context: Context) -> None:
+    def __init__(
+        self, binding: BoundAggregate, condition: Condition | None, context: Context
+    ) -> None:
         self._binding, self._results, self._names = binding, context.results, current()
         self._grid, self._sessions = binding.grid.panes(), binding.gap is not None
         self._reach = binding.grid.reach
-        reducers = [*binding.reducers, *[Extent(binding.scale)] * self._sessions]
+        parts = [*binding.parts, *[Part("(extent)", (), Extent(binding.scale))] * self._sessions]
+        reducers = [part.reducer for part in parts]
         self._closed: list[Windows] = []
         store = GridStore(self._grid, reducers)
-        self._engine = Engine(store, reducers, self._closed.append, binding.max_open)
+        self._engine = Engine(store, parts, self._closed.append, binding.max_open)
         self._reader = Reader(binding, reducers, condition, self._reach, context.results)
-        self._output = Output(context, partial_columns(binding), binding.scale)
+        added = _added_in(binding, context.output.field_names)
+        self._output = Output(context, partial_columns(binding, added), binding.scale)
         # The pane that is open: its start and end, and the time and the number of its last event.
         self._pane: list[Any] | None = None
 
@@ -193,24 +228,27 @@ class Panes:
         return self._engine.keys()
 
     def snapshot(self) -> Any:
-        return FORMAT, self._engine.snapshot(), self._pane
+        return snapshot_of(self._binding.layout, self._engine.save() | {"open pane": self._pane})
 
     def restore(self, state: Any) -> None:
-        check_format(state)
-        self._engine.restore(state[1])
-        self._pane = None if state[2] is None else list(state[2])
+        parts = parts_in(state, self._binding.layout)
+        parts = parts or self._engine.named(state[1]) | {"open pane": state[2]}
+        self._engine.load(parts)
+        self._pane = parts["open pane"] and list(parts["open pane"])
 
 
-class Merging:
+class PaneMerger:
     """The evaluation of all suppliers' partial results."""
 
-    def __init__(self, binding: Binding, context: Context) -> None:
+    def __init__(self, binding: BoundAggregate, context: Context) -> None:
         self._binding, self._results, self._names = binding, context.results, current()
         store, type_ = binding.store(), context.inputs[""]
         writer = Writer(binding, context, store)
-        self._engine = Engine(store, binding.reducers, writer, binding.max_open)
+        self._engine = Engine(store, binding.parts, writer, binding.max_open)
         self._fields = {name: Field(type_, name, "Aggregate") for name in type_.field_names}
         self._keys = KeyReader([each for name, each in self._fields.items() if name[0] == "k"])
+        columns = _state_columns(binding, _added_in(binding, type_.field_names))
+        self._states = [[self._fields[column.name] for column in own] for own in columns]
         self._open: dict[str, tuple[Time, Time]] = {}  # by supplier: `at` and `until` of its OPEN
 
     def process(self, events: Ordered) -> None:
@@ -237,8 +275,8 @@ class Merging:
         else:
             keys = Keys.of(list(map(loads, self._fields["pickled_key"].listed(picked))))
         states = [
-            [self._state(reducer, j, self._fields[f"a{i}_{j}"], picked) for j in _sent(reducer)]
-            for i, reducer in enumerate(binding.reducers)
+            [self._state(reducer, j, field, picked) for j, field in enumerate(fields)]
+            for reducer, fields in zip(binding.reducers, self._states, strict=True)
         ]
         lasts = None if binding.gap is None else self._fields["until"].read(picked).data
         times, numbers = picked.of(events.times), picked.of(events.numbers)
@@ -282,9 +320,10 @@ class Merging:
         return self._engine.keys()
 
     def snapshot(self) -> Any:
-        return FORMAT, self._engine.snapshot(), self._open
+        return snapshot_of(self._binding.layout, self._engine.save() | {"suppliers": self._open})
 
     def restore(self, state: Any) -> None:
-        check_format(state)
-        self._engine.restore(state[1])
-        self._open = dict(state[2])
+        parts = parts_in(state, self._binding.layout)
+        parts = parts or self._engine.named(state[1]) | {"suppliers": state[2]}
+        self._engine.load(parts)
+        self._open = dict(parts["suppliers"])

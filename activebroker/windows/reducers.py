@@ -52,6 +52,10 @@ class Reducer:
     def __init__(self, field: Field | None) -> None:
         self.field = field
 
+    def unknown(self) -> tuple[Accumulator, ...]:
+        """Its state in a window or pane from before it was added."""
+        return self.accumulators
+
     def read(self, picked: Picked) -> Values | None:
         """Raises if one of the events has a value that it cannot take."""
         return None if self.field is None else self.field.read(picked)
@@ -283,7 +287,7 @@ class Distinct(Reducer):
         return Values(np.fromiter(map(len, state[0]), np.int64, len(state[0])))
 
 
-class Listing(Reducer):
+class Collector(Reducer):
     accumulators = (Accumulator(object, list),)
 
     def __init__(self, field: Field, limit: int | None) -> None:
@@ -320,6 +324,21 @@ class Extent(Reducer):
     def add(self, state: State, slots: Ints, values: Any, times: Times) -> None:
         np.minimum.at(state[0], slots, times)
         np.maximum.at(state[1], slots, times)
+
+
+class Gap(Reducer):
+    """Whether an aggregate has missed events of a window, because an upgrade added it later."""
+
+    accumulators = (FLAG,)
+
+    def unknown(self) -> tuple[Accumulator, ...]:
+        return (Accumulator(np.bool_, True),)
+
+    def add(self, state: State, slots: Ints, values: Any, times: Times) -> None:
+        pass
+
+    def merge(self, state: State, slots: Ints, other: State, suppliers: Array | None) -> None:
+        state[0][slots[other[0]]] = True
 
 
 def _each(function: Callable[..., object], *columns: Array | Mask) -> None:

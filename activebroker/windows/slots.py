@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from activebroker.events.small_batch import Ints
-from activebroker.filters.event_time.timescale import Time, Times, TimeScale
+from activebroker.filters.event_time.timescale import Mask, Time, Times, TimeScale
 from activebroker.windows.fields import Array, objects
 from activebroker.windows.reducers import Accumulator, Reducer, State
 
@@ -38,6 +38,10 @@ class Slots:
 
     soonest: Time  # no window ends before
     latest: Time  # the last end
+    # For `Segments`:
+    changed: Mask  # by slot: whether it was written or freed since the last checkpoint
+    homes: Array | None  # by slot: the segment with its row; None if all have to be written
+    closed: Time  # the last end of a window that has closed
 
     def __init__(self, scale: TimeScale, reducers: Sequence[Reducer]) -> None:
         self.never: Time = np.inf if scale.kind == "float" else 2**63 - 1
@@ -96,7 +100,8 @@ class Slots:
         if len(slots) > 1:
             slots = slots[np.lexsort((self.table.number[slots], self.table.end[slots]))]
         closed = self.table.take(slots)
-        self.table.end[slots] = self.never
+        self.table.end[slots], self.changed[slots] = self.never, True
+        self.closed = max(self.closed, closed.end[-1].item())
         for column in self._objects:
             column[slots] = None
         self._free[self._unused : self._unused + len(slots)] = slots[::-1]
@@ -123,6 +128,8 @@ class Slots:
     def load(self, columns: list[Array]) -> None:
         """Start again with what `dump` has returned; row `i` gets slot `i`."""
         self._set(columns)
+        self.changed, self.homes = np.zeros(len(columns[0]), np.bool_), None
+        self.closed = self._first
         self._free, self._unused = np.empty(0, np.int64), 0
         self.latest = self.table.end.max(initial=self._first).item()
         self._grow(0)
@@ -133,6 +140,9 @@ class Slots:
         pairs = zip(self.table.flat(), self._accumulators, strict=True)
         self._set([np.concatenate([c, np.zeros(size - old, each.dtype)]) for c, each in pairs])
         self.table.end[old:] = self.never
+        self.changed = np.append(self.changed, np.zeros(size - old, np.bool_))
+        if self.homes is not None:
+            self.homes = np.append(self.homes, np.zeros(size - old, self.homes.dtype))
         free = np.empty(size, np.int64)
         free[: size - old] = np.arange(size - 1, old - 1, -1)
         free[size - old : size - old + self._unused] = self._free[: self._unused]
@@ -140,9 +150,12 @@ class Slots:
         self._bounds = self.table.end.reshape(-1, BLOCK).min(axis=1)
         self.soonest = self._bounds.min().item()
 
-    def _set(self, columns: list[Array]) -> None:
+    def windows(self, columns: list[Array]) -> Windows:
         rest = iter(columns[4:])
         states = [[next(rest) for _ in range(width)] for width in self._widths]
-        self.table = Windows(columns[0], columns[1], columns[2], columns[3], states)
+        return Windows(columns[0], columns[1], columns[2], columns[3], states)
+
+    def _set(self, columns: list[Array]) -> None:
+        self.table = self.windows(columns)
         self._states = list(zip(columns[4:], self._accumulators[4:], strict=True))
         self._objects = [each for each in columns if each.dtype == object]

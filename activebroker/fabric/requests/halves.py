@@ -35,10 +35,10 @@ def successors(membership: Membership, first: str, filter: object) -> tuple[Oper
     running = membership.describe_filter(first)
     events = membership.type_of(running.parents[0])
     halves = halves_of(filter, events)
-    if not halves or halves[0].output_class({"": events}).__name__ != running.envelope.output.name:
+    if not halves:
         raise InvalidFilter(
             "This channel merges partial results, so its next version must be an Aggregate with "
-            "partial=True, and the same window, key, time and aggregates. For another filter, "
+            "partial=True, and the same window, key and time. For another filter, "
             "derive a new channel."
         )
     return halves

@@ -6,10 +6,12 @@ import logging
 import math
 import time
 
-from activebroker.core.errors import Cause, InvalidOption, UpgradeFailed
+from activebroker.core.errors import Cause, InvalidFilter, InvalidOption, UpgradeFailed
+from activebroker.core.names import is_partial
 from activebroker.events import EventType
 from activebroker.fabric.requests.input_versions import input_of, reads_more
 from activebroker.fabric.session.membership import Membership
+from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.shipping.lineage import Version
 from activebroker.filters.shipping.next_version import (
     Migrate,
@@ -21,6 +23,7 @@ from activebroker.filters.shipping.next_version import (
     without_migration,
 )
 from activebroker.protocol.requests import Reconfigure
+from activebroker.protocol.specs import FilterInfo
 
 log = logging.getLogger(__name__)
 
@@ -60,12 +63,7 @@ class Upgrades:
         membership, key = self._membership, self._membership.signing_key
         info = membership.describe_filter(self._name)
         running = info.envelope
-        derived_with = None if info.branches else input
-        parents = [
-            (each.name, input_of(membership, each, reader, filter, derived_with))
-            for each, reader in zip(info.parents, info.branches or [running], strict=True)
-        ]
-        new = pack_successor(running, filter, migrate, parents, key=key)
+        new = self._successor(info, filter, migrate, input)
         envelope = new.envelope
         membership.register(new.output)
         readers = zip(
@@ -86,12 +84,50 @@ class Upgrades:
                 *(self._name, envelope.name, running.name, self._name),
             )
             return None, False
+        if new.conflict:
+            error = (
+                f"The new {envelope.name} {new.conflict}, and so cannot take over the state. "
+                "Derive a new channel."
+            )
+            details = {"channel": self._name, "node": membership.node, "error": error}
+            text = f"Channel {self._name!r} stays as it was. {error}"
+            raise UpgradeFailed(text, cause=Cause.REFUSED, **details)
         after, between = branch_steps(info.branches, new.branches, key)
         membership.change_filter(
             Reconfigure(self._name, envelope, membership.node, timeout, True, after, between)
         )
         self._later = ()
         return new, True
+
+    def _successor(
+        self, info: FilterInfo, filter: object, migrate: Migrate | None, input: EventType | None
+    ) -> Successor:
+        membership, running = self._membership, info.envelope
+        derived_with = None if info.branches else input
+        parents = [
+            (each.name, input_of(membership, each, reader, filter, derived_with))
+            for each, reader in zip(info.parents, info.branches or [running], strict=True)
+        ]
+        if is_partial(first := info.parents[0].name):  # it reads what the other half makes now
+            parents = [
+                (first, membership.resolve(membership.describe_filter(first).envelope.output))
+            ]
+        return pack_successor(running, filter, migrate, parents, key=membership.signing_key)
+
+    def output_of(self, filter: object, input: EventType | None) -> EventType | None:
+        """The results of a window that the channel has or had, if upgrades have added aggregates:
+        then their type depends on the channel's history."""
+        if not isinstance(filter, Operator) or not filter._added():
+            return None
+        info = self._membership.describe_filter(self._name)
+        if not any(number for _, number in info.envelope.lineage.parts):
+            return None
+        try:
+            output = self._successor(info, filter, None, input).output
+        except InvalidFilter:  # an earlier version, and the running one cannot be loaded here
+            return None
+        self._membership.register(output)
+        return output
 
     def _has_had(self, version: Version) -> bool:
         for at, each in enumerate(self._later):

@@ -172,15 +172,11 @@ class EvaluationConsumer:
 
 def check_successor(old: Payload, new: Payload) -> None:
     """Raise InvalidFilter unless an operator can continue with the state of another."""
-
-    def layout(payload: Payload) -> Any:
-        operator = operator_of(payload)
-        keys = [operator.key_fields(parent) for parent in inputs_of(payload)]
-        return operator.operator_name, keys, operator.layout()
-
-    if layout(old) != layout(new) or operator_of(new)._swaps_state(operator_of(old)):
+    before, after = operator_of(old), operator_of(new)
+    keys = [list(map(operator_of(each).key_fields, inputs_of(each))) for each in (old, new)]
+    is_alike = before.operator_name == after.operator_name and keys[0] == keys[1]
+    if conflict := after._conflict(before) if is_alike else "has another kind or key":
         raise InvalidFilter(
-            f"The new {operator_of(new).operator_name} has other keys, windows, aggregates or "
-            "steps, or has them in another order, and so cannot take over the state. Derive a new "
-            "channel."
+            f"The new {after.operator_name} {conflict}, and so cannot take over the state. Derive "
+            "a new channel."
         )

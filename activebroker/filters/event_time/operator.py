@@ -21,6 +21,7 @@ from activebroker.filters.event_time.ordered import Ordered
 from activebroker.filters.event_time.settings import Span, Watermark, length
 from activebroker.filters.event_time.timescale import Time, Times, TimeScale
 from activebroker.filters.filter import FIFOFilter
+from activebroker.filters.shipping.lineage import Lineage
 from predicate_extract import TRUE, Extraction
 
 Key = str | Sequence[str] | None  # one field, several, or none: all events have the same key
@@ -67,10 +68,10 @@ class Evaluation(Protocol):
         """How many keys have state."""
 
     def snapshot(self) -> Any:
-        """The state, to be pickled at once. It is stored: plain data and users' objects only."""
+        """Named parts (`state/parts`) of plain data and users' objects, to be pickled at once."""
 
     def restore(self, state: Any) -> None:
-        """Continue from a snapshot, perhaps one of the version before; see `Operator.layout`."""
+        """Continue from a snapshot, perhaps one of the version before. Raises PayloadRefused."""
 
 
 @dataclass(frozen=True)
@@ -147,16 +148,24 @@ class Operator(FIFOFilter[Any]):
         return watermark
 
     def layout(self) -> Any:
-        """Plain data that two versions have in common if one can continue the other's state."""
+        """Plain data that two versions have in common if their states have the same parts."""
         raise NotImplementedError
 
     def _state_owners(self) -> tuple[str, ...]:
         """The names of those parts of its state, in order, that `layout` cannot tell apart."""
         return ()
 
-    def _swaps_state(self, old: Any) -> bool:
-        """Whether a part would get the state of another from a version with the same layout."""
-        return False
+    def _after(self, old: Operator, inputs: Inputs, lineage: Lineage) -> Operator:
+        """The operator to ship in its place as the next version of `old`."""
+        return self
+
+    def _added(self) -> dict[str, int]:
+        """The parts of its state that users name; see `Lineage.parts`."""
+        return {}
+
+    def _conflict(self, old: Any) -> str:
+        """Why it cannot continue the state of the version before; empty if it can."""
+        return "" if self.layout() == old.layout() else "has another time, interval or other steps"
 
     def _named_fields(self, parent: str) -> tuple[str, ...]:
         """The fields that it reads by name, and takes for None where an event lacks them."""

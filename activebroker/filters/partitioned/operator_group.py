@@ -30,6 +30,7 @@ from activebroker.filters.partitioned.part import Items
 from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.results import RunResult
 from activebroker.filters.runners.runner import SHARED, FilterRunner
+from activebroker.filters.state.blocks import of_stream
 from activebroker.filters.state.format import dumps, loads
 
 
@@ -56,7 +57,7 @@ class OperatorGroup(RowGroup):
 
     def snapshot(self) -> dict[str, bytes]:
         with self._payload.namespace.in_use():
-            return {SHARED: dumps(self._evaluator.snapshot())}
+            return {SHARED: of_stream(SHARED, lambda: dumps(self._evaluator.snapshot()))}
 
     def restore(self, states: dict[str, bytes]) -> None:
         with self._payload.namespace.in_use():

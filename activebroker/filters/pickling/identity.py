@@ -61,6 +61,14 @@ def text_digest(cls: type, *given: Any) -> str:
     return hashlib.sha256(_text([cls.__qualname__, members, given]).encode()).hexdigest()[:32]
 
 
+def compared_attributes(instance: object) -> dict[str, Any] | None:
+    """The attributes that are part of an instance's identity."""
+    if not hasattr(instance, "__dict__"):
+        return None
+    ignored = getattr(type(instance), "__not_identity__", ())
+    return {name: value for name, value in vars(instance).items() if name not in ignored}
+
+
 def _text(value: Any, depth: int = 12) -> str:
     if isinstance(value, FunctionType) and depth:
         parts = [value.__name__, _text([value.__defaults__, value.__kwdefaults__], depth // 2)]

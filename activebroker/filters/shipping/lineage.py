@@ -49,6 +49,8 @@ class Lineage(Struct, frozen=True, omit_defaults=True):
     counts: bool = False  # an earlier version was not in step, and so no later one is
     commits: bool = False  # an earlier version did, and so all later ones do
     partitioned: str = ""  # how, if the filter runs on several brokers: see `scheme_of`
+    # A window's aggregates in the order of their fields, each with the upgrade that added it, or 0.
+    parts: tuple[tuple[str, int], ...] = ()
 
     @property
     def carries(self) -> bool:

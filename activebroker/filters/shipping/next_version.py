@@ -17,6 +17,7 @@ from activebroker.events import EventType
 from activebroker.events.match import match_type
 from activebroker.filters.declarations import parameters
 from activebroker.filters.event_time.alignment import Alignment
+from activebroker.filters.event_time.operator import Inputs
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.pickling.identity import identity
 from activebroker.filters.pickling.pickler import dumps, functions_in
@@ -45,6 +46,7 @@ class Successor:
     output: EventType
     extraction: Extraction | None
     branches: Branches = ()
+    conflict: str = ""  # why it cannot take over the state, if that is evident already
 
 
 def version_of(envelope: Envelope) -> Version:
@@ -94,14 +96,38 @@ def pack_successor(
     spec = spec.with_values(_values(running, spec, key))
     types = [(name, spec.input_type(each)) for name, each in parents]
     input = types[0][1]
+    spec, conflict = _with_parts(running, spec, dict(types) if types[1:] else {"": input}, key)
     if len(parents) > 1:
         envelope, output, branches = pack_join(spec, types, key=key, named=True)
         _check_alignment(running, envelope)
-        return Successor(envelope, spec.continuing(envelope), input, output, None, branches)
+        return Successor(
+            envelope, spec.continuing(envelope), input, output, None, branches, conflict
+        )
     found = analyse(spec, input)
     envelope = pack(spec, input, found, key=key, named=True)
     _check_alignment(running, envelope)
-    return Successor(envelope, spec.continuing(envelope), input, spec.output_type(input), found)
+    output = spec.output_type(input)
+    return Successor(envelope, spec.continuing(envelope), input, output, found, (), conflict)
+
+
+def _with_parts(
+    running: Envelope, spec: FilterSpec, inputs: Inputs, key: bytes
+) -> tuple[FilterSpec, str]:
+    """An operator that knows which parts of its state are new, and its `Successor.conflict`."""
+    if (new := spec.operator) is None or running.name != spec.name:
+        return spec, ""
+    try:
+        old = spec_of(running, key).operator or new
+    except PayloadRefused as error:
+        old = new
+        if new._added() and running.source.split("\n")[1:] != new.describe().split("\n")[1:]:
+            raise InvalidFilter(
+                "Without the old code, the aggregates cannot be told apart: deploy the same ones "
+                f"first, and then upgrade them. {error}"
+            ) from error
+    new = new._after(old, inputs, spec.lineage)
+    lineage = structs.replace(spec.lineage, parts=tuple(new._added().items()))
+    return replace(spec, instance=new, lineage=lineage), new._conflict(old) if lineage.parts else ""
 
 
 def _check_alignment(old: Envelope, new: Envelope) -> None:
@@ -164,6 +190,7 @@ def _next_lineage(running: Envelope, migrate: Migrate | None) -> Lineage:
         counts=not running.in_step,
         commits=running.commits,
         partitioned=before.partitioned,
+        parts=before.parts,
     )
 
 

@@ -30,7 +30,7 @@ from activebroker.filters.key_selector import check_keyed
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.needs import needs_of
 from activebroker.filters.pickling.definitions import subtypes
-from activebroker.filters.pickling.identity import identity, text_digest
+from activebroker.filters.pickling.identity import compared_attributes, identity, text_digest
 from activebroker.filters.pickling.pickler import dumps
 from activebroker.filters.shared import shared_objects
 from activebroker.filters.shipping.event_time import alignment_of, tracking_of
@@ -95,7 +95,7 @@ def pack(
         digest, text = spec.identity, spec.lineage.text
         if named and not digest:
             cls, args, instance, _ = spec.code
-            given = args, getattr(instance, "__dict__", None)
+            given = args, compared_attributes(instance)
             digest, text = identity(spec.code[:3]), text_digest(cls, *given)
     except Exception as error:
         raise FilterNotPicklable(

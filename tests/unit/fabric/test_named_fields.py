@@ -187,8 +187,11 @@ def test_folds_cannot_change_places(fabric, is_renamed, partial):
         with rows.supplier() as supplier:
             supplier.publish_batch([Row(1, 100), Row(2, 100)])
             supplier.flush(acknowledged=True)
-            with pytest.raises(UpgradeFailed, match="another order"):
-                sums.upgrade(window(a=AT, b=X) if is_renamed else window(b=AT, a=X))
+            if is_renamed:
+                with pytest.raises(UpgradeFailed, match="another order"):
+                    sums.upgrade(window(a=AT, b=X))
+            else:
+                assert sums.upgrade(window(b=AT, a=X))
             sums.upgrade(window(a=Fold(0, lambda total, row: total + 2 * row.x), b=AT))
             supplier.publish(Row(3, 0))
         rows.close()

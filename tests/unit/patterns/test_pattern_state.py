@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from patterns_for_tests import Driver, Tick, condition, ids
 
-from activebroker.core.errors import InvalidFilter, PatternOverflow, TooManyKeys
+from activebroker.core.errors import PatternOverflow, PayloadRefused, TooManyKeys
 from activebroker.patterns import Pattern
 
 
@@ -55,7 +55,8 @@ def test_matches_that_are_held_back_count_as_partial_ones():
 
 def test_partial_matches_share_their_events():
     driver = Driver(begun().one_or_more().combinations().next("b", condition("b")))
-    _, events, links, (key,) = driver.feed(ticks("a" * 8)).evaluation.snapshot()
+    *_, parts = driver.feed(ticks("a" * 8)).evaluation.snapshot()
+    events, links, (key,) = parts["partial matches"]
     assert (len(events), len(links), len(key[1])) == (8, 255, 255)
 
 
@@ -101,8 +102,8 @@ def test_a_state_of_format_1_continues():
 
 
 def test_a_newer_format_is_refused_as_newer():
-    with pytest.raises(InvalidFilter, match=r"format 2.*upgrade activebroker"):
-        with_everything_open().evaluation.restore((2, "anything"))
+    with pytest.raises(PayloadRefused, match=r"format 3.*Upgrade activebroker"):
+        with_everything_open().evaluation.restore((3, "anything"))
 
 
 def test_only_a_pattern_of_the_same_shape_continues_the_state_of_another():

@@ -1,0 +1,43 @@
+"""The state of an operator: parts by name, and the layout that gives them their meaning."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from activebroker.core.errors import PayloadRefused
+
+FORMAT = 2
+Snapshot = tuple[Any, ...]  # the format, the layout, and the parts
+
+
+def snapshot_of(layout: Any, parts: Mapping[str, Any]) -> Snapshot:
+    """`parts` are pickled at once. In a checkpoint, a large one refers to blocks."""
+    return FORMAT, layout, dict(parts)
+
+
+def parts_in(snapshot: Snapshot, layout: Any) -> dict[str, Any] | None:
+    """What `snapshot_of` was given; None for format 1, which has positions in place of names.
+
+    Raises PayloadRefused for a newer format or another layout.
+    """
+    if (format := snapshot[0]) > FORMAT:
+        raise PayloadRefused(
+            f"The state of this window, join or pattern has format {format}, and this release "
+            f"reads up to {FORMAT}. Upgrade activebroker here.",
+            cause="newer-format",
+            format=format,
+        )
+    if format == 1:
+        return None
+    if snapshot[1] != layout:
+        raise other_layout("The state", snapshot[1], layout)
+    return dict(snapshot[2])
+
+
+def other_layout(what: str, stored: Any, wanted: Any) -> PayloadRefused:
+    return PayloadRefused(
+        f"{what} was stored as {stored!r}, and cannot continue as {wanted!r}. Use the earlier "
+        "definition, or derive a new channel.",
+        cause="other-layout",
+    )

@@ -1,0 +1,54 @@
+"""Each aggregate owns some columns of a table, by name. This finds them in a stored table."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from activebroker.filters.state.parts import other_layout
+from activebroker.windows.fields import Array, objects
+from activebroker.windows.reducers import Reducer
+
+Layout = list[tuple[str, Any, int]]  # of each part: its name, its definition, how many columns
+
+
+class Part(NamedTuple):
+    """The state of one aggregate. One that an upgrade has added has a second part: its `Gap`."""
+
+    name: str
+    definition: Any
+    reducer: Reducer
+    is_added: bool = False
+
+
+def gap_of(name: str) -> str:
+    return f"{name}?"
+
+
+def layout_of(parts: Sequence[Part]) -> Layout:
+    return [(part.name, part.definition, len(part.reducer.accumulators)) for part in parts]
+
+
+def fitted(columns: list[Array], stored: Layout, parts: Sequence[Part]) -> list[Array]:
+    """A stored table with the columns of these parts. Raises PayloadRefused."""
+    rest, found = iter(columns[4:]), columns[:4]
+    held = {name: (definition, list(islice(rest, width))) for name, definition, width in stored}
+    for name, definition, reducer, is_added in parts:
+        if is_added and name not in held:
+            for dtype, value in reducer.unknown():
+                rows = range(len(columns[0]))
+                is_made = callable(value)
+                found.append(
+                    objects(value() for _ in rows) if is_made else np.full(len(rows), value, dtype)
+                )
+            continue
+        before, own = held.get(name, (None, []))
+        have, want = [c.dtype for c in own], [np.dtype(a.dtype) for a in reducer.accumulators]
+        if before != definition or len(have) != len(want) or not all(map(np.can_cast, have, want)):
+            shown = (before, *map(str, have)), (definition, *map(str, want))
+            raise other_layout(f"The aggregate {name!r}", *shown)
+        found += own
+    return found
