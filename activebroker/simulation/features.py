@@ -1,0 +1,136 @@
+"""The features of a job, each of which is drawn with a probability of its own."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Collection, Iterable
+from enum import StrEnum, auto
+from itertools import combinations
+
+from activebroker.core.combinations import Feature as Property
+from activebroker.core.combinations import combine
+
+
+class Feature(StrEnum):
+    # The fabric
+    DATA = auto()  # data directories
+    REPLICATION = auto()
+    RESTART = auto()  # of all brokers
+    REJOINING = auto()
+    ROUTING = auto()
+    WORKERS = auto()
+    MEMBERS = auto()
+    # Where events come from, and go to
+    SOURCE = auto()
+    NUMBERED = auto()  # batches
+    RELAY = auto()
+    CAUSAL = auto()
+    LOG = auto()
+    REPLAY = auto()
+    CONSUMER_GROUP = auto()
+    SINK = auto()
+    # Filters
+    AT_SUPPLIER = auto()
+    KEY_GROUPS = auto()
+    UNORDERED = auto()
+    JOIN = auto()
+    EVENT_TIME = auto()
+    WINDOW = auto()
+    PARTIAL = auto()
+    PATTERN = auto()
+    INTERVAL_JOIN = auto()
+    IDLE_TIMEOUT = auto()
+    MAX_JUMP = auto()
+    INTERLEAVING = auto()  # a shared filter whose output depends on the order of arrival
+    SHARED_OBJECTS = auto()
+    RULES = auto()  # derive_each
+    HOOKS = auto()
+    ON_IDLE = auto()
+    LARGE_STATE = auto()
+    SLOW = auto()
+    LEASE = auto()
+    # What users do while events flow
+    MOVE = auto()
+    UPGRADE = auto()
+    RECONFIGURE = auto()
+    SWITCH = auto()
+    DEAD_LETTERS = auto()
+
+
+F = Feature
+Pair = tuple[Feature, Feature]
+
+PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.1) | {
+    F.DATA: 0.4,
+    F.REPLICATION: 0.2,
+    F.RESTART: 0.25,
+    F.REJOINING: 0.3,
+    F.ROUTING: 0.2,
+    F.WORKERS: 0.2,
+    F.SOURCE: 0.2,
+    F.RELAY: 0.2,
+    F.SINK: 0.3,
+    F.AT_SUPPLIER: 0.25,
+    F.KEY_GROUPS: 0.25,
+    F.JOIN: 0.15,
+    F.EVENT_TIME: 0.15,
+    F.WINDOW: 0.15,
+    F.MOVE: 0.5,
+    F.UPGRADE: 0.3,
+    F.RECONFIGURE: 0.25,
+    F.SWITCH: 0.15,
+    F.DEAD_LETTERS: 0.15,
+}
+NEEDS: dict[Feature, tuple[Feature, ...]] = {
+    F.REPLAY: (F.LOG,),
+    F.CONSUMER_GROUP: (F.LOG,),
+    F.UNORDERED: (F.KEY_GROUPS,),
+    F.WINDOW: (F.EVENT_TIME,),
+    F.PARTIAL: (F.WINDOW, F.EVENT_TIME),
+    F.PATTERN: (F.EVENT_TIME,),
+    F.INTERVAL_JOIN: (F.JOIN, F.EVENT_TIME),
+    F.IDLE_TIMEOUT: (F.EVENT_TIME,),
+    F.MAX_JUMP: (F.EVENT_TIME,),
+}
+# The table of combinations is about one request. Most refused pairs still fit into one job, at
+# different filters; but the order of a root channel holds for every request below it.
+OF_THE_ROOT = {F.CAUSAL: Property.CAUSAL}
+OF_A_REQUEST = {
+    F.NUMBERED: Property.PUBLISH_ONCE,
+    F.RULES: Property.EACH,
+    F.HOOKS: Property.INTERCEPTS,
+    F.MEMBERS: Property.MEMBER,
+} | {each: Property[each.name] for each in Feature if each.name in Property.__members__}
+
+
+def with_needs(features: Iterable[Feature]) -> frozenset[Feature]:
+    return frozenset(each for own in features for each in (own, *NEEDS.get(own, ())))
+
+
+def are_allowed(features: Iterable[Feature]) -> bool:
+    """Whether one job may have all these features."""
+    present = with_needs(features)
+    roots = [OF_THE_ROOT[each] for each in present if each in OF_THE_ROOT]
+    return all(combine(*roots, OF_A_REQUEST[each]) for each in present if each in OF_A_REQUEST)
+
+
+def pairs_of(features: Collection[Feature]) -> list[Pair]:
+    return list(combinations([each for each in Feature if each in features], 2))
+
+
+def allowed_pairs() -> list[Pair]:
+    return list(filter(are_allowed, pairs_of(list(Feature))))
+
+
+def draw_features(
+    rng: random.Random, forced: Collection[Feature] = (), barred: Collection[Feature] = ()
+) -> frozenset[Feature]:
+    """Draw each feature by itself. Of two that do not combine, chance keeps one."""
+    drawn = [each for each in Feature if rng.random() < PROBABILITIES[each]]
+    rng.shuffle(drawn)
+    features = with_needs(forced)
+    for feature in drawn:
+        more = with_needs([feature])
+        if more.isdisjoint(barred) and are_allowed(features | more):
+            features |= more
+    return features
