@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from activebroker.filters.event_time.alignment import Standing
 from activebroker.filters.event_time.placeholders import shown
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.stage.log_stage import LogStage
@@ -44,26 +43,25 @@ def counters(
             StageStatus(
                 id=stage.spec.id,
                 channel=stage.spec.channel,
-                taken_events=stage.taken_events,
-                python_events=stage.python_events,
+                taken_events=stage.counters.taken_events,
+                python_events=stage.counters.python_events,
                 emitted_events=stage.outlet.emitted.events,
-                lost_events=stage.lost_events,
-                late_events=stage.late_events,
-                keys=stage.keys,
+                lost_events=stage.counters.lost_events,
+                late_events=stage.counters.late_events,
+                keys=stage.counters.keys,
                 backlog=len(stage.inbox),
-                queue_length=stage.queue_length,
-                cpu_seconds=stage.cpu_seconds + stage.cpu_in_hand,
+                queue_length=stage.inbox.events,
+                cpu_seconds=stage.counters.cpu_seconds + stage.counters.cpu_in_hand,
                 failure=stage.trouble if isinstance(stage, LogStage) else "",
                 log=stage.outlet.span if isinstance(stage, LogStage) else None,
-                watermark=standing.watermark,
-                waits_for=shown(standing.holder),
-                stall="" if stage.aligning is None else stage.aligning.stalls.text,
-                waiting_events=standing.waiting,
-                usage=stage.usage,
+                watermark=stage.order.standing.watermark,
+                waits_for=shown(stage.order.standing.holder),
+                stall=stage.order.stall,
+                waiting_events=stage.order.standing.waiting,
+                usage=stage.counters.usage,
                 state_bytes=stage.checkpointer.state_bytes(plane.blocks.here),
             )
             for stage in plane.stages.values()
-            for standing in [Standing() if stage.aligning is None else stage.aligning.standing]
         ],
         cpu_seconds=cpu_seconds,
         own_cpu_seconds=own_cpu_seconds,

@@ -17,7 +17,7 @@ from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.stages import Stages
 from activebroker.node.effects import LoadStage, UnloadStage
-from activebroker.node.handover import Item, pack, unpack
+from activebroker.node.handover_buffer import Item, pack, unpack
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.messages import Body, ChunkHead, PrepareMove, SwapFlows
 from activebroker.protocol.roles import (
@@ -146,7 +146,7 @@ class Moves:
             stage = at.stage
             self._plane.blocks.hold(("origin", move), names := blocks_of(state))
             at.large = bool(names)
-            buffer, error = stage.take_buffer(), stage.outlet.error or stage.inlet.error
+            buffer, error = stage.handover.take_buffer(), stage.outlet.error or stage.inlet.error
             captured = origin.StateCaptured(
                 state,
                 buffer,
@@ -208,12 +208,12 @@ class Moves:
                 role,
                 at.machine.state.name.lower().replace("_", " "),
                 list(_waits_for(at)),
-                events,
-                nbytes,
+                sum(chunk.batch.num_rows for chunk in held),
+                sum(chunk.nbytes for chunk in held),
             )
             for role, table in (("origin", self._origins), ("destination", self._destinations))
             for move, at in table.items()
-            for events, nbytes in [at.stage.held()]
+            for held in [at.stage.waiting()]
         ]
 
     def story(self, move: int) -> list[dict[str, Any]]:
@@ -240,7 +240,7 @@ class Moves:
         if message.stage is not None:
             stage = self._stages.open(message.stage)
             stage.outlet.begun = False
-            stage.moving = True
+            stage.handover.moving = True
             machine = Destination(plan, self._context.here)
             at = self._destinations[plan.move] = _AtDestination(machine, stage, message.outputs)
             if isinstance(message.stage.role, RelayRole):
@@ -252,7 +252,7 @@ class Moves:
                 refused = Refused(plan.move, self._context.here, "its filter has ended")
                 self._context.send(plan.initiator, refused, ())
                 return
-            old.moving = True
+            old.handover.moving = True
             draining = {flow.id: flow.source for flow in old.inlet.flows.values()}
             leaving = Origin(plan, self._context.here, draining)
             self._origins[plan.move] = _AtOrigin(leaving, old)
@@ -290,12 +290,12 @@ class Moves:
         move, cancelled = end.move, isinstance(end, Cancel)
         if cancelled and (at := self._origins.get(move)) is not None:
             self._at_origin(move, end)
-            at.stage.moving = False
+            at.stage.handover.moving = False
             self._plane.touch(at.stage.spec.id)
         if (there := self._destinations.get(move)) is not None:
             if cancelled:
                 self._at_destination(move, end)
-            there.stage.moving = False
+            there.stage.handover.moving = False
             self._plane.touch(there.stage.spec.id)
         self._forget(move)
 
@@ -324,7 +324,7 @@ class Moves:
                 case protocol.ForgetSaved():
                     self._stages.forget_saved(at.stage)
                 case protocol.CaptureState():
-                    at.stage.capture()
+                    at.stage.handover.capture()
                     self._plane.touch(at.stage.spec.id)
                 case protocol.EndFlow(flow):
                     self._outlets.end_flow(at.stage.outlet.id, flow)
@@ -343,13 +343,14 @@ class Moves:
                 case protocol.RestoreState(state):
                     self._stages.keeping.restore(at.stage, state)
                 case protocol.MergeBuffer(got):
-                    at.stage.take_over(got.inputs, got.outputs)
+                    at.stage.handover.take_over(got.inputs, got.outputs)
                     at.stage.checkpointer.urge()
                     self._stages.owe(at.stage, got.ties)
                     at.know(got.ties.have)
                     self._stages.merge(at.stage, list(got.buffer), got.ended, got.lost)
-                    if at.machine.plan.suppliers:
-                        at.stage.cover_first(got.buffer)
+                    # All committed output would wait for the last of these items.
+                    if at.machine.plan.suppliers and not at.stage.output.commits:
+                        at.stage.handover.cover_first(got.buffer)
                 case protocol.StartFilter():
                     self._open_outputs(at)
                     self._stages.start(at.stage)

@@ -22,6 +22,7 @@ from activebroker.node.dataplane.stage.dead_letter_replay import ENDED
 from activebroker.node.dataplane.stage.log_stage import LogStage
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.stage.states import StageState
+from activebroker.node.dataplane.stage.watermarks import TimeOrder
 from activebroker.node.dataplane.stages import Stages
 from activebroker.node.effects import DrainSupplier, LeaveFabric, LoadStage
 from activebroker.node.execution.executor import Answer
@@ -192,15 +193,11 @@ class Orders:
                 refusal = StateRefused(stage.spec.channel, stage_id, failures[0].error)
                 self._context.send(self._context.directory, refusal, ())
             case StateFailed(_, failures) if stage is not None:
-                if (
-                    not stage.checkpointer.fails
-                ):  # else it was reported, and a move has asked once more
+                if not stage.checkpointer.fails:  # else it was reported, and a move asks again
                     self._report(stage, failures, len(failures))
-                    stage.posting.add([(each, None) for each in failures], 0, {}, {})
-                checkpointer = (
-                    stage.checkpointer.state is CheckpointState.TAKING or stage.changing is not None
-                )
-                stage.checkpointer.fails |= checkpointer
+                    stage.outbox.add([(each, None) for each in failures], 0, {}, {})
+                is_taken = stage.checkpointer.state is CheckpointState.TAKING
+                stage.checkpointer.fails |= is_taken or stage.changer.is_under_way
             case StageChanged(_, state, error, blocks) if stage is not None:
                 self._plane.blocks.put(blocks)
                 self._stages.changed(stage, state, error)
@@ -238,11 +235,13 @@ class Orders:
                 self._outlets.skip(outlet, subscriber, upto)
                 return True
             case SetHorizon(stage_id, horizon):
-                if (stage := self._plane.stages.get(stage_id)) and stage.intercepting:
-                    stage.intercepting.horizon = horizon
+                if (stage := self._plane.stages.get(stage_id)) and stage.hooks:
+                    stage.hooks.horizon = horizon
             case TellSuppliers(stage_id) | TellIdle(stage_id):
-                if (stage := self._plane.stages.get(stage_id)) and stage.aligning:
-                    stage.aligning.told(order)
+                if (stage := self._plane.stages.get(stage_id)) and isinstance(
+                    stage.order, TimeOrder
+                ):
+                    stage.order.told(order)
                     self._plane.touch(stage_id)
             case ReportBehind():
                 return self._stages.behind(order)
@@ -269,7 +268,7 @@ class Orders:
                     self._stages.forget_saved(stage)
             case KeepStage(stage_id, change):
                 stage = self._plane.stages.get(stage_id)
-                if kept := stage is None or stage.keep(change):
+                if kept := stage is None or stage.changer.cancel(change):
                     self._changing.pop(stage_id, None)
                     self._plane.touch(stage_id)
                 return kept
@@ -310,7 +309,7 @@ class Orders:
         if unconnected:
             self._unconnected[spec.id] = None
         if spec.checkpoint is not None and spec.checkpoint.saved:
-            stage.replaying.resume(spec.checkpoint.saved, self._context.registry)
+            stage.replay.resume(spec.checkpoint.saved, self._context.registry)
         if spec.checkpoint is not None and spec.checkpoint.state:
             self._stages.keeping.recover(stage, spec.checkpoint.state, lambda: self._start(spec.id))
 
@@ -347,15 +346,17 @@ class Orders:
             done(False, None)
             return
         self._changing[order.stage] = done
-        stage.change(order.change, order.envelope, order.after, order.passed, order.prepares)
+        stage.changer.request(
+            order.change, order.envelope, order.after, order.passed, order.prepares
+        )
         self._plane.touch(order.stage)
 
     def _feed(self, order: FeedLetters, done: Done) -> None:
         if (stage := self._plane.stages.get(order.stage)) is None:
             done(ENDED, None)
             return
-        stage.replaying.begin(order, self._context.registry, lambda answer: done(answer, None))
-        stage.posting.allow_burst()
+        stage.replay.begin(order, self._context.registry, lambda answer: done(answer, None))
+        stage.outbox.allow_burst()
         self._plane.touch(order.stage)
 
     def _close_outlet(self, outlet_id: int, finished: bool) -> None:

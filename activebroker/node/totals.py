@@ -6,6 +6,7 @@ from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.stage.log_stage import LogStage
 from activebroker.node.dataplane.stage.stage import Stage
+from activebroker.node.dataplane.stage.watermarks import TimeOrder
 from activebroker.protocol.totals import OTHER, FilterTotals, LogTotals, NodeTotals
 
 
@@ -16,16 +17,16 @@ def totals(plane: Plane, outlets: Outlets, filters: bool = False) -> NodeTotals:
             found[outlet.totals.channel].blocked_seconds += now - since
     for stage in plane.awake.values():
         counts = found[stage.outlet.totals.channel]
-        counts.queued_events += stage.queue_length
+        counts.queued_events += stage.inbox.events
         counts.blocked_filters += not stage.outlet.ready
-        if stage.unsaved_since is not None:
-            counts.checkpoint_age = max(counts.checkpoint_age, now - stage.unsaved_since)
+        if stage.counters.unsaved_since is not None:
+            counts.checkpoint_age = max(counts.checkpoint_age, now - stage.counters.unsaved_since)
     for stage in plane.watched.values():
         counts = found[stage.outlet.totals.channel]
         if isinstance(stage, LogStage):
             logs[stage.spec.channel] = _log(stage)
-        elif stage.aligning is not None and counts.channel != OTHER:
-            standing = stage.aligning.standing
+        elif isinstance(stage.order, TimeOrder) and counts.channel != OTHER:
+            standing = stage.order.standing
             counts.waiting_events += standing.waiting
             known = (each for each in (counts.watermark, standing.seconds) if each is not None)
             counts.watermark = min(known, default=None)
@@ -51,10 +52,10 @@ def _filter(node: str, stage: Stage) -> FilterTotals:
         node,
         stage.spec.id,
         stage.spec.channel,
-        stage.taken_events,
+        stage.counters.taken_events,
         stage.outlet.emitted.events,
-        stage.lost_events,
-        stage.cpu_seconds + stage.cpu_in_hand,
-        stage.queue_length if stage.inbox else 0,
+        stage.counters.lost_events,
+        stage.counters.cpu_seconds + stage.counters.cpu_in_hand,
+        stage.inbox.events if stage.inbox else 0,
         not stage.outlet.ready,
     )

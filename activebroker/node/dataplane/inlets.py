@@ -120,7 +120,7 @@ class Inlets:
         if (inlet := self._plane.inlets.get(id)) is not None:
             inlet.close(flows)
             if (stage := self._plane.stages.get(id)) is not None:
-                stage.reached.update(reached)
+                stage.termination.reached.update(reached)
                 stage.outlet.let_go()  # no filter of the channel will continue elsewhere
             self._after(inlet)
 
@@ -207,7 +207,7 @@ class Inlets:
                 if arrival.item.position is not None:
                     self._context.effects.append(Advance(inlet.id, arrival.item.position))
             else:
-                stage.skipped.update(arrival.item.upto)
+                stage.inbox.skipped.update(arrival.item.upto)
                 self._plane.touch(inlet.id)
 
     def narrow_arrived(self, arrival: NarrowArrival) -> None:

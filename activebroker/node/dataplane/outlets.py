@@ -161,7 +161,7 @@ class Outlets:
         retains = retains or spec.recovers or (outlet is not None and outlet.is_source)
         tracks = outlet is not None and (retains or outlet.tracks)
         stage = self._plane.stages.get(spec.outlet)
-        if stage is not None and (prefix := stage.prefix):
+        if stage is not None and (prefix := stage.operator.prefix):
             # A branch or a key group would wait for ever to repeat the streams of the others.
             own = {name: at for name, at in spec.since.items() if name.startswith(prefix)}
             spec = structs.replace(spec, since=own)

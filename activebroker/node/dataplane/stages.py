@@ -19,11 +19,14 @@ from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.inlets import Inlets
 from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import FilterChanged, FilterSaved, InputEnded, Plane
+from activebroker.node.dataplane.stage.activity import (
+    Task,
+)
 from activebroker.node.dataplane.stage.checkpointer import Acknowledgement, CheckpointState
 from activebroker.node.dataplane.stage.log_stage import LogStage
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.stage.states import BUSY, StageState
-from activebroker.node.dataplane.stage.watermarks import WatermarkMonitor
+from activebroker.node.dataplane.stage.watermarks import TimeOrder
 from activebroker.node.dataplane.state_transfer import BlockHolds
 from activebroker.node.effects import CancelTimer, Effect, RunStage, SetTimer, UnloadStage
 from activebroker.node.inputs import StageMeasured
@@ -80,7 +83,7 @@ class Stages:
             else Stage(spec, inlet, outlet)
         )
         self._plane.stages[spec.id] = self._plane.awake[spec.id] = stage
-        stage.totals.filters += 1
+        stage.counters.totals.filters += 1
         if isinstance(stage, LogStage) or outlet.totals.channel != OTHER:
             self._plane.watched[spec.id] = stage
         if stage.replica is not None:
@@ -108,9 +111,9 @@ class Stages:
         if (stage := self._plane.stages.get(use.stage)) is None:
             return
         if use.usage is not None:
-            before = 0 if stage.usage is None else stage.usage.deaths
-            stage.totals.worker_deaths += max(0, use.usage.deaths - before)
-        stage.usage, stage.cpu_in_hand = use.usage, use.cpu_seconds
+            before = 0 if stage.counters.usage is None else stage.counters.usage.deaths
+            stage.counters.totals.worker_deaths += max(0, use.usage.deaths - before)
+        stage.counters.usage, stage.counters.cpu_in_hand = use.usage, use.cpu_seconds
         is_read = any(not each.closed for each in stage.outlet.subscribers.values())
         if use.stuck > CLOSE_TIMEOUT and stage.inlet.closing and not is_read:
             log.warning(
@@ -144,15 +147,15 @@ class Stages:
             return
         self._plane.awake.pop(id, None)
         self._plane.watched.pop(id, None)
-        stage.totals.filters -= 1
-        stage.totals.keys -= stage.keys
+        stage.counters.totals.filters -= 1
+        stage.counters.totals.keys -= stage.counters.keys
         self._post(stage, gone=True)
         self._tell_end(id, TAKEN_DOWN)
         if stage.replica is not None:
             self._tell_home(stage.replica.farewell(saves=stage.checkpointer.in_use))
         self.keeping.forget(id)
         self.keeping.restored(id)
-        if stage.changing is not None:
+        if stage.changer.is_under_way:
             self._plane.facts.append(FilterChanged(id, False))
         # A filter that was stopped continues elsewhere if this node is lost before the directory
         # knows.
@@ -163,7 +166,7 @@ class Stages:
         if unloads:
             self._context.effects.append(UnloadStage(id))
         self._context.effects.append(CancelTimer(("idle", id)))
-        if stage.aligning is not None:
+        if isinstance(stage.order, TimeOrder):
             self._context.effects.append(CancelTimer(("watermark", id)))
         if isinstance(stage, LogStage):
             self._context.effects.append(CancelTimer(("log", id)))
@@ -184,7 +187,7 @@ class Stages:
             if (outlet := self._plane.outlets.get(flow.outlet)) is not None:
                 sources[flow.id] = outlet
                 stage.inlet.sources[outlet.id] = self._context.here, stage.spec.channel
-        stage.begin_to_recover(sources)
+        stage.handover.begin_to_recover(sources)
         self._plane.touch(stage.spec.id)
 
     def forget_saved(self, stage: Stage) -> None:
@@ -204,8 +207,8 @@ class Stages:
             waited = stage.checkpointer.wanted
             if stage.checkpointer.state is CheckpointState.SENT:
                 self.keeping.stored(stage_id)
-                stage.totals.checkpoints += 1
-                stage.unsaved_since = None
+                stage.counters.totals.checkpoints += 1
+                stage.counters.unsaved_since = None
             self._acknowledge(stage.checkpointer.kept())
             if waited and not stage.checkpointer.wanted:
                 self._plane.facts.append(FilterSaved(stage_id))
@@ -221,7 +224,7 @@ class Stages:
         """Take over from an origin: its buffer first, then the flows that follow its own."""
         free = stage.inlet.ended_elsewhere(ended, lost)
         stage.put(free)
-        stage.put_first(items)
+        stage.handover.put_first(items)
         for flow in stage.inlet.take_broken():
             # A source that the old place declared dead may be alive: let its flow begin again,
             # where the old place has come to.
@@ -253,11 +256,7 @@ class Stages:
     @property
     def active(self) -> bool:
         """Whether time brings a checkpoint of any stage nearer, or credit, or news for hooks."""
-        stages = self._plane.awake.values()
-        return any(
-            each.checkpointer.active or each.intercepting or each.posting or each.inbox.unpaid
-            for each in stages
-        )
+        return not all(stage.scheduler.allows(Task.SLEEP) for stage in self._plane.awake.values())
 
     def tick(self, links: Mapping[str, Link]) -> None:
         """Called several times a second."""
@@ -265,13 +264,14 @@ class Stages:
             self._plane.end_bypass(id)
             stage.checkpointer.tick()
             if not stage.checkpointer.is_behind:
-                stage.unsaved_since = None
-            elif stage.unsaved_since is None:
-                stage.unsaved_since = self._context.now
+                stage.counters.unsaved_since = None
+            elif stage.counters.unsaved_since is None:
+                stage.counters.unsaved_since = self._context.now
             # Not while hooks hold the filter up: after them it is the turn of its events.
-            if stage.intercepting is not None and not stage.intercepted:
-                used = self.cpu_seconds, stage.cpu_seconds
-                stage.intercepting.measure(self._context.now, *used, links, stage.queue_length)
+            waits = stage.state is StageState.INTERCEPTING or stage.checkpointer.holds
+            if stage.hooks is not None and not waits:
+                used = self.cpu_seconds, stage.counters.cpu_seconds
+                stage.hooks.measure(self._context.now, *used, links, stage.inbox.events)
             self._plane.touch(id)
 
     def go_on(self) -> None:
@@ -291,11 +291,12 @@ class Stages:
     # --- inside -------------------------------------------------------------------------------
 
     def _pump(self, stage: Stage) -> None:
-        beside = () if stage.changing is None else self._suppliers()
-        if stage.aligning is not None:
-            self._tend(stage, stage.aligning)
+        beside = () if stage.changer.change is None else self._suppliers()
+        if isinstance(stage.order, TimeOrder):
+            self._tend(stage, stage.order)
         if (work := stage.pump(beside)) is not None:
             self._ask_driver(work)
+            stage.validate()
         self._inlets.return_credit(stage)
         if stage.checkpointer.take_haste():
             stage.outlet.hurry()
@@ -307,8 +308,8 @@ class Stages:
                 stage.spec.id,
                 checkpoint,
                 change,
-                stage.updates,
-                stage.replayed,
+                stage.checkpointer.updates,
+                stage.checkpointer.replayed,
                 stage.checkpointer.fails,
             )
             self._context.send(self._context.directory, taken, ())
@@ -320,7 +321,7 @@ class Stages:
                 replica.give_way()
             while replica.outgoing:
                 self._tell_home(replica.outgoing.pop(0))
-        if (outcome := stage.take_change()) is not None:
+        if (outcome := stage.changer.take_outcome()) is not None:
             self._plane.facts.append(FilterChanged(stage.spec.id, outcome))
             self._plane.touch(stage.spec.id)
         if stage.outlet.ended and stage.checkpointer.wanted:  # nothing is left to save
@@ -330,7 +331,7 @@ class Stages:
             self._tell_end(stage.spec.id, stage.outlet.error[1] if stage.outlet.error else "")
         if stage.rests:
             self._plane.awake.pop(stage.spec.id, None)
-            stage.unsaved_since = None
+            stage.counters.unsaved_since = None
         else:
             self._plane.awake[stage.spec.id] = stage
 
@@ -341,43 +342,41 @@ class Stages:
             return ()
         inputs = stage.checkpointer.inputs
         found = {name for name, at in order.sent.items() if inputs.get(name, NOWHERE) < at}
-        if order.output and stage.committing is not None:
-            found.update(map(supplier_of, stage.committing.unsent))
-        if order.output and stage.aligning is not None:
-            found.update(stage.aligning.standing.delayed)
+        if order.output:
+            found.update(map(supplier_of, stage.output.unsent), stage.order.standing.delayed)
         return tuple(sorted(found))
 
-    def _tend(self, stage: Stage, aligning: WatermarkMonitor) -> None:
+    def _tend(self, stage: Stage, order: TimeOrder) -> None:
         if stage.state is StageState.LOADING or stage.outlet.ended:
             return
         context, ready = self._context, stage.outlet.ready
         # In a log, a supplier's next events may lie behind those that wait here.
         takes = ready and not (stage.spec.input.logged and stage.inbox)
-        if (after := aligning.tend(context.now, takes, ready and not stage.busy)) is not None:
+        if (after := order.tend(context.now, takes, ready and not stage.busy)) is not None:
             context.effects.append(SetTimer(("watermark", stage.spec.id), after))
         flows = stage.outlet.flows.values()
         is_whole = len(flows) == len(stage.outlet.subscribers)
-        aligning.by_supplier = is_whole and all(each.spec.aligns for each in flows)
-        while aligning.stalls.warnings:
-            log.warning("%s", text := aligning.stalls.warnings.pop(0))
+        order.by_supplier = is_whole and all(each.spec.aligns for each in flows)
+        while order.stalls.warnings:
+            log.warning("%s", text := order.stalls.warnings.pop(0))
             if stage.spec.owner != context.here:
-                aligning.outgoing.append(StallSeen(stage.spec.channel, text))
-        while aligning.outgoing:
-            context.send(context.directory, aligning.outgoing.pop(0), ())
+                order.outgoing.append(StallSeen(stage.spec.channel, text))
+        while order.outgoing:
+            context.send(context.directory, order.outgoing.pop(0), ())
 
     def _post(self, stage: Stage, gone: bool) -> None:
         """Tell the directory of failures, and of what has come of a replay."""
         context, spec = self._context, stage.spec
-        if stage.posting:
-            urgent = gone or stage.inlet.quiet or stage.changing is not None
-            if (posted := stage.posting.take(context.now, urgent)) is not None:
+        if stage.outbox.has_letters:
+            urgent = gone or stage.inlet.quiet or stage.changer.is_under_way
+            if (posted := stage.outbox.take(context.now, urgent)) is not None:
                 context.send(context.directory, posted, ())
-        stage.posting.urgent = False
-        if stage.replaying.under_way:
-            if (outcome := stage.replaying.take_outcome()) is not None:
+        stage.outbox.urgent = False
+        if stage.replay.under_way:
+            if (outcome := stage.replay.take_outcome()) is not None:
                 posted = LettersPosted(spec.channel, spec.id, replayed=outcome)
                 context.send(context.directory, posted, ())
-            stage.replaying.answer(gone)
+            stage.replay.answer(gone)
 
     def _acknowledge(self, due: list[Acknowledgement]) -> None:
         for node, outlet, subscriber, upto, ended in due:
@@ -395,7 +394,7 @@ class Stages:
 
     def _sweep(self, outlet: Outlet) -> None:
         stage = self._plane.stages.get(outlet.id)
-        if outlet.drained and (stage is None or not stage.moving):
+        if outlet.drained and (stage is None or not stage.handover.moving):
             if stage is not None and isinstance(stage.spec.role, RelayRole):
                 # All that this relay has passed on is acknowledged, and no checkpoint will say so.
                 for source, (node, subscriber) in stage.inlet.sources.items():

@@ -12,7 +12,7 @@ def progress(node: Node, supplies: Supplies) -> int:
     """A number that grows when something that was sent is taken over. The node may be at work."""
     return (
         sum(buffer.taken for buffer in list(supplies.buffers.values()))
-        + sum(stage.taken_events for stage in list(node.plane.stages.values()))
+        + sum(stage.counters.taken_events for stage in list(node.plane.stages.values()))
         + sum(link.acknowledged for link in list(node.peers.links.values()))
     )
 

@@ -389,7 +389,7 @@ def forgotten(host: Host) -> Iterator[str]:
             yield f"forgotten: supplier {id} at {host.name} does not hear whether to continue"
         if isinstance(outlet, LogOutlet) and outlet.lacking:
             yield f"forgotten: log {id} at {host.name} is to be read for {outlet.lacking}"
-        if outlet.drained and not (id in plane.stages and plane.stages[id].moving):
+        if outlet.drained and not (id in plane.stages and plane.stages[id].handover.moving):
             yield f"forgotten: outlet {id} at {host.name} has ended"
     for id, inlet in plane.inlets.items():
         if id not in plane.stages and (inlet.complete or inlet.error is not None):

@@ -141,7 +141,7 @@ def replicas_at(node: Node, executors: Mapping[int, Executor], channel: str) -> 
 
 def holds_back(node: Node) -> bool:
     """Whether a filter that commits its output has something left to do."""
-    return any(stage.committing and stage.busy for stage in node.plane.stages.values())
+    return any(stage.output.commits and stage.busy for stage in node.plane.stages.values())
 
 
 def is_orphan(node: Node) -> bool:

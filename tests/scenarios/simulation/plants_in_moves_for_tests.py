@@ -15,7 +15,9 @@ from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.subscribers import OutFlow
 from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import Plane
-from activebroker.node.dataplane.stage.parameter_change import FilterChange
+from activebroker.node.dataplane.stage.filter_change import FilterChange
+from activebroker.node.dataplane.stage.handover import Handover
+from activebroker.node.dataplane.stage.operators import Operator
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.stage.states import StageState
 from activebroker.node.moves import Moves
@@ -139,26 +141,26 @@ def _(original: Original) -> Original:
 # --- the hand-over --------------------------------------------------------------------------------
 
 
-@PLANTS.add("the buffer is not merged", Stage, "take_buffer")
+@PLANTS.add("the buffer is not merged", Handover, "take_buffer")
 def _(original: Original) -> Original:
-    def take_buffer(self: Stage) -> Any:
+    def take_buffer(self: Handover) -> Any:
         original(self)
         return ()
 
     return take_buffer
 
 
-@PLANTS.add("the buffer is merged after the new events", Stage, "put_first")
+@PLANTS.add("the buffer is merged after the new events", Handover, "put_first")
 def _(original: Original) -> Original:
-    def put_last(self: Stage, items: list[Any]) -> None:
-        self.inbox.items.extend((None, item) for item in items)
+    def put_last(self: Handover, items: list[Any]) -> None:
+        self._inbox.items.extend((None, item) for item in items)
 
     return put_last
 
 
-@PLANTS.add("the end of a stream is lost at the hand-over", Stage, "take_buffer")
+@PLANTS.add("the end of a stream is lost at the hand-over", Handover, "take_buffer")
 def _(original: Original) -> Original:
-    def take_buffer(self: Stage) -> Any:
+    def take_buffer(self: Handover) -> Any:
         return tuple(pair for pair in original(self) if not isinstance(pair[1], StreamEnded))
 
     return take_buffer
@@ -236,9 +238,9 @@ def _(original: Original) -> Original:
 def _(original: Original) -> Original:
     def changed(self: Stage, state: Any, error: Any) -> None:
         original(self, state, error)
-        assert self.changing is not None
-        if self.changing.outcome is None:
-            self.state, self.changing.outcome = StageState.IDLE, True
+        assert self.changer.is_under_way
+        if self.changer.change.outcome is None:
+            self.scheduler.state, self.changer.change.outcome = StageState.IDLE, True
 
     return changed
 
@@ -265,6 +267,6 @@ def _(original: Original) -> Original:
     return reconfigure
 
 
-@PLANTS.add("a relay is asked to run what it passes on", Stage, "_passes")
+@PLANTS.add("a relay is asked to run what it passes on", Operator, "passes")
 def _(original: Original) -> Original:
     return lambda self, item: self.exact and (isinstance(item, StreamEnded) or item.certain)

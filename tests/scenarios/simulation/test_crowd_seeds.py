@@ -64,7 +64,7 @@ def _(original):
 
 @PLANTS.add("a filter with a backlog is bypassed", Stage, "is_transparent")
 def _(original):
-    return property(lambda self: original.fget(self) or (self.exact and self.busy))
+    return property(lambda self: original.fget(self) or (self.operator.exact and self.busy))
 
 
 @PLANTS.add("a filter that is not exact is bypassed", Stage, "is_transparent")

@@ -8,7 +8,7 @@ from activebroker.directory.recovery.scheduler import RecoveryScheduler
 from activebroker.filters.aligned.aligner import Aligner
 from activebroker.filters.aligned.waiting import Waiting
 from activebroker.node.backlogs import Backlogs
-from activebroker.node.dataplane.stage.watermarks import WatermarkMonitor
+from activebroker.node.dataplane.stage.watermarks import TimeOrder
 from activebroker.simulation.model.timed_filters import PARTIAL
 from activebroker.simulation.run import run
 from activebroker.simulation.scenarios.event_time import EVENT_TIME
@@ -34,12 +34,12 @@ def _(original):
     return lambda self: (self.pack([]), [])
 
 
-@PLANTS.add("no supplier is ever idle", WatermarkMonitor, "facts")
+@PLANTS.add("no supplier is ever idle", TimeOrder, "facts")
 def _(original):
     return lambda self, waiting: replace(original(self, waiting), heard=None)
 
 
-@PLANTS.add("decisions are not saved before they take effect", WatermarkMonitor, "facts")
+@PLANTS.add("decisions are not saved before they take effect", TimeOrder, "facts")
 def _(original):
     return lambda self, waiting: replace(original(self, waiting), saves=False)
 
@@ -64,7 +64,7 @@ def _(original):
     return lambda self, made: False
 
 
-@PLANTS.add("silence at the filter is taken for idleness", WatermarkMonitor, "facts")
+@PLANTS.add("silence at the filter is taken for idleness", TimeOrder, "facts")
 def _(original):
     return lambda self, waiting: replace(original(self, waiting), idle=None)
 

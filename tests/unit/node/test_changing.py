@@ -13,7 +13,7 @@ from activebroker.matching import Interest
 from activebroker.node.dataplane.flow.inlet import InFlow
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.subscribers import OutFlow
-from activebroker.node.dataplane.stage.parameter_change import SOURCE_LOST, FilterChange
+from activebroker.node.dataplane.stage.filter_change import SOURCE_LOST, FilterChange
 from activebroker.node.effects import ChangeFilter
 from activebroker.protocol.flows import FlowEnded, StreamEnded
 from activebroker.protocol.specs import FlowSpec
@@ -71,7 +71,7 @@ def test_the_filter_takes_them_between_two_pieces_of_work() -> None:
     late.put(chunk(1))
     assert taken(late) != []
     late.put(chunk(2, first=1))
-    late.stage.change(7, NEXT, {90: {"A": (1, 1)}}, {})
+    late.stage.changer.request(7, NEXT, {90: {"A": (1, 1)}}, {})
     assert late.stage.pump() is None, "one piece of work at a time"
     late.stage.done(result(1))
     assert taken(late) != [], "what had arrived comes first"
@@ -80,16 +80,16 @@ def test_the_filter_takes_them_between_two_pieces_of_work() -> None:
     late.put(chunk(3, first=2))
     assert late.stage.pump() is None
     late.stage.changed({}, None)
-    assert late.stage.take_change() is True and late.stage.spec.envelope is NEXT
+    assert late.stage.changer.take_outcome() is True and late.stage.spec.envelope is NEXT
     assert taken(late) != []
 
 
 def test_where_it_recovers_nothing_is_filtered_before_the_state_is_saved() -> None:
     late = bench(recovers=True)
-    late.stage.change(7, NEXT, FEEDING, {})
+    late.stage.changer.request(7, NEXT, FEEDING, {})
     assert late.stage.pump() == ChangeFilter(1, NEXT)
     late.stage.changed({"A": b"new"}, None)
-    assert late.stage.pump() is None and late.stage.take_change() is None
+    assert late.stage.pump() is None and late.stage.changer.take_outcome() is None
     assert late.stage.idle() is None and late.stage.idle() is None, "an idle hook waits too"
     late.put(chunk(1))
     assert late.stage.pump() is None
@@ -97,7 +97,7 @@ def test_where_it_recovers_nothing_is_filtered_before_the_state_is_saved() -> No
     assert checkpoint is not None and checkpoint.state == {"A": b"new"}
     assert late.stage.checkpointer.change == 7
     late.stage.checkpointer.kept()
-    assert late.stage.take_change() is True
+    assert late.stage.changer.take_outcome() is True
     assert taken(late) != []
 
 
@@ -106,7 +106,7 @@ def resuming(*, exact: bool) -> Bench:
     late = bench(recovers=True, exact=exact)
     has = FlowSpec(99, 1, "here", 60, "there", since={"A": (1, 2)}, subscriber="one")
     late.stage.outlet.open(has)
-    late.stage.change(7, NEXT, FEEDING, {})
+    late.stage.changer.request(7, NEXT, FEEDING, {})
     return late
 
 
@@ -137,7 +137,7 @@ def test_what_it_did_not_want_before_is_not_for_the_new_parameters(exact: bool) 
     """Who feeds it may be lost and make that again, or it may be lost itself; then it is offered
     what lies between the last event that it was sent and the change."""
     late = bench(recovers=True, exact=exact)
-    late.stage.change(7, NEXT, FEEDING, {"A": (1, 4), "B": (2, 1)})
+    late.stage.changer.request(7, NEXT, FEEDING, {"A": (1, 4), "B": (2, 1)})
     assert late.stage.pump() == ChangeFilter(1, NEXT)
     late.stage.changed({}, None)
     checkpoint = late.stage.checkpointer.to_send()
@@ -148,54 +148,54 @@ def test_what_it_did_not_want_before_is_not_for_the_new_parameters(exact: bool) 
 def test_what_it_did_not_want_is_never_more_than_it_has_had() -> None:
     late = bench(exact=True)
     late.put(chunk(1, 2, 3))
-    late.stage.change(7, NEXT, FEEDING, {"A": (1, 2)})
+    late.stage.changer.request(7, NEXT, FEEDING, {"A": (1, 2)})
     assert late.stage.pump() == ChangeFilter(1, NEXT, saves=False)
     assert late.stage.checkpointer.inputs == {"A": (1, 3)}
 
 
 def test_it_can_be_called_off_until_the_filter_takes_them() -> None:
     late = bench()
-    late.stage.change(7, NEXT, {90: {"A": (1, 1)}}, {})
+    late.stage.changer.request(7, NEXT, {90: {"A": (1, 1)}}, {})
     assert late.stage.pump() is None
-    assert late.stage.keep(7) and late.stage.changing is None
-    late.stage.change(8, NEXT, FEEDING, {})
+    assert late.stage.changer.cancel(7) and late.stage.changer.change is None
+    late.stage.changer.request(8, NEXT, FEEDING, {})
     assert late.stage.pump() == ChangeFilter(1, NEXT, saves=False)
-    assert not late.stage.keep(8), "it is under way"
+    assert not late.stage.changer.cancel(8), "it is under way"
     late.stage.changed({}, None)
-    assert late.stage.take_change() is True
-    assert not late.stage.keep(8), "it has come about"
-    assert late.stage.keep(9)
+    assert late.stage.changer.take_outcome() is True
+    assert not late.stage.changer.cancel(8), "it has come about"
+    assert late.stage.changer.cancel(9)
 
 
 def test_a_filter_that_cannot_take_them_goes_on_as_it_was() -> None:
     late = bench(recovers=True)
-    late.stage.change(7, NEXT, FEEDING, {})
+    late.stage.changer.request(7, NEXT, FEEDING, {})
     late.stage.pump()
     late.stage.changed({}, "ValueError: planted")
-    assert late.stage.take_change() == "ValueError: planted"
+    assert late.stage.changer.take_outcome() == "ValueError: planted"
     assert late.stage.spec.envelope == envelope(exact=False)
 
 
 def test_a_filter_that_has_ended_says_so() -> None:
     late = bench()
-    late.stage.change(7, NEXT, {90: {"A": (1, 9)}}, {})
+    late.stage.changer.request(7, NEXT, {90: {"A": (1, 9)}}, {})
     late.stage.outlet.end(finished=True, error=("FilterStopped", "planted", ()))
     assert late.stage.pump() is None
-    assert late.stage.take_change() is False
+    assert late.stage.changer.take_outcome() is False
 
 
 def test_a_source_that_is_lost_is_noticed() -> None:
     late = bench()
-    late.stage.change(7, NEXT, {90: {"A": (1, 9)}}, {})
+    late.stage.changer.request(7, NEXT, {90: {"A": (1, 9)}}, {})
     late.put(*[])
     late.inlet.arrived(10, FlowEnded(10, 1))
     assert late.stage.pump() is None
-    assert late.stage.take_change() == SOURCE_LOST
+    assert late.stage.changer.take_outcome() == SOURCE_LOST
 
 
 def test_an_exact_filter_changes_behind_what_it_passes_on() -> None:
     late = bench(exact=True)
-    late.stage.change(7, NEXT, {90: {"A": (1, 2)}}, {})
+    late.stage.changer.request(7, NEXT, {90: {"A": (1, 2)}}, {})
     late.put(chunk(1, 2), ended(upto=3))
     assert late.stage.pump() == ChangeFilter(1, NEXT, saves=False)
     assert late.sent == [[1, 2]]

@@ -141,7 +141,7 @@ def test_it_does_not_move_before_that_and_ends_without() -> None:
     bench = Bench("on_emitted", recovers=True)
     bench.filter()
     bench.told(changed=True)
-    bench.it.capture()
+    bench.it.handover.capture()
     assert bench.work() == SnapshotStage(7) and bench.it.state.name == "SNAPSHOTTING"
     bench.it.snapshot_taken({})
     assert bench.work() is None

@@ -10,7 +10,7 @@ from plane_for_tests import Parts, flow
 
 from activebroker.node.dataplane.plane import Arrival
 from activebroker.node.effects import LoadStage, RestoreStage, SnapshotStage, UnloadStage
-from activebroker.node.handover import pack
+from activebroker.node.handover_buffer import pack
 from activebroker.node.moves import Moves
 from activebroker.protocol.flows import FlowDropped, FlowEnded, FlowOpened
 from activebroker.protocol.messages import PrepareMove, SwapFlows
@@ -171,8 +171,8 @@ def test_what_is_cancelled_goes_on_at_the_origin_and_is_gone_at_the_destination(
     old.receive(prepare(plan("here", "there"), origin_stage=7))
     old.inlets.arrived(Arrival(7, 2, chunk(5)))
     assert old.receive(Cancel(4)) == []
-    assert not stage.moving and old.moves.under_way() == []
-    assert stage.taken_events == 1, "it filters on"
+    assert not stage.handover.moving and old.moves.under_way() == []
+    assert stage.counters.taken_events == 1, "it filters on"
     new.receive(prepare(plan("there", "here"), stage=FILTER))
     new.receive(Cancel(4))
     assert new.plane.stages == {} and new.moves.under_way() == []

@@ -250,14 +250,14 @@ def test_none_is_taken_of_a_stage_that(why: str) -> None:
 
 def test_it_does_not_wait_for_the_backlog_of_a_hand_over(bench: Bench) -> None:
     """That may take minutes, in which the sources would retain ever more."""
-    bench.stage.put_first([chunk(3), chunk(1, 2, supplier="B")])
+    bench.stage.handover.put_first([chunk(3), chunk(1, 2, supplier="B")])
     bench.checkpointer.urge()
     assert bench.checkpointer.due
 
 
 def test_at_its_suppliers_it_waits_for_the_backlog_of_all_others(bench: Bench) -> None:
     bench.inlet.flows[10].supplier = "A"
-    bench.stage.cover_first([chunk(3), chunk(1, 2, supplier="B")])
+    bench.stage.handover.cover_first([chunk(3), chunk(1, 2, supplier="B")])
     bench.checkpointer.urge()
     assert not bench.checkpointer.due
     bench.checkpointer.covered({"B": (1, 2)}, 1)
@@ -318,8 +318,8 @@ def test_before_it_leaves_them_they_retain_its_backlog_and_it_takes_one(alone: B
     source.open(FlowSpec(10, 90, "here", 1, "here", subscriber="late"))
     alone.run(chunk(1))
     alone.put(backlog := chunk(2, first=1))
-    alone.stage.begin_to_recover({10: source})
-    alone.stage.moving = True
+    alone.stage.handover.begin_to_recover({10: source})
+    alone.stage.handover.moving = True
     assert list(source.subscribers["late"].retained) == [("A", (1, 2), backlog)]
     assert alone.stage.pump() == SnapshotStage(1), "before it has filtered the backlog"
     alone.stage.snapshot_taken(STATE)
@@ -333,7 +333,7 @@ def test_before_it_leaves_them_they_retain_its_backlog_and_it_takes_one(alone: B
 def test_and_of_what_waits_here_of_one_that_has_ended(alone: Bench) -> None:
     alone.run(chunk(1))
     alone.put(StreamEnded(10, 1, "A", (1, 2)))
-    alone.stage.begin_to_recover({})
+    alone.stage.handover.begin_to_recover({})
     assert alone.stage.pump() == RunStage(1, ("A",)), "its state ends with it"
     alone.stage.done(RunResult())
     assert alone.stage.pump() == SnapshotStage(1)
@@ -344,12 +344,12 @@ def test_and_of_what_waits_here_of_one_that_has_ended(alone: Bench) -> None:
 
 def test_a_checkpoint_that_is_no_longer_wanted_is_dropped(alone: Bench) -> None:
     alone.run(chunk(1))
-    alone.stage.begin_to_recover({})
+    alone.stage.handover.begin_to_recover({})
     assert alone.stage.pump() == SnapshotStage(1)
     alone.checkpointer.recover_no_more()
     alone.stage.snapshot_taken(STATE)
     assert alone.checkpointer.state is CheckpointState.IDLE and alone.checkpointer.to_send() is None
-    alone.stage.begin_to_recover({})
+    alone.stage.handover.begin_to_recover({})
     assert alone.stage.pump() == SnapshotStage(1), "and the next one is taken"
 
 
@@ -402,7 +402,7 @@ def test_a_relay_acknowledges_as_far_as_its_subscribers_have(steps: list[int]) -
     for count in steps:
         relay.acknowledge(count)
         assert acknowledged_upstream(relay) == [count]
-    assert relay.checkpointer.rests
+    assert not relay.checkpointer.is_pending
 
 
 def test_one_checkpoint_of_a_relay_is_with_the_directory_at_a_time() -> None:

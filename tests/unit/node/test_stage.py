@@ -131,7 +131,7 @@ def test_where_the_predicate_decides_python_is_not_run(exact: Bench) -> None:
     exact.put(chunk(1, 2), ended())
     assert exact.stage.pump() is None
     assert exact.sent == [[1, 2], "StreamEnded"]
-    assert exact.stage.python_events == 0 and exact.consumed > 0
+    assert exact.stage.counters.python_events == 0 and exact.consumed > 0
 
 
 def test_what_makes_the_predicate_raise_goes_to_the_filter_in_its_turn(exact: Bench) -> None:
@@ -185,11 +185,11 @@ def test_a_hand_over_takes_what_was_not_filtered(python: Bench) -> None:
     python.put(chunk(1))
     python.stage.pump()
     python.put(chunk(2), ended("B"))
-    python.stage.capture()
+    python.stage.handover.capture()
     assert python.stage.pump() is None, "the work in hand goes first"
     python.stage.done(result(1))
     assert python.stage.pump() == SnapshotStage(1, last=True)
-    buffer = python.stage.take_buffer()
+    buffer = python.stage.handover.take_buffer()
     assert [(supplier, groups(item)) for supplier, item in buffer] == [
         ("A", [2]),
         ("B", "StreamEnded"),
@@ -199,7 +199,7 @@ def test_a_hand_over_takes_what_was_not_filtered(python: Bench) -> None:
 
 def test_a_handed_over_buffer_comes_first(python: Bench) -> None:
     python.put(chunk(3, first=2))
-    python.stage.put_first([chunk(1), chunk(2, first=1)])
+    python.stage.handover.put_first([chunk(1), chunk(2, first=1)])
     assert taken(python) == [Note(1, ""), Note(2, ""), Note(3, "")]
 
 
@@ -209,7 +209,7 @@ def test_after_a_hand_over_one_piece_of_work_goes_before_the_checkpoint(waiting:
     bench = Bench(spec, quick=False)
     if waiting:
         bench.put(chunk(0), chunk(0, first=1))
-    bench.stage.put_first([])
+    bench.stage.handover.put_first([])
     bench.stage.checkpointer.urge()
     if waiting:
         assert len(taken(bench)) == 1
@@ -222,14 +222,14 @@ def test_what_a_hand_over_has_brought_is_not_taken_again(python: Bench) -> None:
     python.flow.supplier = "A"
     came = chunk(0, 1), chunk(2, 3, first=2), chunk(4, 5, first=4), chunk(6, first=6)
     python.put(*came)
-    python.stage.take_over({"A": (1, 1)}, {})
-    python.stage.put_first([chunk(1, first=1), chunk(2, 3, 4, first=2)])
+    python.stage.handover.take_over({"A": (1, 1)}, {})
+    python.stage.handover.put_first([chunk(1, first=1), chunk(2, 3, 4, first=2)])
     assert taken(python) == [Note(number, "") for number in range(1, 7)]
     assert python.consumed == sum(each.nbytes for each in came), "of the credit nothing is lost"
 
 
 def test_what_came_before_a_checkpoint_is_not_taken_again(python: Bench) -> None:
-    python.stage.take_over({"A": (1, 2)}, {})
+    python.stage.handover.take_over({"A": (1, 2)}, {})
     python.put(chunk(0, 1), chunk(2, first=2), chunk(9, supplier="B"))
     assert taken(python) == [Note(2, ""), Note(9, "")]
 
@@ -249,14 +249,14 @@ def test_the_end_of_the_channel_lets_the_filter_end_first(python: Bench) -> None
 def test_the_end_of_a_state_that_is_older_than_what_the_directory_knows_of_is_not_delivered(
     python: Bench, reached: int, sent: list[object], lost: int
 ) -> None:
-    python.stage.reached["A"] = 1, reached
+    python.stage.termination.reached["A"] = 1, reached
     python.put(chunk(1))
     python.close()
     python.stage.pump()
     python.stage.done(result(1))
     python.stage.pump()
     python.stage.done(result(2, 3))
-    assert (python.sent, python.stage.lost_events) == ([[1], *sent, "FlowEnded"], lost)
+    assert (python.sent, python.stage.counters.lost_events) == ([[1], *sent, "FlowEnded"], lost)
 
 
 @pytest.mark.parametrize(("had", "sent", "lost"), [(1, [[2], [3]], 0), (2, [], 2), (9, [], 2)])
@@ -272,7 +272,7 @@ def test_the_end_of_a_state_that_is_older_than_what_a_subscriber_has_is_not_deli
     python.stage.done(result(1))
     python.stage.pump()
     python.stage.done(result(2, 3))
-    assert (python.sent, python.stage.lost_events) == ([*sent, "FlowEnded"], lost)
+    assert (python.sent, python.stage.counters.lost_events) == ([*sent, "FlowEnded"], lost)
 
 
 def test_a_recovered_filter_takes_a_checkpoint_right_after_its_first_input() -> None:
@@ -366,10 +366,10 @@ def test_a_piece_of_work_takes_no_longer_than_a_while(new: Bench) -> None:
     new.flow.supplier = "A"
     new.put(whole := chunk(9, 0, 1, 2, 3, 4))
     assert len(taken(new)) == 1, "the first one is a single event"
-    assert new.stage.queue_length == 5
+    assert new.stage.inbox.events == 5
     new.stage.done(result(), cpu_seconds=0.0, seconds=WORK_SECONDS / 2)
     assert [note.group for note in taken(new)] == [0, 1]
-    assert (new.stage.queue_length, len(new.stage.inbox)) == (3, 1)
+    assert (new.stage.inbox.events, len(new.stage.inbox)) == (3, 1)
     new.stage.done(result(), seconds=WORK_SECONDS)
     assert new.stage.checkpointer.inputs == {"A": (1, 3)}
     new.put(ended(upto=7))
@@ -390,7 +390,7 @@ def test_a_handed_over_backlog_is_taken_in_pieces() -> None:
         1, "late", "python", envelope(exact=False), "owner", input=InputSpec(sequenced=True)
     )
     bench = Bench(spec, quick=False)
-    bench.stage.put_first([chunk(*range(100))])
+    bench.stage.handover.put_first([chunk(*range(100))])
     assert len(taken(bench)) == 1
     bench.stage.done(result(), seconds=WORK_SECONDS / 10)
     assert len(taken(bench)) == 10
@@ -538,7 +538,7 @@ def save(bench: Bench) -> None:
 
 def test_output_of_a_backlog_that_was_handed_over_is_saved_and_sent_piece_by_piece() -> None:
     bench = committing(recovers=True)
-    bench.stage.put_first(backlog())
+    bench.stage.handover.put_first(backlog())
     for n in range(3):
         assert len(taken(bench)) == 1
         bench.stage.done(result(n))
@@ -550,7 +550,7 @@ def test_output_of_a_backlog_that_was_handed_over_is_saved_and_sent_piece_by_pie
 def test_output_of_a_backlog_is_not_held_for_the_first_checkpoint_at_a_supplier() -> None:
     bench = committing(recovers=False)
     bench.put(*backlog())
-    bench.stage.begin_to_recover({})
+    bench.stage.handover.begin_to_recover({})
     for n in range(3):
         assert len(taken(bench)) == 1 and bench.sent == [[each] for each in range(n)]
         bench.stage.done(result(n))

@@ -136,7 +136,7 @@ def test_a_stage_that_is_removed_drops_its_flows(parts: Parts, discarded: bool) 
 
 def test_who_waits_for_a_change_hears_that_the_stage_is_gone(parts: Parts) -> None:
     stage = fed(parts, envelope(exact=False))
-    stage.change(1, envelope(exact=False), {}, {})
+    stage.changer.request(1, envelope(exact=False), {}, {})
     parts.stages.remove(7)
     assert list(parts.plane.facts) == [FilterChanged(7, False)]
 

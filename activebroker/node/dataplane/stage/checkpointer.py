@@ -21,9 +21,18 @@ from enum import Enum, auto
 
 from activebroker.core.limits import FLOW_CREDIT_BYTES
 from activebroker.filters.partitioned.part import PARTITIONER
+from activebroker.filters.shared import Update
 from activebroker.node.dataplane.flow.inlet import Inlet
 from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.stage.activity import (
+    INPUT,
+    UNREPEATABLE,
+    Activity,
+    Task,
+    blocks,
+)
 from activebroker.protocol.blocks import blocks_of
+from activebroker.protocol.letters import Replayed
 from activebroker.protocol.roles import (
     LogRole,
     PartRole,
@@ -52,7 +61,7 @@ class CheckpointState(Enum):
     SENT = auto()  # waits for the directory
 
 
-class Checkpointer:
+class Checkpointer(Activity):
     """The checkpoints of one stage."""
 
     def __init__(self, spec: StageSpec, inlet: Inlet, outlet: Outlet) -> None:
@@ -75,6 +84,8 @@ class Checkpointer:
         self._line: deque[Checkpoint] = deque()  # later ones
         self._in_line = IN_LINE if isinstance(spec.role, RelayRole) else 0
         self.change = 0  # the change after which the checkpoint under way is the first
+        self.updates: tuple[Update, ...] = ()  # of shared objects, which go with that checkpoint
+        self.replayed: Replayed | None = None  # as does this
         self.blocks: tuple[str, ...] = ()  # of the last state, if that is large
         self._small: int | None = None  # bytes of the last state, besides its blocks
         self.unheld = 0  # the `HoldBlocks` that the checkpoint under way waits for
@@ -135,6 +146,11 @@ class Checkpointer:
         if self._awaited:
             self._review(inputs)
 
+    def go_past(self, upto: Offsets) -> None:
+        """No event up to these offsets is for the filter."""
+        self.covered({n: at for n, at in upto.items() if at > self.inputs.get(n, NOWHERE)}, 0)
+        self._inlet.took(upto)
+
     def logged(self, inputs: Offsets, nbytes: int) -> None:
         """A log has these inputs on disk."""
         self.covered(inputs, nbytes)
@@ -185,9 +201,9 @@ class Checkpointer:
             self._owed = 1 if self.state is CheckpointState.IDLE else 2  # one under way is too old
             self.urge()
 
-    @property
+    @blocks(*INPUT, *UNREPEATABLE, Task.CAPTURE, Task.IDLE_HOOK, Task.DEFER)
     def holds(self) -> bool:
-        """Whether the filter has to wait for a checkpoint."""
+        """The directory has yet to store a state that recovery cannot repeat."""
         return self._owed > 0 and self.in_use
 
     @property
@@ -196,18 +212,27 @@ class Checkpointer:
         recovered."""
         return self.recovers and not self._inlet.closing
 
+    @blocks(*UNREPEATABLE)
+    def needs_input(self) -> bool:
+        """The next checkpoint has to cover events that only this stage has."""
+        return any(self.inputs.get(name, NOWHERE) < upto for name, upto in self._first.items())
+
     @property
-    def covers(self) -> bool:
-        """Whether a checkpoint needs no further input."""
-        return all(self.inputs.get(name, NOWHERE) >= upto for name, upto in self._first.items())
+    def can_commit(self) -> bool:
+        return self.in_use and not self.needs_input
+
+    @blocks(Task.BYPASS)
+    def is_enabled(self) -> bool:
+        """The stage takes checkpoints."""
+        return self.recovers
 
     def tick(self) -> None:
         if self._uncovered:
             self._ticks += 1
 
-    @property
+    @blocks(Task.SLEEP)
     def active(self) -> bool:
-        """Whether time brings a checkpoint nearer."""
+        """Time brings a checkpoint nearer."""
         return self.recovers and self._has_use and self._uncovered > 0
 
     @property
@@ -215,11 +240,11 @@ class Checkpointer:
         """Whether there is input that a checkpoint has yet to cover."""
         return self.in_use and (self.active or self.state is not CheckpointState.IDLE)
 
-    @property
-    def rests(self) -> bool:
-        """Whether no checkpoint is under way, and none will be due by time alone."""
+    @blocks(Task.REST)
+    def is_pending(self) -> bool:
+        """A checkpoint is under way, or will be due by time alone."""
         waits = self._unlogged or (self.recovers and self._uncovered)
-        return self.state is CheckpointState.IDLE and not waits
+        return bool(waits) or self.state is not CheckpointState.IDLE
 
     @property
     def _has_use(self) -> bool:
@@ -228,22 +253,21 @@ class Checkpointer:
     @property
     def due(self) -> bool:
         """Whether the next piece of work is to be a snapshot."""
-        if not self.recovers or not self._has_use or not self.possible:
+        if not self.recovers or not self._has_use or self.is_unavailable:
             return False
         if self._urged or self._ticks >= self._rarity * CHECKPOINT_TICKS:
             return True
         return self._uncovered >= max(self._least, self._rarity * CHECKPOINT_BYTES)
 
-    @property
-    def possible(self) -> bool:
-        """Whether a checkpoint can be taken now."""
-        room = self.state is CheckpointState.IDLE or len(self._line) < self._in_line
-        if not room or not self.covers:
-            return False
-        self._first.clear()
-        return True
+    @blocks(Task.CHANGE)
+    def is_unavailable(self) -> bool:
+        """No further checkpoint can be taken now."""
+        has_room = self.state is CheckpointState.IDLE or len(self._line) < self._in_line
+        return self.recovers and (not has_room or self.needs_input)
 
     def begin(self) -> None:
+        if not self.needs_input:
+            self._first.clear()
         if self.state is CheckpointState.IDLE:
             self.state = CheckpointState.TAKING
 

@@ -17,6 +17,11 @@ from activebroker.core.streams import suffix_of
 from activebroker.events import describe, dump
 from activebroker.filters import Failure, RunResult
 from activebroker.filters.runners.failed_events import Row
+from activebroker.node.dataplane.stage.activity import (
+    Activity,
+    Task,
+    blocks,
+)
 from activebroker.protocol.letters import (
     MOST_BYTES,
     MOST_LETTERS,
@@ -55,7 +60,7 @@ class _Span:
     letters: list[Letter] = field(default_factory=list)
 
 
-class LetterOutbox:
+class LetterOutbox(Activity):
     """The failures of one stage that the directory does not know yet."""
 
     def __init__(self, spec: StageSpec) -> None:
@@ -65,7 +70,9 @@ class LetterOutbox:
         self._lost: deque[tuple[_Span, Lost]] | None = None
         self._buckets: tuple[Bucket, Bucket, Bucket] | None = None  # most stages never fail
 
-    def __bool__(self) -> bool:
+    @blocks(Task.REST, Task.SLEEP)
+    def has_letters(self) -> bool:
+        """Failures wait to be sent to the directory."""
         return bool(self._spans)
 
     def add(self, lost: Sequence[Lost], more: int, before: Offsets, taken: Offsets) -> None:

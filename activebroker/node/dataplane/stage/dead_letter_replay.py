@@ -21,9 +21,17 @@ from activebroker.events.batch import concat
 from activebroker.filters import Failure, RunResult
 from activebroker.matching import Chunk
 from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.stage.activity import (
+    AFTER_OUTPUT,
+    Job,
+    Task,
+    blocks,
+)
 from activebroker.node.dataplane.stage.checkpointer import Checkpointer
 from activebroker.node.dataplane.stage.dead_letter_outbox import Lost, letter_of
-from activebroker.node.dataplane.stage.output_commit import Item, OutputCommit
+from activebroker.node.dataplane.stage.inbox import Item
+from activebroker.node.dataplane.stage.output_commit import OutputCommit
+from activebroker.node.dataplane.stage.states import StageState
 from activebroker.node.effects import RunStage
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.letters import MOST_LETTERS, FeedLetters, Letter, Replayed, Run
@@ -36,16 +44,16 @@ ENDED = "its filter has ended, or has moved"
 Answer = Callable[[int | str], None]
 
 
-class LetterReplay:
-    """Of one stage."""
+class LetterReplay(Job):
+    task, state = Task.REPLAY, StageState.WORKING
 
     def __init__(self, spec: StageSpec, checkpointer: Checkpointer, outlet: Outlet) -> None:
-        self.output: OutputCommit | None = None  # holds back the output, unless `committing` does
+        self.output: OutputCommit | None = None  # holds back the output, unless `commit` does
         self.in_hand: Run | None = None
         self._spec = spec
         self._checkpointer = checkpointer
         self._outlet = outlet
-        self.committing: OutputCommit | None = None  # of a filter whose output is always saved
+        self.commit: OutputCommit | None = None  # of a filter whose output is always saved
         self._runs: deque[tuple[Run, Batch | str]] = deque()
         self._answer: Answer | None = None
         self._outcome = Replayed()
@@ -59,14 +67,23 @@ class LetterReplay:
         return self._answer is not None
 
     @property
-    def waits(self) -> bool:
-        """Whether events wait for the filter."""
+    def is_due(self) -> bool:
         return bool(self._runs)
 
-    @property
-    def settled(self) -> bool:
-        """Whether all that was made of letters has left."""
-        return self.output is None and not self._unsaved
+    @blocks(Task.REST)
+    def has_letters(self) -> bool:
+        """Dead letters wait for the filter."""
+        return bool(self._runs)
+
+    @blocks(*AFTER_OUTPUT)
+    def has_output(self) -> bool:
+        """What was made of dead letters has not left."""
+        return self.output is not None or self._unsaved
+
+    @blocks(Task.REPLAY)
+    def is_saved(self) -> bool:
+        """Such output is in a checkpoint already."""
+        return self.output is not None and not self._unsaved
 
     @property
     def outcome(self) -> Replayed | None:
@@ -96,14 +113,11 @@ class LetterReplay:
         """Take the output of a checkpoint. Raises ProtocolError if it is malformed."""
         self._held().resume(saved, registry)
 
-    def may_run(self) -> bool:
-        """Whether the filter's shared objects, and output of an earlier place, let it run."""
-        if (held := self.committing) is None:
-            return self.output is None or self._unsaved
-        return not (held.holds or held.unsent) and (held.replica is None or held.replica.may_run())
-
-    def work(self, several: bool) -> RunStage:
-        """The next piece of work. Of `several` filters, only the one that has failed gets it."""
+    def work(self) -> RunStage | None:
+        """Of the filters of `derive_each`, only the one that has failed gets the events."""
+        if self.commit and self.commit.replica and not self.commit.replica.may_run():
+            return None
+        several = self._spec.envelope is not None and self._spec.envelope.several
         self.in_hand, item = self._runs.popleft()
         only = self.in_hand.letters[0].filter if several and self.in_hand.letters else ""
         return RunStage(self._spec.id, (item,), large=bool(self._checkpointer.blocks), only=only)
@@ -134,7 +148,7 @@ class LetterReplay:
     def release(self) -> list[Item]:
         """The output that may leave now, if no other part holds it back; the caller emits it."""
         checkpointer = self._checkpointer
-        if self._unsaved and checkpointer.in_use and checkpointer.covers:
+        if self._unsaved and checkpointer.can_commit:
             checkpointer.commit()
         self._unsaved = False
         if self.output is None:
@@ -153,27 +167,25 @@ class LetterReplay:
 
     def take_outcome(self) -> Replayed | None:
         """What the directory has to learn, once the output has left."""
-        held = self.committing is not None and bool(self.committing.unsent)
-        if not self._untold or not self.settled:
+        held = self._checkpointer.holds or (self.commit is not None and self.commit.has_output)
+        if not self._untold or self.has_output:
             return None
-        if (
-            held or self._checkpointer.holds
-        ) and self._outlet.error is None:  # else it is not recovered
+        if held and self._outlet.error is None:  # else it is not recovered
             return None
         self._untold = False
         return self._outcome
 
     def answer(self, gone: bool) -> None:
         """Answer the directory if all is done, or if the stage is `gone`."""
-        done = not (self._runs or self.in_hand or self._untold) and self.settled
+        done = not (self._runs or self.in_hand or self._untold or self.has_output)
         if self._answer is not None and (done or gone):
             answer, self._answer = self._answer, None
             self._runs.clear()
             answer(len(self._outcome.succeeded) if done else ENDED)
 
     def _held(self) -> OutputCommit:
-        if self.committing is not None:
-            return self.committing
+        if self.commit is not None:
+            return self.commit
         self.output = self.output or OutputCommit(self._checkpointer, self._outlet, None)
         return self.output
 

@@ -18,6 +18,14 @@ from activebroker.filters.intercepts import Flow, Interception, Load, Subscriber
 from activebroker.matching import Chunk
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.subscribers import OutFlow
+from activebroker.node.dataplane.stage.activity import (
+    Job,
+    Task,
+    blocks,
+)
+from activebroker.node.dataplane.stage.checkpointer import Checkpointer
+from activebroker.node.dataplane.stage.states import StageState
+from activebroker.node.effects import RunStage
 from activebroker.node.links.link import Link
 from activebroker.protocol.specs import Horizon
 
@@ -33,12 +41,15 @@ class Sample(NamedTuple):
     carried: Mapping[str, int]  # bytes, by peer
 
 
-class InterceptHooks:
-    """For the stage of a filter with these `hooks`."""
+class InterceptHooks(Job):
+    task, state = Task.HOOKS, StageState.INTERCEPTING
 
-    def __init__(self, hooks: tuple[str, ...], horizon: Horizon, outlet: Outlet) -> None:
+    def __init__(
+        self, names: tuple[str, ...], horizon: Horizon, outlet: Outlet, checkpointer: Checkpointer
+    ) -> None:
         self.horizon = horizon
-        self.hooks = hooks
+        self.names = names
+        self._checkpointer = checkpointer
         self._outlet = outlet
         self._suppliers: set[str] = set()  # whose events have passed the horizon
         self._samples: deque[Sample] = deque(maxlen=MEAN_OF + 1)
@@ -63,16 +74,25 @@ class InterceptHooks:
                 link.metered, carried[link.peer] = True, link.carried
         self._samples.append(Sample(now, cpu_seconds, own, carried))
         if now > self._samples[0].now:
-            facts = {hook: self._fact(hook, links, waiting) for hook in self.hooks}
+            facts = {hook: self._fact(hook, links, waiting) for hook in self.names}
             self._news |= facts != self._facts
             self._facts, self._measured = facts, True
 
-    def take(self, compares: bool) -> Interception | None:
-        """What the hooks are called with now, if anything."""
-        if not (self._measured and self._news and self._suppliers):
-            return None
+    @blocks(Task.REST, Task.SLEEP)
+    def is_enabled(self) -> bool:
+        """The filter has intercept hooks."""
+        return True
+
+    @property
+    def is_due(self) -> bool:
+        """That the outlet is not ready does not matter: the filter may want to know."""
+        return self._measured and self._news and bool(self._suppliers)
+
+    def work(self) -> RunStage:
         self._measured = self._news = False
-        return Interception(self._facts, frozenset(self._suppliers), compares)
+        compares = self._checkpointer.recovers and not self._checkpointer.fails
+        call = Interception(self._facts, frozenset(self._suppliers), compares)
+        return RunStage(self._outlet.id, interception=call)
 
     def _fact(self, hook: str, links: Mapping[str, Link], waiting: int) -> object:
         served = {name: each for name, each in self._outlet.subscribers.items() if not each.closed}

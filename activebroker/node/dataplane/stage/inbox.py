@@ -11,7 +11,12 @@ from collections.abc import Callable, Collection
 from activebroker.core.streams import supplier_in
 from activebroker.matching import COUNTED, Chunk, split
 from activebroker.matching.chunk import cut
-from activebroker.node.dataplane.flow.inlet import InFlow, supplier_of
+from activebroker.node.dataplane.flow.inlet import InFlow, offsets_after, supplier_of
+from activebroker.node.dataplane.stage.activity import (
+    Activity,
+    Task,
+    blocks,
+)
 from activebroker.protocol.flows import Mark, StreamEnded
 from activebroker.protocol.numbered import is_batch
 from activebroker.protocol.specs import Offset, Offsets
@@ -19,13 +24,15 @@ from activebroker.protocol.specs import Offset, Offsets
 Item = Chunk | StreamEnded
 
 
-class Inbox:
+class Inbox(Activity):
     """`sequenced`: the offsets of the rows that a filter sends here are their sequence numbers, as
     those of a supplier's rows always are."""
 
     def __init__(self, sequenced: bool) -> None:
         self.items: deque[tuple[InFlow | None, Item | Mark]] = deque()  # None: handed over
         self.had: Offsets = {}  # how far the old place had come, until something comes after that
+        self.skipped: Offsets = {}  # by a log, after the items
+        self.is_quiet = False  # nothing has arrived since the idle timer was set
         self._sequenced = sequenced
         self._consumed: dict[int, InFlow] = {}  # flows to which credit may be due
         self._nbytes = 0
@@ -35,6 +42,34 @@ class Inbox:
 
     def __len__(self) -> int:
         return len(self.items)
+
+    @blocks(Task.IDLE_HOOK, Task.END, Task.REST)
+    def has_items(self) -> bool:
+        """Events wait."""
+        return bool(self.items)
+
+    @blocks(Task.BYPASS)
+    def expects_repeats(self) -> bool:
+        """Events may come that an earlier place has had."""
+        return bool(self.had)
+
+    @blocks(Task.SLEEP)
+    def owes_credit(self) -> bool:
+        """Credit is returned gradually, during a long run."""
+        return bool(self.unpaid)
+
+    @property
+    def upto(self) -> Offsets:
+        """How far the stage has come after all items."""
+        return offsets_after(item for _, item in self.items)
+
+    @property
+    def events(self) -> int:
+        return sum(chunk.batch.num_rows for chunk in self.chunks())
+
+    def has_new(self) -> bool:
+        """Whether there is something that the old place has not had; then it is the first item."""
+        return self.skip(self.had.get)
 
     def chunks(self) -> list[Chunk]:
         return [item for _, item in self.items if isinstance(item, Chunk)]

@@ -7,7 +7,7 @@ given, serves its readers, and is opened again until that works.
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import TypeGuard
 
 from msgspec.structs import replace
@@ -16,7 +16,8 @@ from activebroker.core.errors import LogUnavailable, flatten
 from activebroker.matching import COUNTED, Chunk, renumbered
 from activebroker.node.dataplane.flow.inlet import Inlet, supplier_of
 from activebroker.node.dataplane.flow.log_outlet import LogOutlet
-from activebroker.node.dataplane.stage.inbox import Item, size_of
+from activebroker.node.dataplane.stage.inbox import Item
+from activebroker.node.dataplane.stage.piece import Piece
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.stage.states import StageState
 from activebroker.node.effects import AppendLog, Effect, OpenLog
@@ -51,7 +52,6 @@ class LogStage(Stage):
         self.trouble = ""  # the last failure, until the log has shown that it works
         self.nbytes = 0  # on disk
         self.failure: Error | None = None  # why it has to be opened again
-        self._appending: tuple[Item, ...] = ()  # on their way to the log
         self._begun = False  # it has been opened here
         # By supplier, a stream whose counts on disk are higher than those of the input, by so much.
         self._shifts: Offsets = {}
@@ -60,9 +60,8 @@ class LogStage(Stage):
         self._timer: float | None = None  # the seconds to which it is set
         self._due = False  # it has run out
 
-    @property
-    def exact(self) -> bool:
-        return True
+    def passed_over(self, suppliers: Iterable[str]) -> None:
+        self.checkpointer.urge()  # a log covers only what it has stored
 
     def info(self, supplier: str) -> LogInfo:
         """What the log has, in all and of one supplier."""
@@ -73,7 +72,7 @@ class LogStage(Stage):
     def begin_log(self, state: LogState) -> None:
         """Continue after what the log has, even if that is beyond the checkpoint."""
         if self.state is StageState.WORKING:
-            self._enter(StageState.IDLE)
+            self.scheduler.enter(StageState.IDLE)
         # The numbers of streams have to go up, or new events would be taken for old ones.
         newest = max((stream for stream, _ in state.offsets.values()), default=0)
         is_later = not self._begun and newest >= self.spec.stream
@@ -114,19 +113,18 @@ class LogStage(Stage):
     def appended(self, first: int, error: Error | None = None) -> None:
         """The items in hand are in the log, which keeps what comes from a position on; they may
         leave. Or they could not be written."""
-        items, self._appending = self._appending, ()
+        piece, items, self._piece = self._piece, self._piece.items, Piece()
         if error is not None:
             self.inbox.items.extendleft((None, item) for item in reversed(items))
             self._fail(error)
         else:
             self.outlet.first = first
         if items and error is None:
-            self._emit(map(self._on_disk, items))
-            self._count_taken(sum(each.batch.num_rows for each in items if type(each) is Chunk))
-            self.checkpointer.logged(self._in_hand, self._bytes_in_hand)
+            self.output.emit(map(self._on_disk, items))
+            self.counters.took(piece.events)
+            self.checkpointer.logged(piece.upto, piece.nbytes)
             self._works()
-        self._in_hand, self._bytes_in_hand = {}, 0
-        self._enter(StageState.IDLE)
+        self.scheduler.enter(StageState.IDLE)
 
     def pump(self, beside: Collection[str] = ()) -> Effect | None:
         if self.state is not StageState.IDLE or self.outlet.ended:
@@ -136,12 +134,12 @@ class LogStage(Stage):
             self._end(finished=True, error=self.failure)
         elif self.failure is not None and (due or self.inlet.closing):
             self._last_attempt = self.inlet.closing
-            self._enter(StageState.WORKING)
+            self.scheduler.enter(StageState.WORKING)
             return OpenLog(self.spec.id)
         elif not self._begun:
             return None  # a checkpoint would say that the log has nothing
         elif due and self._log.keep_seconds is not None:
-            self._enter(StageState.WORKING)
+            self.scheduler.enter(StageState.WORKING)
             return AppendLog(self.spec.id, ())
         elif self.failure is None and not self.inbox:
             self._works()
@@ -213,23 +211,19 @@ class LogStage(Stage):
     def _is_stored(self, item: Item | Mark) -> bool:
         return not isinstance(item, Mark) and item.upto <= (self._has(supplier_of(item)) or NOWHERE)
 
-    def _passes(self, item: Item | Mark) -> bool:
-        return isinstance(item, Mark)
+    def _ends_next(self) -> bool:
+        return False
 
     def _work(self, takes: bool = True) -> AppendLog:
         """What has arrived, up to a bound: it comes to disk together."""
-        self._enter(StageState.WORKING)
-        items: list[Item] = []
-        while self._next() and self._bytes_in_hand < LOG_BYTES:
+        self.scheduler.enter(StageState.WORKING)
+        while self._next() and self._piece.nbytes < LOG_BYTES:
             flow, item = self.inbox.items.popleft()
             if isinstance(item, Mark):
                 continue  # no switch leads through a log
-            self._bytes_in_hand += size_of(item)
-            items.append(item)
+            self._piece.add(item)
             self.inbox.give_back(flow, item)
-            self._in_hand[supplier_of(item)] = item.upto
-        self._appending = tuple(items)
-        return AppendLog(self.spec.id, tuple(map(self._on_disk, items)))
+        return AppendLog(self.spec.id, tuple(map(self._on_disk, self._piece.items)))
 
     def _next(self) -> bool:
         if self.failure is not None or self.checkpointer.holds:
@@ -243,7 +237,7 @@ class LogStage(Stage):
             return False
         if not self._counts_anew(item := self.inbox.items[0][1]):
             return True
-        if self._in_hand:
+        if self._piece.upto:
             return False
         name, first = supplier_of(item), _first_count(item)
         stream, on_disk = self.outlet.offsets[name]
@@ -270,7 +264,7 @@ class LogStage(Stage):
 
     def _has(self, supplier: str) -> Offset | None:
         """How far it has a supplier's events, with those in hand."""
-        return self._in_hand.get(supplier, self.checkpointer.inputs.get(supplier))
+        return self._piece.upto.get(supplier, self.checkpointer.inputs.get(supplier))
 
 
 def _first_count(item: Item | Mark) -> int:

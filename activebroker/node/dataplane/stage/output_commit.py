@@ -16,22 +16,29 @@ from activebroker.filters.shared import Update
 from activebroker.matching import Chunk
 from activebroker.node.dataplane.flow.inlet import supplier_of
 from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.stage.activity import (
+    AFTER_OUTPUT,
+    INPUT,
+    Task,
+    blocks,
+)
 from activebroker.node.dataplane.stage.checkpointer import Checkpointer
+from activebroker.node.dataplane.stage.inbox import Item
+from activebroker.node.dataplane.stage.output_policy import OutputPolicy
 from activebroker.node.dataplane.stage.shared_replica import Replica
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.specs import NOWHERE, Offsets, SavedOutput, of_suppliers
 
-Item = Chunk | StreamEnded
 
-
-class OutputCommit:
+class OutputCommit(OutputPolicy):
     """Holds back the output of one stage."""
 
+    commits = True
+
     def __init__(self, checkpointer: Checkpointer, outlet: Outlet, replica: Replica | None) -> None:
+        super().__init__(checkpointer, outlet)
         self.replica = replica
         self.unsent: list[Item] = []
-        self._checkpointer = checkpointer
-        self._outlet = outlet
         self._new = False  # something was made for which no checkpoint has been asked
         self._saved = False  # what is unsent is in a checkpoint
         # Output that has left, and that the directory has to keep until it is acknowledged: the
@@ -56,16 +63,15 @@ class OutputCommit:
                 self.unsent.append(Chunk(batch, upto=each.upto))
 
     def release(self) -> list[Item]:
-        """The output that may leave now; the caller emits it."""
         checkpointer = self._checkpointer
         # A filter that leaves its suppliers is lost with them until it can have a checkpoint.
-        saves = checkpointer.in_use and checkpointer.covers
+        saves = checkpointer.can_commit
         if saves and self._new:
             checkpointer.commit()
         self._new = False
         if not saves and self.replica is not None:
             self.replica.send_updates()
-        if self.holds or not self.unsent:
+        if checkpointer.holds or self.awaits_home or not self.unsent:
             return []
         if saves and self._saved:
             after = {each.supplier: each.upto for each in self._numbered(buffers=False)}
@@ -78,22 +84,30 @@ class OutputCommit:
         return items
 
     def give_up_home(self) -> None:
-        """The fabric is lost. Events still go to their subscribers; updates go nowhere."""
         if self.replica is not None:
             self.replica.give_up()
             self.replica = None
 
-    @property
-    def holds(self) -> bool:
-        """Whether the filter waits. What was decided under a lease waits for its updates, too."""
+    @blocks(*INPUT, Task.REPLAY)
+    def awaits_home(self) -> bool:
+        """Updates of shared objects that were made under a lease are not confirmed."""
         replica = self.replica
-        leased = replica is not None and replica.leased and bool(replica.unconfirmed)
-        return self._checkpointer.holds or (leased and not self._new)
+        return bool(replica and replica.leased and replica.unconfirmed) and not self._new
 
-    @property
-    def settled(self) -> bool:
-        """Whether all that the filter has made has left, and the home has its updates."""
-        return not (self.unsent or self._new or (self.replica and self.replica.unconfirmed))
+    @blocks(Task.BARRIER, Task.CHANGE, Task.REPLAY)
+    def has_output(self) -> bool:
+        """Output waits for its checkpoint."""
+        return bool(self.unsent)
+
+    @blocks(*AFTER_OUTPUT)
+    def is_unsettled(self) -> bool:
+        """Output has not left, or updates of shared objects are not confirmed."""
+        return bool(self.unsent or self._new or (self.replica and self.replica.unconfirmed))
+
+    @blocks(Task.DEFER, Task.REST)
+    def is_enabled(self) -> bool:
+        """The stage commits its output."""
+        return True
 
     def to_save(self, suppliers: Iterable[str]) -> tuple[Offsets, tuple[SavedOutput, ...]]:
         """For a checkpoint: the offsets after which the directory keeps output, at least those of

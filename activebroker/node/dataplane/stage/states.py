@@ -67,12 +67,3 @@ BUSY = frozenset(
         StageState.ENDING,
     }
 )
-
-
-class Then(Enum):
-    """What a stage does when it has nothing left to filter."""
-
-    GO_ON = auto()
-    WIND_UP = auto()  # end all flows, but not the channel, if nothing is on its way here
-    LEAVE = auto()  # end all flows, but not the channel: nothing feeds the stage any more
-    END = auto()  # end the channel: the end hook has run

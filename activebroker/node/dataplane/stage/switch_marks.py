@@ -8,11 +8,16 @@ dataflows" (2015), section 4.2. So the events of suppliers that have left come b
 from __future__ import annotations
 
 from activebroker.node.dataplane.flow.inlet import Inlet
+from activebroker.node.dataplane.stage.activity import (
+    Activity,
+    Task,
+    blocks,
+)
 from activebroker.protocol.flows import Mark
 from activebroker.protocol.specs import NOWHERE, Offsets
 
 
-class SwitchMarks:
+class SwitchMarks(Activity):
     """Of the stage with this `id`. `gated`: the filter is not to see a supplier's events before its
     mark."""
 
@@ -21,6 +26,11 @@ class SwitchMarks:
         self.gated = gated
         self.last: Mark | None = None  # to send when the flows are aligned
         self._began: Offsets = {}  # how far the inputs had come at the marks
+
+    @blocks(Task.BYPASS)
+    def is_gated(self) -> bool:
+        """A new filter waits for the marks of a switch."""
+        return self.gated
 
     def drops(self, supplier: str) -> bool:
         return self.gated and supplier not in self._began

@@ -12,15 +12,25 @@ import math
 from collections.abc import Iterable
 from itertools import filterfalse
 
+from activebroker.core.streams import MERGED
 from activebroker.core.timeouts import (
     PARENT_TIMEOUT,
     SUPPLIER_HOLD_TIMEOUT,
     SUPPLIER_RETURN_TIMEOUT,
 )
-from activebroker.filters.event_time.alignment import Facts, Standing
+from activebroker.filters import RunResult
+from activebroker.filters.event_time.alignment import Facts
 from activebroker.filters.event_time.placeholders import PARENT, SOURCE, is_placeholder
+from activebroker.node.dataplane.stage.activity import (
+    Task,
+    blocks,
+)
 from activebroker.node.dataplane.stage.checkpointer import Checkpointer
+from activebroker.node.dataplane.stage.inbox import Inbox
+from activebroker.node.dataplane.stage.input_order import InputOrder
+from activebroker.node.dataplane.stage.piece import Piece
 from activebroker.node.dataplane.stage.stalls import Stalls
+from activebroker.protocol.specs import Offsets
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.watermarks import (
     HoldWanted,
@@ -36,12 +46,13 @@ PAUSE = 0.05  # seconds between two looks at the silence
 VALIDITY = 0.25  # seconds for which an answer about idleness holds
 
 
-class WatermarkMonitor:
+class TimeOrder(InputOrder):
     """For the stage of an aligned filter. Even one that commits its output saves its decisions:
     dead letters that recovery repeats are recognised by their place in the merged stream."""
 
-    def __init__(self, spec: StageSpec, checkpointer: Checkpointer, replays: bool) -> None:
-        self.standing = Standing()
+    def __init__(
+        self, spec: StageSpec, checkpointer: Checkpointer, inbox: Inbox, is_upgrade: bool
+    ) -> None:
         self.outgoing: list[ReviewWanted | HoldWanted | IdlenessAsked | StallSeen] = []
         self.stalls = Stalls(spec.known_as)
         self.by_supplier = False  # see `Facts`
@@ -51,7 +62,10 @@ class WatermarkMonitor:
         self._opened = dict(spec.input.suppliers)
         self._reopened = list(spec.input.suppliers if spec.input.repeats else ())
         self._gone: tuple[str, ...] = ()
-        self._replays, self._reviewed = replays, False
+        self._inbox, self._is_shared = inbox, spec.envelope is not None and spec.envelope.shared
+        # One that is upgraded to be aligned learns its suppliers as a recovered one does.
+        repeats = is_upgrade or (spec.input.repeats and not spec.input.logged)
+        self._replays, self._reviewed = repeats and self._is_shared, False
         self._news = True  # the runner has something to learn
         self._saves = self._looks = False  # a checkpoint is under way; a look is due
         self._fresh: dict[str, None] = {}  # suppliers that were heard since `tend`
@@ -67,13 +81,16 @@ class WatermarkMonitor:
         self._parents_since = math.inf  # events wait for the placeholders of parents
 
     @property
+    def stall(self) -> str:
+        return self.stalls.text
+
+    @blocks(Task.DRAIN)
     def busy(self) -> bool:
-        """Whether it has something to do before it depends on input, or on time."""
+        """The runner has something to do without further input."""
         return self._news or self.standing.more or self.standing.frozen
 
     @property
     def due(self) -> bool:
-        """Whether the runner has work without input. Call `save` first."""
         thaws = self.standing.frozen and (self._saves or not self._checkpointer.in_use)
         return self._news or self._looks or thaws or self.standing.more
 
@@ -97,28 +114,32 @@ class WatermarkMonitor:
         self._news = True
 
     def changed(self) -> None:
-        """The filter has another version, whose settings may differ."""
         self._news = True
 
     def close(self) -> bool:
-        """All events have come. Returns whether that is news."""
         news, self.closing = not self.closing, True
         self._news |= news
         return news
 
-    def flush(self) -> None:
-        self.flushes = True
-        self._news |= not self._replays
+    def flush(self) -> bool:
+        if self.standing.waiting:
+            self.flushes = True
+            self._news |= not self._replays
+        return bool(self.standing.waiting)
 
     def save(self) -> None:
         """Ask for a checkpoint with the last decision, if one can be taken."""
         checkpointer = self._checkpointer
-        if self.standing.frozen and not self._saves and checkpointer.in_use and checkpointer.covers:
+        if self.standing.frozen and not self._saves and checkpointer.can_commit:
             checkpointer.commit()
             self._saves = True
 
-    def facts(self, waiting: Iterable[str]) -> Facts:
-        """For the next piece of work. These suppliers have events `waiting` at the stage."""
+    def facts(self, piece: Piece) -> Facts:
+        self.heard(piece.upto)
+        if (end := piece.end) is not None:
+            self._heard.pop(end.supplier, None)
+            self._fresh.pop(end.supplier, None)
+            self._last = self._now
         standing = self.standing
         if self._replays and (self._reviewed or self.closing):
             self._replays = standing.more or standing.frozen
@@ -127,7 +148,7 @@ class WatermarkMonitor:
             self._forget(max(timeout, SUPPLIER_RETURN_TIMEOUT))
             recent = {name for name in self._heard if self._silence(name) < timeout}
             if self._now - self._since >= timeout:
-                heard = frozenset((*recent, *self._fresh, *waiting))
+                heard = frozenset((*recent, *self._fresh, *self._inbox.upto))
             if self._answer is not None and self._has_answer:
                 idle = frozenset(filter(self._is_idle, self._answer.idle))
             quiet, self._looked, self._is_answer_used = self._now - self._last, self._now, True
@@ -153,11 +174,15 @@ class WatermarkMonitor:
         self.flushes &= not decides
         return facts
 
-    def done(self, standing: Standing) -> None:
+    def done(self, result: RunResult) -> tuple[Offsets, Offsets] | None:
+        if (standing := result.standing) is None:
+            return None
         self.standing, self._checkpointer.released = standing, standing.released
         self._silent = standing.silent or self._silent
         may_decide = self._replays and (self._reviewed or self.closing)
         self._news |= may_decide and not standing.frozen
+        span = {MERGED: (0, standing.before)}, {MERGED: (0, standing.released)}
+        return span if self._is_shared else None
 
     def tend(self, now: float, takes: bool, caught_up: bool) -> float | None:
         """Note the time, before the stage continues. Returns after how many seconds to call it
@@ -184,11 +209,6 @@ class WatermarkMonitor:
             return None
         self._timer = first
         return first - now + 1e-6
-
-    def ended(self, supplier: str) -> None:
-        self._heard.pop(supplier, None)
-        self._fresh.pop(supplier, None)
-        self._last = self._now
 
     # --- each returns when it is to be called again ---------------------------------------------
 

@@ -1,0 +1,86 @@
+"""Activities: the parts of a stage that can hold other work up, and how they declare that.
+
+An activity marks each of its conditions with the tasks that have to wait while it is true. No
+activity looks at another to find out whether it may proceed: the `Scheduler` reads the marks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Enum
+from typing import TYPE_CHECKING, Any, ClassVar
+
+from activebroker.node.dataplane.stage.states import StageState
+from activebroker.node.effects import Effect
+
+
+class Task(Enum):
+    """What a stage may have to wait with."""
+
+    EVENTS = "events"  # take the next ones
+    BARRIER = "barrier"  # confirm that the filter has had certain events
+    CHANGE = "change"  # give the filter other parameters or code
+    CAPTURE = "capture"  # take the state for a move
+    HOOKS = "intercept hooks"
+    IDLE_HOOK = "idle hook"
+    REPLAY = "replay"  # of dead letters
+    END = "end"
+    DEFER = "defer"  # put a checkpoint off until after the end of a stream
+    SETTLE = "settle"  # count all output as sent
+    DRAIN = "drain"  # count all input as done
+    REST = "rest"  # do without ticks
+    SLEEP = "sleep"  # let a node without peers stop its ticks
+    BYPASS = "bypass"  # let events go past the stage
+
+    __hash__ = object.__hash__  # that of Enum is written in Python
+
+
+INPUT = Task.EVENTS, Task.BARRIER, Task.CHANGE, Task.END  # these have their order in the input
+# Recovery would not repeat these, so a checkpoint has to follow at once.
+UNREPEATABLE = Task.HOOKS, Task.REPLAY
+AFTER_OUTPUT = Task.CAPTURE, Task.IDLE_HOOK, Task.END, Task.SETTLE, Task.DRAIN
+
+
+class Condition(property):
+    """A property of an activity, with the tasks that wait while it is true."""
+
+    tasks: tuple[Task, ...]
+
+    if TYPE_CHECKING:
+
+        def __get__(self, instance: Any, owner: type | None = None, /) -> bool: ...  # type: ignore[override]
+
+
+def blocks(*tasks: Task) -> Callable[[Callable[[Any], bool]], Condition]:
+    """Make a method a `Condition`. The method must change nothing."""
+
+    def declare(test: Callable[[Any], bool]) -> Condition:
+        condition = Condition(test)
+        condition.tasks = tasks
+        return condition
+
+    return declare
+
+
+class Activity:
+    """Has conditions that block tasks."""
+
+    @classmethod
+    def conditions(cls) -> dict[str, Condition]:
+        members = {name: each for base in cls.__mro__[::-1] for name, each in vars(base).items()}
+        return {name: each for name, each in members.items() if isinstance(each, Condition)}
+
+
+class Job(Activity):
+    """An activity that has work for the driver at times."""
+
+    task: ClassVar[Task]
+    state: ClassVar[StageState]  # of the stage, during that work
+
+    @property
+    def is_due(self) -> bool:
+        raise NotImplementedError
+
+    def work(self) -> Effect | None:
+        """The work that is due and not blocked; None if it has to ask for something first."""
+        raise NotImplementedError

@@ -1,0 +1,43 @@
+"""What a stage counts for the status, and adds to the totals of its channel."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from activebroker.filters import RunResult
+from activebroker.protocol.status import Usage
+from activebroker.protocol.totals import Counts
+
+
+@dataclass(slots=True)
+class StageCounters:
+    totals: Counts
+    taken_events: int = 0
+    python_events: int = 0  # of these, those that the filter was run on
+    lost_events: int = 0
+    late_events: int = 0  # of these, those that came later than the filter allows
+    keys: int = 0  # that the filter has instances for
+    cpu_seconds: float = 0.0
+    cpu_in_hand: float = 0.0  # of the work under way
+    usage: Usage | None = None
+    unsaved_since: float | None = None  # when its last checkpoint began to be behind
+
+    def took(self, events: int, in_python: bool = False) -> None:
+        self.taken_events += events
+        self.totals.taken_events += events
+        if in_python:
+            self.python_events += events
+            self.totals.python_events += events
+
+    def lost(self, events: int, late: int = 0) -> None:
+        self.lost_events += events
+        self.late_events += late
+        self.totals.lost_events += events
+        self.totals.late_events += late
+
+    def ran(self, result: RunResult, cpu_seconds: float) -> None:
+        self.cpu_seconds, self.cpu_in_hand = self.cpu_seconds + cpu_seconds, 0.0
+        self.totals.cpu_seconds += cpu_seconds
+        self.totals.stops += result.stopped
+        self.totals.keys += result.keys - self.keys
+        self.keys = result.keys

@@ -1,0 +1,205 @@
+"""Gives a stage's filter other parameters, or other code, at one event.
+
+The filter continues as it is until it has filtered all that was sent for the old parameters. If it
+was recovered, it has also made again by then all that its subscribers have already. Then it takes
+the new parameters, between two pieces of work.
+
+A filter that is recovered when its node is lost filters nothing more until the directory has its
+new state. So what it makes with the new parameters is never made again with the old ones.
+
+New code may fail, and so it is *prepared* first, beside the old filter. The stage then waits until
+the directory has heard from all stages of the filter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from activebroker.filters import Envelope
+from activebroker.matching import COUNTED
+from activebroker.node.dataplane.flow.inlet import InFlow, Inlet, Item, offsets_after
+from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.stage.activity import (
+    UNREPEATABLE,
+    Activity,
+    Task,
+    blocks,
+)
+from activebroker.node.dataplane.stage.checkpointer import Checkpointer
+from activebroker.node.dataplane.stage.inbox import Inbox
+from activebroker.node.dataplane.stage.scheduler import Scheduler
+from activebroker.node.dataplane.stage.states import StageState
+from activebroker.node.effects import ChangeFilter
+from activebroker.protocol.orders import SOURCE_LOST
+from activebroker.protocol.specs import NOWHERE, Offsets
+
+Waiting = Collection[tuple[InFlow | None, Item]]
+
+
+class FilterChange:
+    """A change that is under way at a stage."""
+
+    def __init__(
+        self,
+        id: int,
+        envelope: Envelope | None,  # None: the filter stays as it is
+        after: dict[int, Offsets],  # by outlet: how far the filter has to come first
+        passed: Offsets,  # what was not sent up to here, the filter did not want
+        ending: frozenset[int],  # flows from other outlets, which come first as a whole
+        inbox: Waiting,  # what waits for the filter, and comes first, too
+        prepares: bool = False,
+    ) -> None:
+        self.id = id
+        self.envelope = envelope
+        self.passed = passed
+        self.prepares = prepares
+        self.outcome: bool | str | None = None  # the answer to `ChangeStage`, once it is known
+        self._after = dict(after)
+        self._ending = ending
+        self._arrived = _end(inbox)
+
+    def due(self, inputs: Offsets, flows: dict[int, InFlow], inbox: Waiting) -> bool:
+        """Whether the filter can take its parameters now.
+
+        `inputs` is how far it has come, `flows` are those that can still bring something, and
+        `inbox` is what waits for it.
+        """
+        if self.outcome is not None:
+            return False
+        if self._ending:
+            if not self._ending.isdisjoint(flows):
+                return False
+            self._ending, self._arrived = frozenset(), _end(inbox)
+        feeding = {flow.outlet for flow in flows.values()}
+        for outlet, upto in list(self._after.items()):
+            if _reached(inputs, upto):
+                del self._after[outlet]
+            elif outlet not in feeding and not inbox:
+                self.outcome = SOURCE_LOST
+                return False
+        return not self._after and _reached(inputs, self._arrived)
+
+    def awaits_repeats(self, outlet: Outlet, suppliers: Collection[str] | None) -> bool:
+        """Whether the filter has yet to make again what a subscriber has of these suppliers: after
+        the change, it would not give the same events the same offsets."""
+        if not outlet.in_step or outlet.left_step:
+            return outlet.repeats(suppliers)
+        # Sequence numbers mean the same after the change, unless the filter counts from then on.
+        leaves = self.envelope is not None and not self.envelope.in_step
+        return any(
+            at[1] >= COUNTED or (leaves and at > each.acknowledged.get(supplier, NOWHERE))
+            for each in outlet.subscribers.values()
+            if not each.closed
+            for supplier, at in each.since.items()
+            if suppliers is None or supplier in suppliers
+            if outlet.offsets.get(supplier, NOWHERE) < at
+        )
+
+
+class FilterChanger(Activity):
+    """Carries out the changes of one stage, one at a time."""
+
+    def __init__(
+        self,
+        inlet: Inlet,
+        inbox: Inbox,
+        outlet: Outlet,
+        checkpointer: Checkpointer,
+        scheduler: Scheduler,
+    ) -> None:
+        self.change: FilterChange | None = None
+        self._begun: FilterChange | None = None  # on which the driver works
+        self._last = 0  # the id of the last change that was carried out
+        self._inlet, self._inbox, self._outlet = inlet, inbox, outlet
+        self._checkpointer, self._scheduler = checkpointer, scheduler
+
+    @blocks(*UNREPEATABLE, Task.DEFER, Task.REST)
+    def is_under_way(self) -> bool:
+        """A change of the filter is under way."""
+        return self.change is not None
+
+    def request(
+        self,
+        id: int,
+        envelope: Envelope | None,
+        after: dict[int, Offsets],
+        passed: Offsets,
+        prepares: bool = False,
+    ) -> None:
+        """Continue with another envelope after these events; see `ChangeStage`."""
+        others = frozenset(f.id for f in self._inlet.flows.values() if f.outlet not in after)
+        self.change = FilterChange(id, envelope, after, passed, others, self._inbox.items, prepares)
+
+    def cancel(self, id: int) -> bool:
+        """Do not carry out a change, after all. Returns whether the filter continues as it was."""
+        if self._scheduler.state is StageState.PREPARED:
+            self.change = None
+            self._scheduler.enter(StageState.IDLE)
+        is_taken = self._scheduler.state in (StageState.CHANGING, StageState.HOLDING)
+        if self.change is not None and self.change.outcome is None and not is_taken:
+            self.change = None
+        return self.change is None and self._last != id
+
+    def start(self, beside: Collection[str]) -> ChangeFilter | None:
+        """Between two items: the driver's work for the change, if it is time for that."""
+        if (change := self.change) is None:
+            return None
+        checkpointer = self._checkpointer
+        position = checkpointer.inputs, self._inlet.flows, self._inbox.items
+        if change.envelope is None:
+            if self._scheduler.allows(Task.BARRIER) and change.due(*position):
+                change.outcome = True
+            return None
+        if not self._scheduler.allows(Task.CHANGE):
+            return None
+        suppliers = None if checkpointer.recovers else beside
+        if change.awaits_repeats(self._outlet, suppliers) or not change.due(*position):
+            return None
+        checkpointer.go_past(change.passed)
+        return self._work(change)
+
+    def complete(self) -> ChangeFilter | None:
+        """New code is prepared: the work that puts it in use, once the directory asks for that."""
+        return None if self.change is None or self.change.prepares else self._work(self.change)
+
+    def answered(self, error: str | None) -> FilterChange | None:
+        """The driver has done its work. Returns the change if the filter is another one now."""
+        change, begun, self._begun = self.change, self._begun, None
+        if change is None or change is not begun:  # cancelled while it was prepared
+            self._scheduler.enter(StageState.IDLE)
+            return None
+        if error is not None or change.prepares:
+            self._scheduler.enter(StageState.PREPARED if error is None else StageState.IDLE)
+            change.outcome = True if error is None else error
+            return None
+        self._last = change.id
+        return change
+
+    def take_outcome(self) -> bool | str | None:
+        """How the change has ended, once."""
+        if (change := self.change) is None:
+            return None
+        if self._scheduler.state is StageState.HOLDING and not self._checkpointer.change:
+            self._scheduler.enter(StageState.IDLE)
+            change.outcome = True
+        if change.outcome is not None:
+            self.change = None
+        return change.outcome
+
+    def _work(self, change: FilterChange) -> ChangeFilter:
+        assert change.envelope is not None
+        self._begun, checkpointer = change, self._checkpointer
+        self._scheduler.enter(StageState.PREPARING if change.prepares else StageState.CHANGING)
+        saves = checkpointer.recovers and not checkpointer.fails
+        return ChangeFilter(
+            self._outlet.id, change.envelope, checkpointer.blocks, change.prepares, saves
+        )
+
+
+def _end(inbox: Waiting) -> Offsets:
+    """How far the filter has come when it has filtered what waits for it."""
+    return offsets_after(item for _, item in inbox)
+
+
+def _reached(inputs: Offsets, upto: Offsets) -> bool:
+    return all(inputs.get(name, NOWHERE) >= at for name, at in upto.items())

@@ -1,0 +1,53 @@
+"""The order in which a stage's operator gets its events."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from activebroker.filters import RunResult
+from activebroker.filters.event_time.alignment import Facts, Standing
+from activebroker.node.dataplane.stage.activity import Activity
+from activebroker.node.dataplane.stage.piece import Piece
+from activebroker.protocol.specs import Offsets
+
+
+class InputOrder(Activity):
+    """The order of arrival, in which no event waits for another. See also `TimeOrder`."""
+
+    standing = Standing()
+
+    @property
+    def due(self) -> bool:
+        """Whether the runner has work without input. Call `save` first."""
+        return False
+
+    @property
+    def stall(self) -> str:
+        """For users: what events have been waiting for, if that takes long."""
+        return ""
+
+    def heard(self, suppliers: Iterable[str]) -> None:
+        """Something has come from these suppliers."""
+
+    def changed(self) -> None:
+        """The filter has another version, whose settings may differ."""
+
+    def save(self) -> None:
+        """Ask for a checkpoint, if the order depends on something that recovery cannot repeat."""
+
+    def flush(self) -> bool:
+        """Let the events go that wait in the runner. Returns whether there are any."""
+        return False
+
+    def close(self) -> bool:
+        """All events have come. Returns whether the runner has yet to learn that."""
+        return False
+
+    def facts(self, piece: Piece) -> Facts | None:
+        """What the runner learns with a piece of work."""
+        return None
+
+    def done(self, result: RunResult) -> tuple[Offsets, Offsets] | None:
+        """Take the result of a run. Returns the offsets in this order before and after the run,
+        unless they are those of the input."""
+        return None

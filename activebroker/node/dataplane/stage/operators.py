@@ -1,0 +1,178 @@
+"""What a stage of each role does with an item: pass it on, or have it run and label the output."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import assert_never
+
+from msgspec import structs
+
+from activebroker.filters import Envelope, RunResult
+from activebroker.filters.event_time.progress import is_progress
+from activebroker.filters.partitioned.parcels import group_prefix
+from activebroker.filters.partitioned.part import KEY_GROUP, MERGER, PARTITIONER, Part
+from activebroker.matching import COUNTED, Chunk
+from activebroker.node.dataplane.flow.inlet import supplier_of
+from activebroker.node.dataplane.stage.inbox import Item
+from activebroker.node.dataplane.stage.piece import Piece
+from activebroker.protocol import roles
+from activebroker.protocol.flows import StreamEnded
+from activebroker.protocol.specs import Offset, Offsets
+from activebroker.protocol.stage_spec import StageSpec
+
+Spans = tuple[tuple[str, Offset], ...]
+
+
+class Operator:
+    """Passes every item on, as a relay does. Where a predicate raises, the subscribers' filters
+    report it."""
+
+    exact = True  # the predicate alone decides, so that no code has to run
+    stateless = True
+    aligns = False  # it takes the events of all suppliers in time order
+    reorders = False  # its runner says itself where streams end
+    commits = False  # it would make other output of the same input after a recovery
+    has_fixed_time = False  # see `Pace`
+    always_ends = False  # its end hook runs even if it has not had all events
+    prefix = ""  # that it puts before the names of its streams
+
+    def passes(self, item: Item) -> bool:
+        """Whether an item needs no run."""
+        return True
+
+    def passed(self, item: Item) -> list[Item]:
+        """The output for such an item."""
+        return [] if isinstance(item, Chunk) and is_progress(item.batch) else [item]
+
+    def spans(self, piece: Piece) -> Spans:
+        """The streams and offsets of a piece's items, if the runner needs them."""
+        return _spans(piece.items) if self.reorders else ()
+
+    def made(self, result: RunResult, piece: Piece, inputs: Offsets) -> list[Item]:
+        """The output of a run, with its streams. The stage had come to `inputs` before."""
+        return []
+
+
+class Branch(Operator):
+    """Passes progress on, too: the join below it needs that."""
+
+    def __init__(self, prefix: str) -> None:
+        self.prefix = prefix
+
+    def passed(self, item: Item) -> list[Item]:
+        return [_renamed(item, self.prefix)]
+
+
+class Sequencer(Operator):
+    commits = True
+
+
+class Log(Operator):
+    """See `LogStage`."""
+
+    def passes(self, item: Item) -> bool:
+        return False
+
+
+class Filter(Operator):
+    def __init__(self, spec: StageSpec, envelope: Envelope) -> None:
+        self.exact = envelope.exact
+        self.stateless = envelope.exact and not envelope.lineage.carries
+        self.aligns = self.reorders = envelope.alignment is not None
+        self.commits = envelope.commits
+        self.has_fixed_time = spec.engine == "spark"
+        self._is_sequenced = spec.sequenced
+        self._tracks = envelope.tracking is not None
+
+    def passes(self, item: Item) -> bool:
+        if isinstance(item, StreamEnded):
+            return self.stateless
+        if is_progress(item.batch):  # unless it needs that, a remnant of the version before
+            return not (self._tracks or self.aligns)
+        return self.exact and item.certain
+
+    def made(self, result: RunResult, piece: Piece, inputs: Offsets) -> list[Item]:
+        if self.reorders:
+            return _as_numbered(result, "" if self.aligns else piece.suffix)
+        made: list[Item] = []
+        suffix = piece.suffix
+        for batch in result.batches:
+            if suffix:  # what is made of replayed events stays in their stream
+                batch = batch.of_supplier(batch.supplier + suffix)
+            stream, count = piece.upto.get(batch.supplier) or inputs.get(batch.supplier, (0, 0))
+            if count < COUNTED:
+                count = batch.last_seq + 1 if self._is_sequenced else 0  # else the outlet counts
+            made.append(Chunk(batch, upto=(stream, count)))
+        return made if (end := piece.end) is None else [*made, end]
+
+
+class Sink(Filter):
+    always_ends = True
+
+    def __init__(self, spec: StageSpec, envelope: Envelope) -> None:
+        super().__init__(spec, envelope)
+        self.exact = self.stateless = False
+        self.has_fixed_time = True
+
+    def spans(self, piece: Piece) -> Spans:
+        return _spans(item for item in piece.items if isinstance(item, Chunk))
+
+
+class FilterPart(Filter):
+    """A partitioner, a key group or a merger."""
+
+    def __init__(self, spec: StageSpec, envelope: Envelope, part: Part) -> None:
+        super().__init__(spec, envelope)
+        self.aligns &= part.role == PARTITIONER
+        self.commits = part.commits(envelope.commits)
+        self.prefix = group_prefix(part.number) if part.role == KEY_GROUP else ""
+        self.reorders = self.aligns or part.role == MERGER
+
+    def spans(self, piece: Piece) -> Spans:
+        return _spans(piece.items)
+
+    def made(self, result: RunResult, piece: Piece, inputs: Offsets) -> list[Item]:
+        made = super().made(result, piece, inputs)
+        return [_renamed(item, self.prefix) for item in made] if self.prefix else made
+
+
+def operator_for(spec: StageSpec) -> Operator:
+    role, envelope = spec.role, spec.envelope
+    if isinstance(role, roles.RelayRole):
+        return Operator()
+    assert envelope is not None
+    match role:
+        case roles.FilterRole():
+            return Filter(spec, envelope)
+        case roles.BranchRole(prefix):
+            return Branch(prefix)
+        case roles.SequencerRole():
+            return Sequencer()
+        case roles.LogRole():
+            return Log()
+        case roles.SinkRole():
+            return Sink(spec, envelope)
+        case roles.PartRole(part):
+            return FilterPart(spec, envelope, part)
+        case _:
+            assert_never(role)
+
+
+def _spans(items: Iterable[Item]) -> Spans:
+    return tuple((supplier_of(item), item.upto) for item in items)
+
+
+def _as_numbered(result: RunResult, suffix: str) -> list[Item]:
+    """The output of a runner that reorders its input, and so says itself where streams end."""
+    return [
+        StreamEnded(0, 0, item + suffix, (stream, 0))
+        if isinstance(item, str)
+        else Chunk(item.of_supplier(item.supplier + suffix), upto=(stream, 0))
+        for item, stream in result.output
+    ]
+
+
+def _renamed(item: Item, prefix: str) -> Item:
+    if isinstance(item, StreamEnded):
+        return structs.replace(item, supplier=prefix + item.supplier)
+    return Chunk(item.batch.of_supplier(prefix + item.batch.supplier), upto=item.upto)

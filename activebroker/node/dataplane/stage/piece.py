@@ -1,0 +1,62 @@
+"""A piece of work: the items that a stage has taken from its inbox for one run."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from activebroker.core.streams import suffix_of
+from activebroker.matching import COUNTED, Chunk
+from activebroker.node.dataplane.flow.inlet import InFlow, supplier_of
+from activebroker.node.dataplane.stage.inbox import Inbox, Item
+from activebroker.protocol.flows import Mark, StreamEnded
+from activebroker.protocol.specs import Offsets
+
+
+@dataclass(slots=True)
+class Piece:
+    items: list[Item] = field(default_factory=list)
+    upto: Offsets = field(default_factory=dict)  # how far the stage has come after them
+    events: int = 0
+    nbytes: int = 0
+
+    @property
+    def end(self) -> StreamEnded | None:
+        """The end of a stream is emitted after what a run forwards, so it is the last item."""
+        return last if self.items and isinstance(last := self.items[-1], StreamEnded) else None
+
+    @property
+    def suffix(self) -> str:
+        """That of its streams, if they are replayed dead letters."""
+        return suffix_of(next(iter(self.upto), ""))
+
+    def add(self, item: Item) -> None:
+        self.items.append(item)
+        self.upto[supplier_of(item)] = item.upto
+        if isinstance(item, Chunk):
+            self.events += item.batch.num_rows
+            self.nbytes += item.nbytes
+
+    def fill(
+        self, inbox: Inbox, limit: float, passes: Callable[[Item], bool]
+    ) -> list[tuple[InFlow | None, int]]:
+        """Take about `limit` bytes, up to an item that `passes` without a run. Returns the credit
+        that is owed for them."""
+        owed = []
+        while self.end is None and inbox.has_new() and self.nbytes < limit:
+            _, item = inbox.items[0]
+            if isinstance(item, Mark) or passes(item) or not self._continues_with(item):
+                break
+            flow, item = inbox.take(limit - self.nbytes)
+            assert not isinstance(item, Mark)
+            self.add(item)
+            if isinstance(item, Chunk):
+                owed.append((flow, item.nbytes))
+        return owed
+
+    def _continues_with(self, item: Item) -> bool:
+        """Output gets its offsets by supplier, so a piece has one kind of them for each."""
+        stream, count = self.upto.get(name := supplier_of(item), item.upto)
+        if stream != item.upto[0] or count < COUNTED <= item.upto[1]:
+            return False
+        return not self.items or suffix_of(name) == self.suffix
