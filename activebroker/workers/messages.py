@@ -69,6 +69,7 @@ class Result(Struct, array_like=True):
     changed: bool
     update: tuple[Number, bytes] | None
     base: bytes | None
+    cuts: list[bytes] = []
 
 
 class Reply(Struct, tag=True, omit_defaults=True):

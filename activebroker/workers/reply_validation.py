@@ -118,6 +118,7 @@ class ReplyValidator:
             told.base,
             rows=[None if each is None else self._row(work, each) for each in told.rows],
             standing=told.standing and self._standing(told.standing),
+            cuts=told.cuts,
         )
 
     def _output(self, work: RunStage, piece: Piece) -> Batch:

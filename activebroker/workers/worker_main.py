@@ -352,6 +352,7 @@ class _Lane:
             result.changed,
             result.update,
             result.base,
+            result.cuts,
         )
 
     def _piece(self, batch: Batch) -> Piece:
