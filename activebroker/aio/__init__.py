@@ -24,16 +24,11 @@ be cancelled: no event is lost by it; what was opened, or derived, meanwhile is 
 requests, as a move, are still carried out.
 """
 
+from activebroker.aio.channel import Channel
 from activebroker.aio.connectors import SinkHandle, SourceHandle
-from activebroker.aio.objects import (
-    Balancing,
-    Channel,
-    Fabric,
-    Subscription,
-    Supplier,
-    connect,
-    open,
-)
+from activebroker.aio.fabric import Balancing, Fabric, connect, open
+from activebroker.aio.subscription import Subscription
+from activebroker.aio.supplier import Supplier
 from activebroker.aio.wrapper import Opening
 
 __all__ = [

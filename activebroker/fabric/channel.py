@@ -139,7 +139,7 @@ class Channel(Bound, Generic[T]):
         def open_supplier() -> Supplier:
             opening = OpenSupplier(self.name, name, membership.node, buffer.stream)
             membership.publish_to(membership.request(opening), buffer)
-            return membership.remember(Supplier(membership, self.name, name, buffer))
+            return membership.objects.remember(Supplier(membership, self.name, name, buffer))
 
         return membership.steadily(open_supplier)
 
@@ -289,7 +289,7 @@ class Channel(Bound, Generic[T]):
         if name is not None:
             options = Options(interest, until, commit_every, patience)
             shared = consumer_groups.join(self, name, key, since, options, policy)
-            return membership.remember(
+            return membership.objects.remember(
                 NamedSubscription(membership, self, shared, callback, timeout)
             )
         inlet = membership.new_inlet()
@@ -306,7 +306,7 @@ class Channel(Bound, Generic[T]):
                 membership.tell(Unsubscribe(self.name, inlet))  # it may still be carried out
                 raise
             subscription = Subscription(membership, self, events, callback, timeout)
-            return membership.remember(subscription)
+            return membership.objects.remember(subscription)
 
         return membership.steadily(subscribe)
 

@@ -107,7 +107,7 @@ class _Handle(Closeable, Bound):
 
     def _forget(self) -> None:
         """It runs in this process no more."""
-        self._membership.forget_connector(self.name)
+        self._membership.objects.forget_connector(self.name)
         factory.OWN.pop(_key(self._membership, self.name), None)
 
     @property
@@ -269,7 +269,7 @@ def add_source(
     added = _added(membership, spec, source, at, lambda: membership.request(adding))
     handle = SourceHandle(membership, spec.name, channel)
     if at is None:
-        membership.remember_connector(spec.name, _SourceRelease(handle))
+        membership.objects.remember_connector(spec.name, _SourceRelease(handle))
     failed = handle._started()
     if failed is not None and added.id == spec.id and not failed.read:  # else it has positions
         handle.close()
@@ -298,7 +298,7 @@ def add_sink(
     handle = SinkHandle(membership, spec.name, channel)
     if at is None or is_embedded:
         completes = not (is_embedded and membership.is_durable)
-        membership.remember_connector(spec.name, _SinkRelease(handle, completes))
+        membership.objects.remember_connector(spec.name, _SinkRelease(handle, completes))
     if is_new and (failed := handle._started()) is not None:
         handle.close(discard=True)
         handle._raise(failed)

@@ -171,7 +171,7 @@ class Subscription(Closeable, Bound, Generic[T_co]):
             since = self._queue.since
             goes_on = since is None or since.until is None
             self._closed, over = True, goes_on and self._queue.complete
-            self._membership.forget(self)
+            self._membership.objects.forget(self)
             inlets = self._switching.inlets()
             for inlet in dict.fromkeys([self._inlet, *inlets]):
                 self._membership.close_inlet(inlet)
@@ -242,7 +242,7 @@ class NamedSubscription(Subscription[T_co]):
                 self.join(time_left(CLOSE_TIMEOUT))
         finally:
             if first:
-                self._membership.forget(self)
+                self._membership.objects.forget(self)
                 self._membership.leave_group(self._queue, time_left(CLOSE_TIMEOUT))
 
     @property

@@ -16,6 +16,7 @@ from activebroker.core.errors import (
 )
 from activebroker.core.generics import T_contra
 from activebroker.core.timeouts import CLOSE_TIMEOUT, PUBLISH_TIMEOUT
+from activebroker.fabric.requests.acknowledged_flush import flush_acknowledged
 from activebroker.fabric.session.membership import Membership
 from activebroker.fabric.session.process_bound import Bound
 from activebroker.fabric.shutdown import Publisher, time_left
@@ -151,7 +152,7 @@ class Supplier(Publisher, Bound, Generic[T_contra]):
         was stopped or cannot save its state.
         """
         if acknowledged:
-            self._membership.sync(self._buffer, timeout)
+            flush_acknowledged(self._membership, self._buffer, timeout)
         else:
             self._membership.flush(self._buffer, timeout)
 
@@ -177,7 +178,7 @@ class Supplier(Publisher, Bound, Generic[T_contra]):
         try:
             self._close(CloseSupplier(self.channel, self.name, self._buffer.keep))
         finally:  # until then, it is opened again if its fabric is joined again
-            self._membership.forget(self)
+            self._membership.objects.forget(self)
             self._membership.publish_no_more(self._buffer)
 
     def _close(self, end: CloseSupplier) -> None:

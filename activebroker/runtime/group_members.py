@@ -116,7 +116,7 @@ class Members:
             if isinstance(action, Subscribe) and source is not None:
                 runtime.open_inlet(action.inlet, source)
             answered = partial(self._answered, events, runtime, action)
-            runtime.ask(action, REQUEST_TIMEOUT).add_done_callback(answered)
+            runtime.requests.ask(action, REQUEST_TIMEOUT).add_done_callback(answered)
         if not events.idle:
             events.attend()
 

@@ -1,4 +1,4 @@
-"""Drives one node in one thread: gives it its inputs, and carries out its effects, in real time."""
+"""Drives one node in one thread: its start, its loop of inputs and effects, and its end."""
 
 from __future__ import annotations
 
@@ -12,71 +12,20 @@ import time
 import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future
-from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, assert_never
+from typing import Any
 
 import pyarrow as pa
-from msgspec import structs
 
-from activebroker.core.errors import (
-    AccessDenied,
-    ActiveBrokerError,
-    Cause,
-    Closed,
-    DeadlineExceeded,
-    ProtocolError,
-    Unreachable,
-    flatten,
-)
+from activebroker.core.errors import ActiveBrokerError, Closed, ProtocolError, Unreachable
 from activebroker.core.names import member_of
-from activebroker.core.timeouts import DIRECTORY_SILENCE, NAME_CLAIM_TIMEOUT
+from activebroker.core.timeouts import DIRECTORY_SILENCE
 from activebroker.directory.recovery.quarantine import Budget
 from activebroker.events import TypeRegistry
-from activebroker.filters import Envelope, Payload
 from activebroker.io.driver.partition import Partition
-from activebroker.node.dataplane.stage.effect_failure import instead
-from activebroker.node.effects import (
-    Advance,
-    AppendLog,
-    CancelTimer,
-    ChangeFilter,
-    Deliver,
-    Depart,
-    DrainSupplier,
-    DriveSource,
-    DropBlocks,
-    Effect,
-    EndSubscription,
-    EndSupplier,
-    ForgetPeer,
-    GiveHelp,
-    Knock,
-    LeaveFabric,
-    Legacy,
-    LoadStage,
-    OpenLog,
-    ReadAhead,
-    ReadBlock,
-    ReadLog,
-    Reply,
-    RestoreStage,
-    ResumeOutlet,
-    RunStage,
-    SetTimer,
-    ShowFailures,
-    SnapshotStage,
-    StoreBlock,
-    StoreData,
-    SwitchSubscription,
-    TakeBacklog,
-    Transmit,
-    UnloadStage,
-)
+from activebroker.node.effects import Legacy
 from activebroker.node.execution.block_store import Store
 from activebroker.node.execution.executor import MakeRunner
-from activebroker.node.execution.sink_writer import SinkWriter
 from activebroker.node.inputs import (
     BatchConsumed,
     FrameArrived,
@@ -87,8 +36,6 @@ from activebroker.node.inputs import (
     PeerEnded,
     PeerHeard,
     PeerHungUp,
-    RequestMade,
-    SyncAsked,
     TimerFired,
 )
 from activebroker.node.node import Node
@@ -96,40 +43,26 @@ from activebroker.node.registrar.node import ReplicatedNode
 from activebroker.protocol.copies import Head
 from activebroker.protocol.members import Invited, SetClock
 from activebroker.protocol.messages import CallBody, FailuresReported
-from activebroker.protocol.portions import Help
-from activebroker.protocol.requests import ClaimName, Unsubscribe
-from activebroker.protocol.roles import (
-    SinkRole,
-)
-from activebroker.protocol.specs import REGISTRAR, SINK, DataId, Member, Offsets
-from activebroker.protocol.stage_spec import StageSpec
-from activebroker.runtime.connectors.sink_target import SinkTarget
-from activebroker.runtime.connectors.source_threads import SourceThreads
+from activebroker.protocol.requests import Unsubscribe
+from activebroker.protocol.specs import REGISTRAR, DataId, Member, Offsets
 from activebroker.runtime.consume.queue import EventQueue
-from activebroker.runtime.consume.subscriptions import Subscriptions
-from activebroker.runtime.data_directory import DataWriter, load
+from activebroker.runtime.data_directory import load
+from activebroker.runtime.effect_dispatcher import EffectDispatcher
 from activebroker.runtime.publish.buffer import PublishBuffer
 from activebroker.runtime.publish.drain import drained, progress
-from activebroker.runtime.publish.supplies import PartitionBuffer, Supplies
-from activebroker.runtime.replies import Replies
+from activebroker.runtime.publish.supplies import PartitionBuffer
+from activebroker.runtime.requests import Requests
 from activebroker.runtime.threads.pool import POOL
-from activebroker.runtime.threads.portion_helper import PortionHelper
-from activebroker.runtime.threads.stage_threads import IN_THREADS, StageThreads
-from activebroker.runtime.threads.work_division import Crew
-from activebroker.runtime.timers import Timers
+from activebroker.runtime.threads.stage_threads import IN_THREADS
 from activebroker.storage import DataDirectory
-from activebroker.transport import Arrival, Claim, Complaints, Told, Transport
-from activebroker.transport.hello import Refusal
+from activebroker.transport import Arrival, Complaints, Transport
 from activebroker.workers.policy import Policy
 from activebroker.workers.spill_table import SpillTable
 
 log = logging.getLogger(__name__)
 
-GRACE = 1.0  # seconds beyond a caller's patience, in which the node reports that it has run out
 LOOK = 0.05  # seconds that another thread waits for a pause in the node's work
-STALLED = 0.25  # seconds between looks for what holds up an acknowledgement
 CLOCK_EVERY = 1.0  # seconds between two looks at the time of day, by which tokens expire
-FORGOTTEN = 60.0  # seconds after which an answer is not awaited any more
 FORKED = (
     "This fabric was made before the process forked, and lives in the parent only. Make your own "
     "fabric in this process."
@@ -182,26 +115,22 @@ class Runtime:
         self.name = member.name
         self.registry = TypeRegistry() if succession is None else succession.registry
         self.transport = transport
-        self._key = key
+        self.requests = Requests(self.name, self.post, self._refusal)
         self.failure: BaseException | None = None  # what ended the node, if not `stop`
-        self.dismissed = False  # whether its process is to leave the fabric, and to end
         before = None if succession is None else succession.before
         era = time.time_ns() // 1000  # nobody makes parts of a fabric faster than that grows
         self._blocks = SpillTable()  # of its copy of the directory
-        if helpers:  # their work is divided by a runner that asks this node
-            limits = structs.replace(limits, threads=True)
-        engines = self._engines(engines, helpers)
         try:
-            self._workers = StageThreads(key, engines, self.registry, self.post, self.name, limits)
+            self._effects = EffectDispatcher(self, key, engines, helpers, limits, data, on_failures)
         except RuntimeError as error:
             raise self._not_started(error) from error
         stored = None
         if data is not None and head is not None:
-            blocks = self._blocks if directory == REGISTRAR else self._workers.blocks
+            blocks = self._blocks if directory == REGISTRAR else self._effects.stages.blocks
             try:
                 stored = load(data, head, blocks, key)
             except BaseException:
-                self._workers.close()
+                self._effects.stages.close()
                 transport.close()
                 raise
         how = self.registry, budget, before, era
@@ -210,49 +139,29 @@ class Runtime:
             if directory == REGISTRAR
             else Node(member, directory or member.name, *how, stored)
         )
-        self._writer = None if data is None else DataWriter(data, self._workers.blocks, self.post)
         self._succession = succession
-        self._departed: Legacy | None = None
         self._departs_for = ""  # the reason, if it is asked to depart
         if directory is not None:
             # Until it tells the members, the directory is the only one known.
             known = Member(directory, directory_address, directory != REGISTRAR, incarnation=0)
             self._node.peers.members[directory] = known
-        self._on_failures = on_failures
         self._inbox: deque[Input] = deque()
         self._asleep = False  # in `receive`, and not woken yet
         self._at_work = threading.Lock()  # held while the node changes
         self._torn = False  # it was left in the middle of a change
         self._stopping = False
         self._clock_due = 0.0
-        self._disowned = False
+        self.disowned = False  # it belongs to the process from which this one was forked
         self._ended: ActiveBrokerError | None = None  # what every call gets from then on
-        self._supplies = Supplies()
-        self._readers = SourceThreads(self, key)
-        self._replies = Replies()
-        self._timers = Timers()
-        self._subscriptions = Subscriptions(self.registry, self._timers)
         self._complaints = Complaints(log)
-        self._helping = PortionHelper(helpers, key, self.registry, self.post)
+        self._supplies, self._subscriptions = self._effects.supplies, self._effects.subscriptions
         self._thread = threading.Thread(target=self._run, name=f"node {self.name}", daemon=True)
         try:
             self._thread.start()
         except RuntimeError as error:
-            self._workers.close()
+            self._effects.stages.close()
             raise self._not_started(error) from error
         _RUNNING.add(self)
-
-    def _engines(self, own: dict[str, MakeRunner], helpers: Sequence[str]) -> dict[str, MakeRunner]:
-        own = {**own, SINK: self._sink_writer}
-        if not helpers:
-            return own
-        return {**own, "python": Crew(helpers, self.member, self._ask_helper, self.registry).runner}
-
-    def _sink_writer(self, payload: Payload, envelope: Envelope, stage: StageSpec) -> SinkWriter:
-        assert isinstance(stage.role, SinkRole)
-        place = self._key, self.name
-        target = SinkTarget(stage.role.sink, payload.input, place, self.post, stage.role.is_new)
-        return SinkWriter(stage, target)
 
     def _not_started(self, error: RuntimeError) -> Unreachable:
         self.transport.close()
@@ -260,6 +169,11 @@ class Runtime:
             f"Node {self.name!r} could not start: {error}. This process may have too many threads "
             "for its limits."
         )
+
+    @property
+    def dismissed(self) -> bool:
+        """Whether its process is to leave the fabric, and to end."""
+        return self._effects.dismissed
 
     @property
     def orphaned(self) -> str:
@@ -321,82 +235,21 @@ class Runtime:
         Raises the error of the answer, or DeadlineExceeded; Closed or Unreachable if the node has
         ended.
         """
-        # The node gives up first, with a message that names the node that did not answer.
-        late = f"Node {self.name!r} itself did not answer"
-        return self._wait_for_reply(
-            lambda id: RequestMade(id, body, patience), patience, late, GRACE
-        )
-
-    def ask(self, body: CallBody, patience: float) -> Future[Any]:
-        """`request`, without waiting. The future's callbacks run in the node's thread."""
-        return self._ask(lambda id: RequestMade(id, body, patience))[1]
-
-    def _wait_for_reply(
-        self,
-        ask: Callable[[int], Input],
-        patience: float,
-        late: str,
-        grace: float = 0.0,
-        buffer: PublishBuffer | None = None,
-    ) -> Any:
-        request_id, future = self._ask(ask)
-        try:
-            return _result(future, patience, late, grace, buffer)
-        finally:
-            self._replies.forget(request_id)
-
-    def _ask(self, ask: Callable[[int], Input]) -> tuple[int, Future[Any]]:
-        request_id, future = self._replies.expect()
-        # The node's thread accesses these two in the opposite order, so that one of the threads
-        # sees what the other did.
-        if self._stopping or self._ended is not None:
-            self._replies.forget(request_id)
-            future = Future()
-            future.set_exception(self._why_ended())
-        else:
-            self.post(ask(request_id))
-        return request_id, future
-
-    def _ask_helper(self, helper: str, body: Help, patience: float) -> Future[Any]:
-        return self._ask(lambda id: RequestMade(id, body, patience, helper))[1]
+        return self.requests.call(body, patience)
 
     def sync(self, buffer: PublishBuffer, patience: float) -> None:
         """Wait until all that the node has taken from a buffer is acknowledged. Raises as `request`
         does."""
-        late = "Not all that was published was acknowledged"
-        if (outlet := self._supplies.outlet_of(buffer)) is not None:
-            self._wait_for_reply(lambda id: SyncAsked(id, outlet), patience, late, buffer=buffer)
-        elif buffer.last_sync is not None:
-            _result(buffer.last_sync, patience, late, buffer=buffer)
-
-    def ask_sync(self, outlet: int) -> Future[Any]:
-        """`sync`, without waiting."""
-        return self._ask(lambda id: SyncAsked(id, outlet))[1]
-
-    def claim(self, claim: Claim, told: Told) -> None:
-        """Claim a name at the directory, for a process that is about to join.
-
-        `told` is called in the node's thread, with None or the error.
-        """
-        body = ClaimName(claim.name, claim.replace, claim.again, claim.key)
-        _, future = self._ask(lambda id: RequestMade(id, body, NAME_CLAIM_TIMEOUT))
-        future.add_done_callback(lambda done: told(_flat(self._for_others(done.exception()))))
-
-    def _for_others(self, error: BaseException | None) -> BaseException | None:
-        """That this node is closed is not final for another process, which may try again."""
-        if not isinstance(error, Closed):
-            return error
-        text = f"Broker {self.name!r} is stopping."
-        return Unreachable(text, cause=Cause.PROCESS_LOST, node=self.name)
+        self.requests.sync(self._supplies.outlet_of(buffer), buffer, patience)
 
     def tell(self, body: CallBody) -> None:
         """Ask the directory for something without waiting for the answer."""
-        self.post(RequestMade(self._replies.new_id(), body, FORGOTTEN))
+        self.requests.tell(body)
 
     def publish_to(self, outlet: int, buffer: PublishBuffer) -> None:
         """Let a buffer's events leave by an outlet that the directory has opened."""
         self._supplies.buffers[outlet] = buffer
-        if self._ended is not None:  # as in `request`
+        if self._ended is not None:  # second, as in `Requests._ask`
             buffer.fail(self._why_ended(), 0)
         else:
             self._supplies.attach(outlet, buffer, self._wake)
@@ -409,7 +262,7 @@ class Runtime:
         """Let the events of a subscription go to a queue; the directory connects it after this."""
         self._subscriptions.queues[inlet], queue.inlet = queue, inlet
         queue.attach(lambda flow, nbytes: self.post(BatchConsumed(queue.inlet, flow, nbytes)))
-        if self._ended is not None:  # as in `request`
+        if self._ended is not None:  # second, as in `Requests._ask`
             queue.end(self._why_ended())
         since = queue.since
         ends = since is not None and since.until is not None
@@ -472,7 +325,7 @@ class Runtime:
 
     def stop_sources(self) -> None:
         """Before leaving: what its sources have committed is not read again."""
-        self._readers.stop()
+        self._effects.sources.stop()
 
     def stop(self) -> None:
         """End the thread, the workers and the transport; drop what was not delivered."""
@@ -491,31 +344,19 @@ class Runtime:
     def disown(self) -> None:
         """In the child of a fork, where the node's thread does not exist: end without a message to
         any peer."""
-        self._disowned = self._stopping = True
+        self.disowned = self._stopping = True
         self._ended = Closed(FORKED)
         for buffer in self._supplies.buffers.values():
             buffer.disown(self._why_ended())
         for queue in self._subscriptions.queues.values():
             queue.disown(self._why_ended())
-        self._replies.disown()
-
-    @property
-    def disowned(self) -> bool:
-        """Whether this runtime belongs to the process from which this one was forked."""
-        return self._disowned
+        self.requests.disown()
 
     # --- the node's thread --------------------------------------------------------------------
 
     def _run(self) -> None:
         """Run the loop, then the parts of the end, each even if an earlier one fails."""
-        closing = (
-            *([self._writer.close] if self._writer else []),
-            self._readers.close,
-            self._workers.close,
-            self._helping.close,
-            self._blocks.close,
-            self.transport.close,
-        )
+        closing = *self._effects.closers(), self._blocks.close, self.transport.close
         for part in (self._loop, self._end_users, *closing, self._succeed):
             try:
                 part()
@@ -524,11 +365,11 @@ class Runtime:
                 log.critical("node %r has failed and ends", self.name, exc_info=True)
 
     def _succeed(self) -> None:
-        if self._succession is not None and self._departed is not None:
-            self._succession.departed(self._departed)
+        if self._succession is not None and self._effects.departed is not None:
+            self._succession.departed(self._effects.departed)
 
     def _loop(self) -> None:
-        while not self._stopping and self._departed is None:
+        while not self._stopping and self._effects.departed is None:
             self._asleep = True
             busy = self._inbox or self._supplies.filled or self._stopping
             arrivals = self.transport.receive(0.0 if busy else self._patience())
@@ -559,7 +400,7 @@ class Runtime:
         if self._node.guard.invited and self._node.leads and time.monotonic() >= self._clock_due:
             self._clock_due = time.monotonic() + CLOCK_EVERY
             self.tell(SetClock(time.time()))
-        for key in self._timers.due():
+        for key in self._effects.timers.due():
             if not isinstance(key, int):
                 self._handle(TimerFired(key, time.thread_time()))
             elif (queue := self._subscriptions.cut_off(key)) is not None:
@@ -568,10 +409,10 @@ class Runtime:
 
     def _end_users(self) -> None:
         """The node has ended: end all calls, streams and buffers that wait for it."""
-        if self._departed is None and self._departs_for:
-            self._departed = self._node.departed(self._departs_for)
-        if self._departed is not None:
-            self._ended = Unreachable(self._departed.reason)
+        if self._effects.departed is None and self._departs_for:
+            self._effects.departed = self._node.departed(self._departs_for)
+        if self._effects.departed is not None:
+            self._ended = Unreachable(self._effects.departed.reason)
         elif self.failure is None:
             self._ended = Closed("The fabric was closed.")
         else:
@@ -584,18 +425,21 @@ class Runtime:
         try:
             self._end_streams()
         finally:  # after the streams, at which a caller may look next
-            self._replies.fail(self._why_ended)
+            self.requests.fail(self._why_ended)
             self._inbox.clear()
 
     def _end_streams(self) -> None:
-        if self._departed is not None:
-            self._supplies.put_back(self._departed, self._why_ended)
+        if self._effects.departed is not None:
+            self._supplies.put_back(self._effects.departed, self._why_ended)
             return
         for queue in list(self._subscriptions.queues.values()):
             queue.end(self._why_ended())
         # A torn node may have counted a batch, and not passed it on.
         acknowledged = {} if self._torn else self._node.acknowledged()
         self._supplies.fail(self._why_ended, acknowledged)
+
+    def _refusal(self) -> ActiveBrokerError | None:
+        return self._why_ended() if self._stopping or self._ended is not None else None
 
     def _why_ended(self) -> ActiveBrokerError:
         """A new error for each call, since each thread adds its traceback."""
@@ -621,93 +465,19 @@ class Runtime:
     def _handle(self, input: Input) -> None:
         for effect in self._node.handle(input, time.monotonic()):
             try:
-                self._perform(effect)
+                self._effects.perform(effect, self._node)
             except Exception as error:  # noqa: BLE001 - it is reported, or ends the node
-                self._failed(effect, error)
+                # Not at once: effects that follow this one come first.
+                self._inbox.extend(self._effects.failed(effect, self._node, error))
 
     def _publish(self, id: int) -> None:
         outlet = None if self._node.orphaned else self._node.plane.outlets.get(id)
         for input in self._supplies.take(id, outlet):
             self._handle(input)
 
-    def _perform(self, effect: Effect) -> None:
-        match effect:
-            case Transmit():
-                self.transport.transmit(effect.peer, effect.address, effect.frames)
-            case Deliver():
-                self._subscriptions.deliver(effect)
-            case Advance():
-                self._subscriptions.advance(effect)
-            case LoadStage(stage):
-                self._workers.load(stage)
-            case RunStage() | RestoreStage() | SnapshotStage() | ChangeFilter():
-                self._workers.do(effect)
-            case OpenLog() | AppendLog() | ReadLog():
-                self._workers.do(effect)
-            case StoreBlock() | ReadBlock() | DropBlocks():
-                self._workers.store(effect)
-            case ReadAhead():
-                self._workers.read_ahead(effect)
-            case StoreData(body):
-                assert self._writer is not None  # the directory asks only those that have one
-                self._writer.store(body)
-            case DriveSource():
-                self._readers.drive(effect, self._node.plane.outlets)
-            case GiveHelp():
-                self._helping.give(effect)
-            case Depart(legacy):
-                self._departed = legacy
-            case ResumeOutlet(outlet):
-                # Not at once: effects that follow this one come before new events.
-                self._supplies.filled.append(outlet)
-            case SetTimer(key, after):
-                self._timers.set(key, after)
-            case CancelTimer(key):
-                self._timers.cancel(key)
-            case Reply():
-                self._replies.give(effect)
-            case EndSubscription(inlet, error):
-                self._subscriptions.end(inlet, error)
-            case SwitchSubscription():
-                self._subscriptions.switch(effect)
-            case UnloadStage(stage_id):
-                self._workers.unload(stage_id)
-            case LeaveFabric():
-                self.dismissed = True
-            case ShowFailures(report):
-                self._on_failures(report)
-            case ForgetPeer(peer):
-                self.transport.forget(peer)
-                self._helping.lost(peer)
-            case Knock(peer, address):
-                self.transport.knock(peer, address)
-            case TakeBacklog():
-                self._supplies.take_backlog(effect)
-            case DrainSupplier():
-                self._supplies.drain(effect)
-            case EndSupplier(outlet):
-                if (buffer := self._supplies.buffers.get(outlet)) is not None:
-                    _, buffer.last_sync = self._ask(lambda id: SyncAsked(id, outlet))
-                self._supplies.end(effect)
-            case _:
-                assert_never(effect)
-
-    def _failed(self, effect: Effect, error: Exception) -> None:
-        """End the subscription or filter of an effect that could not be carried out. Raises the
-        error if the effect was for neither."""
-        told = instead(effect, self._node.plane.stages, error)
-        if told is None:
-            raise error
-        if isinstance(effect, Deliver | SwitchSubscription):
-            why = ActiveBrokerError(f"Node {self.name!r} could not deliver: {error!r}")
-            self._subscriptions.end(effect.inlet, why)
-        log.error("node %r could not %s", self.name, type(effect).__name__, exc_info=error)
-        # Not at once: effects that follow this one come first.
-        self._inbox.extend(told)
-
     def _patience(self) -> float | None:
         """How long to wait for frames, in seconds; None: until something comes."""
-        timer, relief = self._timers.next(), POOL.relieve()
+        timer, relief = self._effects.timers.next(), POOL.relieve()
         return timer if relief is None else relief if timer is None else min(timer, relief)
 
 
@@ -715,32 +485,6 @@ def warm_up() -> None:
     """Make pyarrow's first array, which imports pandas if that is installed. That may take seconds:
     better now than during a stream, a call, or after a name was claimed."""
     pa.array([0])
-
-
-def _result(
-    future: Future[Any],
-    patience: float,
-    late: str,
-    grace: float = 0.0,
-    buffer: PublishBuffer | None = None,
-) -> Any:
-    """Wait for a result. If a supplier waits, its `buffer` looks for the cause meanwhile."""
-    end, cause = time.monotonic() + patience + grace, ""
-    while True:
-        left = max(0.0, end - time.monotonic())
-        with suppress(TimeoutError):
-            future.exception(left if buffer is None else min(left, STALLED))
-        if future.done():
-            return future.result()
-        if buffer is None or time.monotonic() >= end:
-            raise DeadlineExceeded(f"{late} within {patience:g} s{cause and ': '}{cause or '.'}")
-        cause = buffer.look(True)
-
-
-def _flat(error: BaseException | None) -> Refusal | None:
-    if error is None:
-        return None
-    return flatten(error) if isinstance(error, AccessDenied) else flatten(error)[:2]
 
 
 _RUNNING: weakref.WeakSet[Runtime] = weakref.WeakSet()

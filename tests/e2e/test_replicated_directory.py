@@ -314,7 +314,7 @@ def test_an_entrance_that_does_not_reach_the_directory_is_passed_over(
     monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
     """So it is with a broker that wakes up after it was expelled, and with one that is cut off."""
-    monkeypatch.setattr("activebroker.runtime.runtime.NAME_CLAIM_TIMEOUT", 1.0)
+    monkeypatch.setattr("activebroker.runtime.requests.NAME_CLAIM_TIMEOUT", 1.0)
     key, listen = ab.generate_key(), "tcp://127.0.0.1:*"
     with ExitStack() as stack:
 
@@ -345,7 +345,7 @@ def test_a_program_waits_for_its_only_entrance_to_be_back_in_the_fabric() -> Non
     assert isinstance(broker.transport, ZeroMQTransport)
     away = [("Unreachable", "It was expelled.")] * 2
     broker.transport.claimed = lambda claim, told: (
-        told(away.pop()) if away else broker.claim(claim, told)
+        told(away.pop()) if away else broker.requests.claim(claim, told)
     )
     try:
         ab.connect(str(broker.transport.address), key).close()

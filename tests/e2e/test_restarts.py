@@ -76,7 +76,7 @@ def broker(stack):
 def test_a_broker_that_stops_lets_a_program_try_again(broker):
     broker.runtime.stop()
     refusals = []
-    broker.runtime.claim(Claim("program", again=True), refusals.append)
+    broker.runtime.requests.claim(Claim("program", again=True), refusals.append)
     assert [type(revive(each)) for each in refusals] == [Unreachable]
 
 

@@ -166,7 +166,7 @@ def serve(
         head=head,
         limits=limits,
     )
-    transport.claimed, transport.identities.invited = runtime.claim, runtime.invited
+    transport.claimed, transport.identities.invited = runtime.requests.claim, runtime.invited
     if replicated:
         _enter(runtime, transport, member)
     return runtime
@@ -238,7 +238,7 @@ def join_fabric(
         data=data,
         limits=check_limits(limits),
     )
-    transport.claimed, transport.identities.invited = runtime.claim, runtime.invited
+    transport.claimed, transport.identities.invited = runtime.requests.claim, runtime.invited
     _enter(runtime, transport, member)
     return runtime
 

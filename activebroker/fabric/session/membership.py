@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import itertools
 import logging
-import math
 import secrets
 import time
 from collections.abc import Callable, Iterable
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
@@ -26,7 +25,6 @@ from activebroker.core.errors import (
 )
 from activebroker.core.timeouts import (
     CLOSE_TIMEOUT,
-    FLUSH_DIAGNOSIS_TIMEOUT,
     LAST_DEAD_LETTERS_TIMEOUT,
     MOVE_DIAGNOSIS_TIMEOUT,
     PUBLISH_TIMEOUT,
@@ -39,12 +37,11 @@ from activebroker.fabric.broker.spark_brokers import SparkPlaces
 from activebroker.fabric.broker.startup import leave
 from activebroker.fabric.dead_letters import DeadLetters
 from activebroker.fabric.session.arguments import check_request
+from activebroker.fabric.session.open_objects import OpenObjects, quietly
 from activebroker.fabric.session.reconnect import Reconnector
 from activebroker.fabric.session.stall_detection import Stalls
 from activebroker.fabric.shutdown import (
     Closeable,
-    LateCloseable,
-    Publisher,
     deadline,
     time_left,
     within,
@@ -71,7 +68,7 @@ from activebroker.protocol.requests import (
     SwitchChannel,
 )
 from activebroker.protocol.specs import CAUSAL, ChannelInfo, FilterInfo, LogInfo, Ordering
-from activebroker.protocol.status import Status, why_not_stored
+from activebroker.protocol.status import Status
 from activebroker.runtime import EventQueue, PublishBuffer, Runtime, Succession
 from activebroker.runtime.consume.group_queue import GroupQueue
 from activebroker.runtime.group_members import Members
@@ -79,7 +76,6 @@ from activebroker.spark import SparkPlace
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
-C = TypeVar("C", bound=Closeable)
 
 
 class Described(NamedTuple):
@@ -108,17 +104,16 @@ class Membership:
         self._failures: dict[str, DeadLetters] = {}
         self._program: Program[EventQueue, PublishBuffer] = Program()
         self._stalls = Stalls(self._program, lambda: self._runtime, host.signing_key)
-        self._open: dict[int, Closeable] = {}
-        self._connectors: dict[str, Closeable] = {}  # by name: what ends those of this process
+        self.objects = OpenObjects()
         self._inlets = itertools.count(secrets.randbits(60))
         self._names = itertools.count(1)
         self._spark = SparkPlaces(self, host)
         self._members = Members(reconnect)
         self._closed = False
-        self._rejoining: Reconnector | None = None
+        self._reconnector: Reconnector | None = None
         try:
             if reconnect:
-                self._rejoining = Reconnector(self._program, self._join, self._use)
+                self._reconnector = Reconnector(self._program, self._join, self._use)
             else:
                 self._use(self._join())
         except BaseException:
@@ -326,44 +321,8 @@ class Membership:
         """Wait until what was published is on its way, also to subscribers that are about to come
         back into the fabric."""
         buffer.flush(patience, deadline())
-        if self._rejoining is not None:
+        if self._reconnector is not None:
             self._runtime.wait_complete(time_left(patience))
-
-    def sync(self, buffer: PublishBuffer, patience: float) -> None:
-        """Wait until what was published is acknowledged."""
-        end = time.monotonic() + patience
-
-        def left() -> float:
-            return max(0.0, end - time.monotonic())
-
-        def sync() -> bool:
-            if not buffer.empty:  # another node has to take some of it once more
-                return False
-            self._runtime.sync(buffer, left())
-            buffer.check()  # a node knows nothing of a supplier that has not come back with it
-            return True
-
-        try:
-            self.flush(buffer, left())
-            while not self.steadily(sync, left()):
-                self.flush(buffer, left())
-        except DeadlineExceeded as late:
-            try:
-                self.request(FindLog(buffer.channel, buffer.supplier), FLUSH_DIAGNOSIS_TIMEOUT)
-            except LogUnavailable as cause:
-                raise DeadlineExceeded(f"{late} {cause}") from cause
-            except ActiveBrokerError:
-                pass  # no log is the cause, as far as anybody says
-            if why := self._why_not_stored(buffer.channel):
-                raise DeadlineExceeded(f"{late} {why}") from None
-            raise
-
-    def _why_not_stored(self, channel: str) -> str:
-        """What keeps the checkpoints of a channel's filters from being stored, if that is known."""
-        if self._runtime.data_id is not None:
-            with suppress(ActiveBrokerError):
-                return why_not_stored(self.status(FLUSH_DIAGNOSIS_TIMEOUT), channel)
-        return ""
 
     def publish_no_more(self, buffer: PublishBuffer) -> None:
         self._program.remove_supplier(id(buffer))
@@ -395,20 +354,6 @@ class Membership:
     def new_name(self) -> str:
         return f"{self.node}-{next(self._names)}"
 
-    def remember(self, each: C) -> C:
-        """Close this object with the fabric."""
-        self._open[id(each)] = each
-        return each
-
-    def forget(self, each: Closeable) -> None:
-        self._open.pop(id(each), None)
-
-    def remember_connector(self, name: str, release: Closeable) -> None:
-        self._connectors[name] = release
-
-    def forget_connector(self, name: str) -> None:
-        self._connectors.pop(name, None)
-
     # --- the end ------------------------------------------------------------------------------
 
     def close(self, first: Iterable[Closeable]) -> None:
@@ -419,27 +364,13 @@ class Membership:
         if self._runtime.disowned:  # it belongs to the process that this one was forked from
             self._closed = True
             return
-        failures: list[Exception] = []
-        if self._rejoining is not None:
-            self._rejoining.close(time_left(CLOSE_TIMEOUT) / 2)
+        if self._reconnector is not None:
+            self._reconnector.close(time_left(CLOSE_TIMEOUT) / 2)
         time_here = time_left(CLOSE_TIMEOUT)
         try:
             if isinstance(self._host, EmbeddedHost):
                 self._host.stop_sources()
-            # Suppliers come later, when consumers have taken what was published.
-            opened = *first, *self._connectors.values(), *self._open.values()
-            others = [each for each in opened if not isinstance(each, Publisher | LateCloseable)]
-            failed = self._close_each(others, time_here * 0.2)
-            failures += [each for each in failed if not isinstance(each, ActiveBrokerError)]
-            suppliers = [each for each in list(self._open.values()) if isinstance(each, Publisher)]
-            for supplier in suppliers:
-                supplier.end()
-            drained = self._runtime.wait_drained(time_here * 0.6, deadline() - time_here * 0.2)
-            failed = self._close_each(suppliers, time_here * 0.2 if drained else 0.0)
-            # If all was delivered, a late answer of the directory costs no event.
-            failures += [e for e in failed if not (drained and isinstance(e, DeadlineExceeded))]
-            sinks = [each for each in opened if isinstance(each, LateCloseable)]
-            failures += self._close_each(sinks, PUBLISH_TIMEOUT if drained else 0.0)
+            drained, failures = self.objects.close(first, self._runtime, time_here)
             with within(time_here * 0.2):
                 if drained:
                     self._runtime.wait_drained(CLOSE_TIMEOUT, deadline())
@@ -447,8 +378,8 @@ class Membership:
                     log.warning("closed %r though consumers had not taken everything", self.node)
                 self._spark.close()
                 with within(time_left(LAST_DEAD_LETTERS_TIMEOUT) / 2):
-                    self._quietly(self._read_letters)
-                self._quietly(lambda: leave(self._runtime, time_left(CLOSE_TIMEOUT)))
+                    quietly(self.node, self._read_letters)
+                quietly(self.node, lambda: leave(self._runtime, time_left(CLOSE_TIMEOUT)))
         finally:
             self._closed = True
             self._members.end(Closed("The fabric was closed."))
@@ -463,43 +394,17 @@ class Membership:
             if time_left(LAST_DEAD_LETTERS_TIMEOUT):
                 letters.read()
 
-    def _close_each(self, objects: Iterable[Closeable], patience: float) -> list[Exception]:
-        """Close objects one after another, and return the errors. `patience` is for each of them,
-        until one has used it up; it is for all of them if closing has a deadline."""
-        failures: list[Exception | None] = []
-        until = time.monotonic() + patience
-        for each in objects:
-            with within(until - time.monotonic()):
-                failures.append(self._quietly(each.close))
-            if (now := time.monotonic()) < until and deadline() == math.inf:
-                until = now + patience
-        return list(filter(None, failures))
-
-    def _quietly(self, action: Callable[[], None]) -> Exception | None:
-        """Do a step of closing. On failure, log and return the error, so that closing continues."""
-        try:
-            action()
-        except (Closed, Unreachable, DeadlineExceeded) as error:
-            log.info("while closing %r: %s", self.node, error)
-            return error
-        except ActiveBrokerError as error:
-            log.warning("while closing %r: %s", self.node, error)
-            return error
-        except Exception as error:  # noqa: BLE001 - from a callback, and logged there
-            return error
-        return None
-
-    # --- another node (see `rejoining`) -------------------------------------------------------
+    # --- another node (see `reconnect`) -------------------------------------------------------
 
     def steady(self, patience: float = REQUEST_TIMEOUT) -> AbstractContextManager[None]:
         """This process has the same node throughout the block."""
-        return nullcontext() if self._rejoining is None else self._rejoining.steady(patience)
+        return nullcontext() if self._reconnector is None else self._reconnector.steady(patience)
 
     def steadily(self, operation: Callable[[], T], patience: float = REQUEST_TIMEOUT) -> T:
         """Do an operation on one node; it begins anew if the process gets another node."""
-        if self._rejoining is None:
+        if self._reconnector is None:
             return operation()
-        return self._rejoining.steadily(operation, patience)
+        return self._reconnector.steadily(operation, patience)
 
     def _join(self, succession: Succession | None = None) -> Runtime:
         return self._host.open(self._on_failures, succession)

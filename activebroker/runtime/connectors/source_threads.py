@@ -5,8 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import Future
-from typing import Any, Protocol
+from typing import Protocol
 
 from activebroker.core.errors import ConnectorFailed
 from activebroker.core.timeouts import WORKER_CLOSE_TIMEOUT
@@ -17,22 +16,25 @@ from activebroker.io.driver.reader import Reader
 from activebroker.io.driver.readers import Readers
 from activebroker.io.schemes import source_at
 from activebroker.node.inputs import Input
-from activebroker.protocol.messages import CallBody
 from activebroker.protocol.sources import StartSource
+from activebroker.protocol.specs import Member
 from activebroker.runtime.connectors.factory import OWN, unpack
+from activebroker.runtime.requests import Requests
+from activebroker.transport import Transport
 
 
 class Driver(Protocol):
-    """What sources need of their `Runtime`."""
+    """What sources and the `EffectDispatcher` need of their `Runtime`."""
 
     name: str
     registry: TypeRegistry
+    requests: Requests
+    transport: Transport
 
     @property
     def orphaned(self) -> str: ...
     def post(self, input: Input) -> None: ...
-    def ask(self, body: CallBody, patience: float) -> Future[Any]: ...
-    def ask_sync(self, outlet: int) -> Future[Any]: ...
+    def member(self, name: str) -> Member | None: ...
     def read_to(self, partition: Partition) -> None: ...
 
 
@@ -78,8 +80,8 @@ class _Host:
     time_ns: Callable[[], int] = staticmethod(time.time_ns)
 
     def __init__(self, driver: Driver, key: bytes, order: StartSource) -> None:
-        self.name, self.post, self.ask = driver.name, driver.post, driver.ask
-        self.supply, self.sync = driver.read_to, driver.ask_sync
+        self.name, self.post, self.ask = driver.name, driver.post, driver.requests.ask
+        self.supply, self.sync = driver.read_to, driver.requests.ask_sync
         self._driver, self._key, self._order = driver, key, order
         self._awake = threading.Event()
         self.wake = self._awake.set

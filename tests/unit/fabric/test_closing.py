@@ -34,7 +34,7 @@ def channel(fabric: ab.Fabric) -> ab.Channel:
     return fabric.channel("trades", Trade)
 
 
-class Slow(closing.Closing):
+class Slow(closing.Closeable):
     """Takes all the time that there is, of a clock without hands, and is not done then."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -116,9 +116,9 @@ BREAKS: dict[str, Callable[[Runtime], None]] = {
     "receive": lambda node: setattr(node.transport, "receive", raising),
     "heard": lambda node: setattr(node.transport, "heard", raising),
     "handle": lambda node: setattr(node._node, "handle", raising),
-    "an effect": lambda node: setattr(node._timers, "set", raising),
+    "an effect": lambda node: setattr(node._effects.timers, "set", raising),
     "transmit": lambda node: setattr(node.transport, "transmit", raising),
-    "timers": lambda node: setattr(node._timers, "due", raising),
+    "timers": lambda node: setattr(node._effects.timers, "due", raising),
     "publish": lambda node: setattr(node, "_publish", raising),
     "relieve": lambda node: setattr(node, "_patience", raising),
 }
@@ -144,7 +144,7 @@ def test_a_fault_of_its_own_ends_the_node_and_everybody_hears_it(
 
     waiting = threading.Thread(target=wait)
     waiting.start()
-    node._timers.set(("idle", 1), 0.0)
+    node._effects.timers.set(("idle", 1), 0.0)
     BREAKS[where](node)
     deadline = time.monotonic() + PATIENCE
     with pytest.raises(Unreachable, match="'local' of this process has failed") as publishing:
@@ -263,7 +263,7 @@ def test_work_that_cannot_be_given_to_a_worker_costs_its_filter(
 ) -> None:
     """As where the system gives this process no more threads."""
     channel = fabric.channel("ticks", Tick)
-    workers = fabric._membership._runtime._workers
+    workers = fabric._membership._runtime._effects.stages
     beside = channel.subscribe(timeout=PATIENCE)
     supplier = channel.supplier("A")
     if failing == "load":

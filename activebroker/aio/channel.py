@@ -1,0 +1,183 @@
+"""A channel for asyncio."""
+
+from __future__ import annotations
+
+import builtins
+import functools
+from collections.abc import Callable, Mapping, Sequence
+from os import PathLike
+from typing import TYPE_CHECKING, Any, Unpack, overload
+
+import activebroker.fabric as blocking
+from activebroker.aio.connectors import SinkHandle, SourceHandle
+from activebroker.aio.dead_letters import DeadLetters
+from activebroker.aio.subscription import Subscription
+from activebroker.aio.supplier import Supplier
+from activebroker.aio.wrapper import Opening, Wrapper, awaited, making, opening
+from activebroker.core import deprecated
+from activebroker.core.generics import T
+from activebroker.events import Event, EventType
+from activebroker.events.match import Match
+from activebroker.fabric.callbacks.signature import check_callback
+from activebroker.fabric.requests.since import Since
+from activebroker.fabric.type_hints import Placement, Record, Selector, Transformer
+from activebroker.filters.event_time.operator import Operator
+from activebroker.node.group_member import EVERY
+from activebroker.protocol.specs import Ordering
+from activebroker.runtime import Gap, WhenSlow
+from predicate_extract import Extraction, Predicate
+
+
+class Channel(Wrapper[blocking.Channel[T]]):
+    """Suppliers put events in, consumers subscribe, filters derive new channels."""
+
+    move = awaited(blocking.Channel.move)
+    start_replay = awaited(blocking.Channel.start_replay)
+    publish_once = awaited(blocking.Channel.publish_once)
+    positions = awaited(blocking.Channel.positions)
+    reset_group = awaited(blocking.Channel.reset_group)
+    delete_group = awaited(blocking.Channel.delete_group)
+    shared = awaited(blocking.Channel.shared)
+    close = awaited(blocking.Channel.close)
+    upgrade = awaited(blocking.Channel.upgrade)
+    add_source = making(blocking.Channel.add_source, SourceHandle)
+    add_sink = making(blocking.Channel.add_sink, SinkHandle)
+
+    if TYPE_CHECKING:  # `making` loses type parameters and overloads
+
+        def supplier(
+            self, name: str | None = None, *, keep: bool = False
+        ) -> Opening[Supplier[T]]: ...
+        @overload
+        async def derive(self, filter: Operator, **kw: Unpack[Placement]) -> Channel: ...
+        @overload
+        async def derive(
+            self, filter: builtins.type[Transformer[T, Record]], **kw: Unpack[Placement]
+        ) -> Channel[Record]: ...
+        @overload
+        async def derive(
+            self,
+            filter: builtins.type[Transformer[T, object]] | tuple[Any, ...],
+            **kw: Unpack[Placement],
+        ) -> Channel: ...
+        @overload
+        async def derive(
+            self, filter: Transformer[T, Record], **kw: Unpack[Placement]
+        ) -> Channel[Record]: ...
+        @overload
+        async def derive(
+            self, filter: Transformer[T, object], **kw: Unpack[Placement]
+        ) -> Channel: ...
+        @overload
+        async def derive(self, filter: Selector[T], **kw: Unpack[Placement]) -> Channel[T]: ...
+        async def derive(self, filter: object, **options: Any) -> Channel: ...
+        async def derive_each(
+            self, filters: Mapping[str, object], **options: Unpack[Placement]
+        ) -> Channel[Match[T]]: ...
+        async def log(
+            self,
+            path: str | PathLike[str],
+            *,
+            at: str,
+            name: str | None = ...,
+            segment_bytes: int = ...,
+            keep_bytes: int | None = ...,
+            keep_seconds: float | None = ...,
+        ) -> Channel[T]: ...
+
+    else:
+        supplier = opening(blocking.Channel.supplier, Supplier)
+        derive = making(
+            blocking.Channel.derive,
+            lambda made, calls: Channel(made, calls),
+            undo=blocking.Channel._take_back,
+        )
+        derive_each = making(
+            blocking.Channel.derive_each,
+            lambda made, calls: Channel(made, calls),
+            undo=blocking.Channel._take_back,
+        )
+        log = making(blocking.Channel.log, lambda made, calls: Channel(made, calls))
+
+    async def reconfigure(self, *, timeout: float = 10.0, **values: object) -> None:
+        """Set parameters of this channel's filter, as `activebroker.Channel.reconfigure` does."""
+        await self._calls.run(lambda: self.sync.reconfigure(timeout=timeout, **values))
+
+    async def modulate(self, *, timeout: float = 10.0, **values: object) -> None:
+        """Deprecated: use `reconfigure`."""
+        deprecated.warn("Channel.modulate", "Channel.reconfigure")
+        await self.reconfigure(timeout=timeout, **values)
+
+    @property
+    def name(self) -> str:
+        return self.sync.name
+
+    @property
+    def type(self) -> EventType:
+        return self.sync.type
+
+    @property
+    def parent(self) -> str | None:
+        return self.sync.parent
+
+    @property
+    def routing(self) -> str:
+        return self.sync.routing
+
+    @property
+    def order(self) -> Ordering:
+        return self.sync.order
+
+    @property
+    def extraction(self) -> Extraction | None:
+        return self.sync.extraction
+
+    @property
+    def errors(self) -> DeadLetters:
+        """The events that this channel's filter lost by raising, with their tracebacks."""
+        return DeadLetters(self.sync.errors, self._calls)
+
+    def subscribe(
+        self,
+        callback: Callable[[Event[T]], object] | None = None,
+        *,
+        timeout: float | None = None,
+        when_slow: WhenSlow = "block",
+        keep: int = 10_000,
+        patience: float = 10.0,
+        on_gap: Callable[[Gap], object] | None = None,
+        since: Since | None = None,
+        until: int | None = None,
+        follow: bool = True,
+        where: Predicate | str | None = None,
+        name: str | None = None,
+        key: str | Sequence[str] | None = None,
+        commit_every: float | None = EVERY,
+    ) -> Opening[Subscription[T]]:
+        """Take events, as `activebroker.Channel.subscribe` does.
+
+        A callback, `async` or not, is called in the event loop for one event after the other.
+        """
+        if callback is not None:
+            check_callback(callback, awaited=True)
+        subscribing = functools.partial(
+            self.sync.subscribe,
+            timeout=timeout,
+            when_slow=when_slow,
+            keep=keep,
+            patience=patience,
+            on_gap=on_gap,
+            since=since,
+            until=until,
+            follow=follow,
+            where=where,
+            name=name,
+            key=key,
+            commit_every=commit_every,
+        )
+
+        async def make() -> Subscription:
+            made = await self._calls.run(subscribing, undo=lambda made: made.close())
+            return Subscription(made, self._calls, callback)
+
+        return Opening(make)

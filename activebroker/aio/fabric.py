@@ -1,0 +1,147 @@
+"""A fabric for asyncio."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, ParamSpec, overload
+
+import activebroker.fabric as blocking
+from activebroker.aio.blocking_calls import Calls
+from activebroker.aio.channel import Channel
+from activebroker.aio.connectors import handle_of
+from activebroker.aio.wrapper import CloseableWrapper, Opening, awaited, making, opening
+from activebroker.fabric.requests.since import Since
+from activebroker.fabric.type_hints import Record
+from activebroker.protocol.specs import Ordering
+from activebroker.spark import SparkPlace
+
+P = ParamSpec("P")
+
+
+class Balancing(CloseableWrapper[blocking.Balancing]):
+    """Moves filters by itself until it is closed."""
+
+    @property
+    def moves(self) -> tuple[blocking.Moved, ...]:
+        """What it has moved, or tried to, in order."""
+        return self.sync.moves
+
+    @property
+    def failed(self) -> int:
+        """How many of the moves have failed."""
+        return self.sync.failed
+
+    @property
+    def active(self) -> bool:
+        """Whether it still looks."""
+        return self.sync.active
+
+
+class Fabric(CloseableWrapper[blocking.Fabric]):
+    """Get it from `connect` or `open`."""
+
+    connector = making(blocking.Fabric.connector, handle_of)
+    status = awaited(blocking.Fabric.status)
+    routers = awaited(blocking.Fabric.routers)
+    attach = awaited(blocking.Fabric.attach)
+    split = awaited(blocking.Fabric.split)
+    stop_broker = awaited(blocking.Fabric.stop_broker)
+    invite = awaited(blocking.Fabric.invite)
+    revoke = awaited(blocking.Fabric.revoke)
+    members = awaited(blocking.Fabric.members)
+    audit = awaited(blocking.Fabric.audit)
+    balance = opening(blocking.Fabric.balance, Balancing)
+
+    if TYPE_CHECKING:  # `making` loses type parameters and overloads
+
+        @overload
+        async def channel(
+            self,
+            name: str,
+            type: type[Record],
+            *,
+            routing: str | None = ...,
+            order: Ordering | None = ...,
+        ) -> Channel[Record]: ...
+        @overload
+        async def channel(
+            self,
+            name: str,
+            type: object = ...,
+            *,
+            routing: str | None = ...,
+            order: Ordering | None = ...,
+        ) -> Channel: ...
+        async def channel(self, *args: Any, **options: Any) -> Channel: ...
+
+    else:
+        channel = making(blocking.Fabric.channel, Channel)
+
+    async def derive(
+        self,
+        parents: Sequence[Channel],
+        filter: object,
+        *,
+        at: str | SparkPlace | None = None,
+        name: str | None = None,
+        keep: bool = False,
+        lease: float | None = None,
+        since: Since | Mapping[str, Since | None] | None = None,
+    ) -> Channel:
+        """Derive a channel from several parents, as `activebroker.Fabric.derive` does."""
+        given: Any = parents
+        if isinstance(parents, list | tuple):
+            given = [each.sync if isinstance(each, Channel) else each for each in parents]
+        made = await self._calls.run(
+            lambda: self.sync.derive(
+                given, filter, at=at, name=name, keep=keep, lease=lease, since=since
+            ),
+            blocking.Channel._take_back,
+        )
+        return Channel(made, self._calls)
+
+    async def story(self, channel: Channel | str) -> dict[str, Any]:
+        """Return the trace of a channel's latest move, as `activebroker.Fabric.story` does."""
+        name = channel.name if isinstance(channel, Channel) else channel
+        return await self._calls.run(lambda: self.sync.story(name))
+
+    @property
+    def node(self) -> str:
+        """The name of this process in the fabric."""
+        return self.sync.node
+
+    @property
+    def address(self) -> str | None:
+        """Where other processes join; None for an embedded fabric."""
+        return self.sync.address
+
+    @property
+    def url(self) -> str | None:
+        """That of this process's HTTP port; None without one."""
+        return self.sync.url
+
+
+def _opened(make: Callable[P, blocking.Fabric]) -> Callable[P, Opening[Fabric]]:
+    @functools.wraps(make)
+    def make_opening(*args: P.args, **kwargs: P.kwargs) -> Opening[Fabric]:
+        async def opened() -> Fabric:
+            calls = Calls()
+            work = functools.partial(make, *args, **kwargs)
+            return Fabric(await calls.run(work, undo=lambda made: made.close()), calls)
+
+        return Opening(opened)
+
+    return make_opening
+
+
+def open(make: Callable[P, blocking.Fabric], *args: P.args, **kwargs: P.kwargs) -> Opening[Fabric]:
+    """Open a fabric of any kind for asyncio.
+
+    For example, `open(activebroker.Fabric, brokers=["atlanta"])` or `open(ray_deploy.RayFabric)`.
+    Raises what `make` raises.
+    """
+    return _opened(make)(*args, **kwargs)
+
+
+connect = _opened(blocking.connect)

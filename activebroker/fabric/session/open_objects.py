@@ -1,0 +1,98 @@
+"""The suppliers, subscriptions and connectors that close with their fabric, and in which order."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Callable, Iterable
+from typing import TypeVar
+
+from activebroker.core.errors import (
+    ActiveBrokerError,
+    Closed,
+    DeadlineExceeded,
+    Unreachable,
+)
+from activebroker.core.timeouts import (
+    PUBLISH_TIMEOUT,
+)
+from activebroker.fabric.shutdown import (
+    Closeable,
+    LateCloseable,
+    Publisher,
+    deadline,
+    within,
+)
+from activebroker.runtime import Runtime
+
+log = logging.getLogger(__name__)
+C = TypeVar("C", bound=Closeable)
+
+
+class OpenObjects:
+    def __init__(self) -> None:
+        self._open: dict[int, Closeable] = {}
+        self._connectors: dict[str, Closeable] = {}  # by name: what ends those of this process
+
+    def remember(self, opened: C) -> C:
+        """Close this object with the fabric."""
+        self._open[id(opened)] = opened
+        return opened
+
+    def forget(self, opened: Closeable) -> None:
+        self._open.pop(id(opened), None)
+
+    def remember_connector(self, name: str, release: Closeable) -> None:
+        self._connectors[name] = release
+
+    def forget_connector(self, name: str) -> None:
+        self._connectors.pop(name, None)
+
+    def close(
+        self, first: Iterable[Closeable], runtime: Runtime, seconds: float
+    ) -> tuple[bool, list[Exception]]:
+        """Returns whether the peers have taken all events, and the errors for the user."""
+        # Suppliers come later, when consumers have taken what was published.
+        opened = *first, *self._connectors.values(), *self._open.values()
+        others = [each for each in opened if not isinstance(each, Publisher | LateCloseable)]
+        failed = _close_each(runtime.name, others, seconds * 0.2)
+        failures = [each for each in failed if not isinstance(each, ActiveBrokerError)]
+        suppliers = [each for each in list(self._open.values()) if isinstance(each, Publisher)]
+        for supplier in suppliers:
+            supplier.end()
+        drained = runtime.wait_drained(seconds * 0.6, deadline() - seconds * 0.2)
+        failed = _close_each(runtime.name, suppliers, seconds * 0.2 if drained else 0.0)
+        # If all was delivered, a late answer of the directory costs no event.
+        failures += [e for e in failed if not (drained and isinstance(e, DeadlineExceeded))]
+        sinks = [each for each in opened if isinstance(each, LateCloseable)]
+        failures += _close_each(runtime.name, sinks, PUBLISH_TIMEOUT if drained else 0.0)
+        return drained, failures
+
+
+def _close_each(node: str, objects: Iterable[Closeable], patience: float) -> list[Exception]:
+    """Close objects one after another, and return the errors. `patience` is for each of them,
+    until one has used it up; it is for all of them if closing has a deadline."""
+    failures: list[Exception | None] = []
+    until = time.monotonic() + patience
+    for each in objects:
+        with within(until - time.monotonic()):
+            failures.append(quietly(node, each.close))
+        if (now := time.monotonic()) < until and deadline() == math.inf:
+            until = now + patience
+    return list(filter(None, failures))
+
+
+def quietly(node: str, action: Callable[[], None]) -> Exception | None:
+    """Do a step of closing. On failure, log and return the error, so that closing continues."""
+    try:
+        action()
+    except (Closed, Unreachable, DeadlineExceeded) as error:
+        log.info("while closing %r: %s", node, error)
+        return error
+    except ActiveBrokerError as error:
+        log.warning("while closing %r: %s", node, error)
+        return error
+    except Exception as error:  # noqa: BLE001 - from a callback, and logged there
+        return error
+    return None

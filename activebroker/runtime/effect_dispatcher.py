@@ -1,0 +1,163 @@
+"""Gives each effect of a node to the part of the process that carries it out."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from typing import assert_never
+
+from msgspec import structs
+
+from activebroker.core.errors import ActiveBrokerError
+from activebroker.filters import Envelope, Payload
+from activebroker.node import effects
+from activebroker.node.dataplane.stage.effect_failure import instead
+from activebroker.node.effects import Effect, Legacy
+from activebroker.node.execution.executor import MakeRunner
+from activebroker.node.execution.sink_writer import SinkWriter
+from activebroker.node.inputs import Input
+from activebroker.node.node import Node
+from activebroker.protocol.messages import FailuresReported
+from activebroker.protocol.roles import (
+    SinkRole,
+)
+from activebroker.protocol.specs import SINK
+from activebroker.protocol.stage_spec import StageSpec
+from activebroker.runtime.connectors.sink_target import SinkTarget
+from activebroker.runtime.connectors.source_threads import Driver, SourceThreads
+from activebroker.runtime.consume.subscriptions import Subscriptions
+from activebroker.runtime.data_directory import DataWriter
+from activebroker.runtime.publish.supplies import Supplies
+from activebroker.runtime.threads.portion_helper import PortionHelper
+from activebroker.runtime.threads.stage_threads import StageThreads
+from activebroker.runtime.threads.work_division import Crew
+from activebroker.runtime.timers import Timers
+from activebroker.storage import DataDirectory
+from activebroker.workers.policy import Policy
+
+log = logging.getLogger(__name__)
+
+
+class EffectDispatcher:
+    """Owns those parts, except the transport. `Runtime` explains the arguments. Raises RuntimeError
+    if no thread can be started."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        key: bytes,
+        engines: dict[str, MakeRunner],
+        helpers: Sequence[str],
+        limits: Policy,
+        data: DataDirectory | None,
+        on_failures: Callable[[FailuresReported], None],
+    ) -> None:
+        self._driver, self._transport, self._key = driver, driver.transport, key
+        self._on_failures = on_failures
+        registry, post = driver.registry, driver.post
+        engines = {**engines, SINK: self._sink_writer}
+        if helpers:  # their work is divided by a runner that asks this node
+            limits = structs.replace(limits, threads=True)
+            crew = Crew(helpers, driver.member, driver.requests.ask_helper, registry)
+            engines["python"] = crew.runner
+        self.stages = StageThreads(key, engines, registry, post, driver.name, limits)
+        self.sources = SourceThreads(driver, key)
+        self.supplies = Supplies()
+        self.timers = Timers()
+        self.subscriptions = Subscriptions(registry, self.timers)
+        self._writer = None if data is None else DataWriter(data, self.stages.blocks, post)
+        self._helper = PortionHelper(helpers, key, registry, post)
+        self.departed: Legacy | None = None  # what the node leaves to its successor
+        self.dismissed = False
+
+    def perform(self, effect: Effect, node: Node) -> None:
+        match effect:
+            case effects.Transmit():
+                self._transport.transmit(effect.peer, effect.address, effect.frames)
+            case effects.Deliver():
+                self.subscriptions.deliver(effect)
+            case effects.Advance():
+                self.subscriptions.advance(effect)
+            case effects.LoadStage(stage):
+                self.stages.load(stage)
+            case (
+                effects.RunStage()
+                | effects.RestoreStage()
+                | effects.SnapshotStage()
+                | effects.ChangeFilter()
+            ):
+                self.stages.do(effect)
+            case effects.OpenLog() | effects.AppendLog() | effects.ReadLog():
+                self.stages.do(effect)
+            case effects.StoreBlock() | effects.ReadBlock() | effects.DropBlocks():
+                self.stages.store(effect)
+            case effects.ReadAhead():
+                self.stages.read_ahead(effect)
+            case effects.StoreData(body):
+                assert self._writer is not None  # the directory asks only those that have one
+                self._writer.store(body)
+            case effects.DriveSource():
+                self.sources.drive(effect, node.plane.outlets)
+            case effects.GiveHelp():
+                self._helper.give(effect)
+            case effects.Depart(legacy):
+                self.departed = legacy
+            case effects.ResumeOutlet(outlet):
+                # Not at once: effects that follow this one come before new events.
+                self.supplies.filled.append(outlet)
+            case effects.SetTimer(key, after):
+                self.timers.set(key, after)
+            case effects.CancelTimer(key):
+                self.timers.cancel(key)
+            case effects.Reply():
+                self._driver.requests.answer(effect)
+            case effects.EndSubscription(inlet, error):
+                self.subscriptions.end(inlet, error)
+            case effects.SwitchSubscription():
+                self.subscriptions.switch(effect)
+            case effects.UnloadStage(stage_id):
+                self.stages.unload(stage_id)
+            case effects.LeaveFabric():
+                self.dismissed = True
+            case effects.ShowFailures(report):
+                self._on_failures(report)
+            case effects.ForgetPeer(peer):
+                self._transport.forget(peer)
+                self._helper.lost(peer)
+            case effects.Knock(peer, address):
+                self._transport.knock(peer, address)
+            case effects.TakeBacklog():
+                self.supplies.take_backlog(effect)
+            case effects.DrainSupplier():
+                self.supplies.drain(effect)
+            case effects.EndSupplier(outlet):
+                if (buffer := self.supplies.buffers.get(outlet)) is not None:
+                    buffer.last_sync = self._driver.requests.ask_sync(outlet)
+                self.supplies.end(effect)
+            case _:
+                assert_never(effect)
+
+    def failed(self, effect: Effect, node: Node, error: Exception) -> Sequence[Input]:
+        """End the subscription or filter of an effect that could not be carried out. Returns the
+        inputs that report it to the node. Raises the error if the effect was for neither."""
+        told = instead(effect, node.plane.stages, error)
+        if told is None:
+            raise error
+        if isinstance(effect, effects.Deliver | effects.SwitchSubscription):
+            why = ActiveBrokerError(f"Node {self._driver.name!r} could not deliver: {error!r}")
+            self.subscriptions.end(effect.inlet, why)
+        log.error("node %r could not %s", self._driver.name, type(effect).__name__, exc_info=error)
+        return told
+
+    def closers(self) -> list[Callable[[], None]]:
+        """The calls that end the threads of the parts, in order."""
+        parts = self._writer, self.sources, self.stages, self._helper
+        return [part.close for part in parts if part is not None]
+
+    def _sink_writer(self, payload: Payload, envelope: Envelope, stage: StageSpec) -> SinkWriter:
+        assert isinstance(stage.role, SinkRole)
+        place = self._key, self._driver.name
+        target = SinkTarget(
+            stage.role.sink, payload.input, place, self._driver.post, stage.role.is_new
+        )
+        return SinkWriter(stage, target)
