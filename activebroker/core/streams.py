@@ -10,6 +10,8 @@ from __future__ import annotations
 _MARK = "\x1freplayed by "
 # Not a supplier's: the merged stream of an aligned filter, by which its failures are noted.
 MERGED = "\x1fmerged"
+# Nor is this: the one stream of parcels of a shared keyed filter on several brokers.
+ROUNDS = "\x1frounds"
 
 
 def replay_suffix(channel: str) -> str:

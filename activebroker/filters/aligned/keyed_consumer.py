@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from itertools import groupby
 from typing import Any
 
@@ -18,6 +19,7 @@ from activebroker.filters.event_time.timescale import Time, TimeScale
 from activebroker.filters.keyed import KeyedFilter, lateness_of, scale_of, watermark_of
 from activebroker.filters.runners.keyed_runner import KeyedRunner, keyed_runner
 from activebroker.filters.runners.migration import Migration
+from activebroker.filters.runners.output_order import AlignedStream
 from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
 from activebroker.filters.runners.runner import SHARED
 from activebroker.filters.shipping.payload import Payload
@@ -39,7 +41,7 @@ class AlignedKeyedRunner(AlignedRunner):
             flushes=True,
         )
         self._keyed = keyed_runner(payload, envelope, channel)
-        self._keyed.aligned = True
+        self._keyed.stream_class = AlignedStream
 
     def consumer(self, lane: str) -> Consumer:
         return KeyedConsumer(self._keyed, self.timing.scale)
@@ -63,6 +65,7 @@ class KeyedConsumer:
 
     def __init__(self, runner: KeyedRunner, scale: TimeScale) -> None:
         self._runner, self._scale = runner, scale
+        self._value = partial(time_like, scale)
 
     def take(self, released: Released, result: RunResult) -> None:
         rows: list[Event | str | None] = []
@@ -70,13 +73,7 @@ class KeyedConsumer:
             rows += [run.supplier] if run.batch is None else self._runner.rows_of(run.batch, result)
         if released.order is not None:
             rows = [rows[row] for row in released.order.tolist()]
-        most = math.inf if released.most is None else released.most
-        marks = [0] * len(rows) if released.marks is None else released.marks.tolist()
-        # The watermark at each row; None where that is the event's time.
-        at = [
-            min(key, most) if mark or key > most or isinstance(row, str) else None
-            for row, key, mark in zip(rows, released.keys.tolist(), marks, strict=True)
-        ]
+        at = watermarks_of(released, (isinstance(row, str) for row in rows))
         pairs = (pair for pair in zip(rows, at, strict=True) if pair[0] is not None)
         for are_ends, some in groupby(pairs, lambda pair: isinstance(pair[0], str)):
             if result.stopped:
@@ -126,14 +123,26 @@ class KeyedConsumer:
     def succeed(self, old: Any, migration: Migration) -> None:
         self._runner.succeed(old._runner if isinstance(old, KeyedConsumer) else old, migration)
 
-    def _value(self, time: Time, like: Any) -> Any:
-        """A time of the scale, of the kind that the filter's events have."""
-        if self._scale.kind != "float":
-            return self._scale.value(time)
-        if not isinstance(like, datetime):  # a large int may have been rounded up
-            return time if abs(time) < 2**53 else math.nextafter(time, -math.inf)
-        epoch = datetime(1970, 1, 1, tzinfo=None if like.utcoffset() is None else UTC)
-        try:
-            return epoch + timedelta(seconds=time)
-        except OverflowError:
-            return (datetime.min if time < 0 else datetime.max).replace(tzinfo=epoch.tzinfo)
+
+def watermarks_of(released: Released, ends: Iterable[bool]) -> list[Time | None]:
+    """The watermark at each row, which may be the end of a stream; None where it is the event's
+    time."""
+    most = math.inf if released.most is None else released.most
+    marks = [0] * len(released.keys) if released.marks is None else released.marks.tolist()
+    return [
+        min(key, most) if mark or key > most or is_end else None
+        for is_end, key, mark in zip(ends, released.keys.tolist(), marks, strict=True)
+    ]
+
+
+def time_like(scale: TimeScale, time: Time, like: Any) -> Any:
+    """A time of the scale, of the kind that the filter's events have."""
+    if scale.kind != "float":
+        return scale.value(time)
+    if not isinstance(like, datetime):  # a large int may have been rounded up
+        return time if abs(time) < 2**53 else math.nextafter(time, -math.inf)
+    epoch = datetime(1970, 1, 1, tzinfo=None if like.utcoffset() is None else UTC)
+    try:
+        return epoch + timedelta(seconds=time)
+    except OverflowError:
+        return (datetime.min if time < 0 else datetime.max).replace(tzinfo=epoch.tzinfo)

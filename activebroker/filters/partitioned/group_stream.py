@@ -1,4 +1,4 @@
-"""One key group's share of a supplier's stream.
+"""One key group's share of a supplier's stream, or of the stream of all suppliers.
 
 It runs timers at the events at which one broker would, though most of those belong to other groups.
 Keys and timers are numbered by the place in the whole stream at which they began, so that the
@@ -13,14 +13,15 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from activebroker.events import Event
+from activebroker.filters.event_time.shifts import earliest, shifted
 from activebroker.filters.partitioned.parcels import Parcel, Ticks, Tie
 from activebroker.filters.runners.dormant_key import Each
-from activebroker.filters.runners.keyed_stream import EXPIRY, TIMER, KeyedStream, _shifted
+from activebroker.filters.runners.keyed_stream import EXPIRY, TIMER, KeyedStream
 
 BEFORE, AT = 0, 1  # an event's two places: for what is due before it, and for itself
 ROOM = 20  # bits for the keys and timers that begin at one place
 
-Rank = tuple[int, Tie]
+Rank = tuple[int, Tie, Hashable]  # with the key that has forwarded the event
 
 
 class GroupStream(KeyedStream):
@@ -44,7 +45,7 @@ class GroupStream(KeyedStream):
         self._catch_up(newest)
         self._enter(2 * place + AT)
         self.run_timed((event,), (key,), (time,), (newest,))
-        self._rank(())
+        self._rank((), key)
 
     def give_all(self, events: list[Event], keys: list[Hashable], places: Sequence[int]) -> None:
         """Filter events at these places, where there is no watermark. One run for all costs
@@ -52,13 +53,13 @@ class GroupStream(KeyedStream):
 
         def entered() -> Iterator[Event]:
             forwarded, ranks, base = self.forwarded, self._ranks, self._base
-            for event, row in zip(events, places, strict=True):
+            for event, key, row in zip(events, keys, places, strict=True):
                 place = 2 * row + AT
                 if (first := base + place << ROOM) > self._numbers:
                     self._numbers = first
                 yield event
                 if new := len(forwarded) - len(ranks):
-                    ranks += [(place, ())] * new
+                    ranks += [(place, (), key)] * new
 
         self.run(entered(), keys)
 
@@ -68,7 +69,7 @@ class GroupStream(KeyedStream):
             self.advance(newest)
         self._enter(2 * self._parcel.count)
         self._place_now = 0
-        self.event = Event(None, self._type, self._parcel.supplier, *self._parcel.last)
+        self._set_header(self._last_supplier, *self._parcel.last)
 
     def take_ranked(self) -> tuple[list[Event], list[Rank]]:
         """What was forwarded since the last call, and where each event belongs."""
@@ -85,38 +86,55 @@ class GroupStream(KeyedStream):
         if self.newest is None or not self._parcel.ticks:
             return
         due, back = self._due, -self._lateness
-        while due and newest > self.newest and due[0][0] <= _shifted(newest, back):
+        while due and newest > self.newest and due[0][0] <= shifted(newest, back):
             ticks = self._ticks = self._ticks or Ticks.of(self._parcel.ticks)
             unseen = bisect_right(ticks.newest, self.newest)
-            at = bisect_left(ticks.newest, due[0][0], unseen, key=lambda t: _shifted(t, back))
-            header = self._parcel.supplier, ticks.seqs[at], ticks.times[at]
-            self.event = Event(None, self._type, *header)
+            at = bisect_left(ticks.newest, due[0][0], unseen, key=lambda t: shifted(t, back))
+            supplier = ticks.suppliers[at] if ticks.suppliers else self._last_supplier
+            self._set_header(supplier, ticks.seqs[at], ticks.times[at])
             self._enter(2 * ticks.places[at] + BEFORE)
             self.advance(ticks.newest[at])
+
+    @property
+    def _last_supplier(self) -> str | None:
+        suppliers = self._parcel.suppliers
+        return self._parcel.supplier if suppliers is None else suppliers.last
+
+    def _set_header(self, supplier: str | None, seq: int, time: int) -> None:
+        if supplier is not None:
+            self.event = Event(None, self._type, supplier, seq, time)
 
     def _enter(self, place: int) -> None:
         self._place_now = place
         self._numbers = max(self._numbers, self._base + place << ROOM)
 
-    def _rank(self, tie: Tie) -> None:
+    def _rank(self, tie: Tie, key: Hashable) -> None:
         """Give a rank to the events that were forwarded last."""
         if new := len(self.forwarded) - len(self._ranks):
             own = self._place_now % 2 == AT  # no other group has this place
-            self._ranks += [(self._place_now, () if own else tie)] * new
+            self._ranks += [(self._place_now, () if own else tie, key)] * new
 
     def _run_timer(self, at: Any, number: int, key: Hashable) -> None:
         super()._run_timer(at, number, key)
-        self._rank((0, _as_number(at), TIMER, number))
+        self._rank((0, _as_number(at), TIMER, number), key)
 
     def _expire(self, each: Each) -> None:
-        at = _shifted(each._keyed_last, self._ttl)
+        at = shifted(each._keyed_last, self._ttl)
         super()._expire(each)
-        self._rank((0, _as_number(at), EXPIRY, each._keyed_number))
+        self._rank((0, _as_number(at), EXPIRY, each._keyed_number), each.key)
 
     def _call(self, hook: str, each: Each, *args: Any) -> None:
         super()._call(hook, each, *args)
         if hook == "on_end":
-            self._rank((1, each._keyed_number))
+            self._rank((1, each._keyed_number), each.key)
+
+
+class AlignedGroupStream(GroupStream):
+    aligned = True
+
+    def confirmed(self, times: Sequence[Any]) -> Sequence[Any]:
+        """Only replayed dead letters come without a watermark, and they do not advance it."""
+        return list(map(earliest, times))
 
 
 def _as_number(time: Any) -> int | float:

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import pickle
+from itertools import accumulate
 
+from msgspec.structs import replace
+
+from activebroker.core.streams import ROUNDS
 from activebroker.events import Batch, Event
 from activebroker.filters.partitioned.group_stream import GroupStream
 from activebroker.filters.partitioned.parcels import (
     LAST,
     Parcel,
     Round,
+    Suppliers,
     as_batch,
     batches_of,
     packed_places,
@@ -18,8 +23,11 @@ from activebroker.filters.partitioned.parcels import (
     places_of,
 )
 from activebroker.filters.partitioned.part import Items, PartRunner
+from activebroker.filters.runners.join_runner import JoinRunner
 from activebroker.filters.runners.keyed_runner import KeyedRunner
+from activebroker.filters.runners.output_order import numbered, stream_of
 from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
+from activebroker.filters.runners.runner import SHARED
 
 
 class RowGroup(PartRunner):
@@ -67,10 +75,12 @@ class RowGroup(PartRunner):
 class KeyGroup(RowGroup, KeyedRunner):
     """Runs a keyed filter, with the watermark of the whole stream."""
 
-    _kind = GroupStream
+    stream_class = GroupStream
 
     def end_all(self) -> RunResult:
         result = RunResult()
+        if self._shared:  # every group has to answer, also one that has had no round
+            self._stream(SHARED)
         made = [each for name in list(self._streams) for each in self._finish(name, LAST, result)]
         return self._with(made, result)
 
@@ -86,31 +96,49 @@ class KeyGroup(RowGroup, KeyedRunner):
         places = places_of(parcel).tolist()
         newest = pickle.loads(parcel.newest) if parcel.newest else [None]
         stream.begin(parcel, self._payload.input.name)
-        batch, events = None, list[Event]()
-        if batches:
-            batch, events, rows = self._events(batches[0], result)
-            good, keys, times, lost = self._keys.read(events)
-            for _, event, error in lost:
-                self._lose(stream, error, event)
-            if lost:
-                row_of = dict(zip(map(id, events), rows, strict=True))
-                rows = [row_of[id(event)] for event in good]
-            if parcel.newest:
-                for row, event, key, time in zip(rows, good, keys, times or rows, strict=True):
-                    stream.give(event, key, time, places[row], newest[row])
-            else:
-                stream.give_all(good, keys, [places[row] for row in rows])
+        read = [self._events(batch, result) for batch in batches]
+        events = [event for _, some, _ in read for event in some]
+        starts = accumulate(map(len, batches), initial=0)
+        rows = [
+            start + row for (*_, some), start in zip(read, starts, strict=False) for row in some
+        ]
+        if len(batches) > 1:
+            order = sorted(range(len(rows)), key=lambda index: places[rows[index]])
+            events, rows = [events[index] for index in order], [rows[index] for index in order]
+        good, keys, times, lost = self._keys.read(events)
+        for _, event, error in lost:
+            self._lose(stream, error, event)
+        if lost:
+            row_of = dict(zip(map(id, events), rows, strict=True))
+            rows = [row_of[id(event)] for event in good]
+        if parcel.newest:
+            for row, event, key, time in zip(rows, good, keys, times or rows, strict=True):
+                stream.give(event, key, time, places[row], newest[row])
+        elif good:
+            stream.give_all(good, keys, [places[row] for row in rows])
         stream.complete(newest[-1])
-        return self._output(parcel.supplier, parcel.round, stream, result, batch, events)
+        return self._answer(parcel, stream, result, read[0][0] if len(read) == 1 else None, events)
+
+    def _plainly(
+        self, supplier: str, items: Items, round: Round | None, place: int, result: RunResult
+    ) -> Parcel:
+        """Dead letters come to one group, and all groups have to agree on the last event."""
+        stream = self._streams.get(self._name_of(supplier))
+        last = None if stream is None else stream.event
+        parcel = super()._plainly(supplier, items, round, place, result)
+        if stream is not None and last is not None:
+            stream.event = last
+        return parcel
 
     def _events(self, batch: Batch, result: RunResult) -> tuple[Batch, list[Event], list[int]]:
         """The events that can be decoded here, and their rows."""
         rows = list(range(len(batch)))
-        batch, misfits = self._payload.held(batch)
-        batch, events, unreadable = self._payload.own(batch).read()
-        for lost in (misfits, unreadable):
-            for each in lost:
-                self._fail(result, each.error, batch.supplier, each.seq, each.content)
+        payload = self._payload_for(batch)
+        held, misfits = payload.held(batch)
+        for each in misfits:
+            self._fail(result, each.error, batch.supplier, each.seq, each.content)
+        batch, events = self._read(held := payload.own(held), result)
+        for lost in (misfits, held.read()[2] if len(events) < len(held) else ()):
             for each in reversed(lost):
                 del rows[each.row]
         return batch, events, rows
@@ -121,12 +149,14 @@ class KeyGroup(RowGroup, KeyedRunner):
             return []
         assert isinstance(ended, GroupStream)
         ended.end()
-        return [self._output(supplier, (stream, LAST, 0), ended, result)]
+        last = Parcel(supplier, (stream, LAST, 0))
+        if self._shared:
+            last = replace(last, supplier=ROUNDS, suppliers=Suppliers())
+        return [self._answer(last, ended, result)]
 
-    def _output(
+    def _answer(
         self,
-        supplier: str,
-        round: Round,
+        parcel: Parcel,
         stream: GroupStream,
         result: RunResult,
         batch: Batch | None = None,
@@ -134,21 +164,35 @@ class KeyGroup(RowGroup, KeyedRunner):
     ) -> Parcel:
         """The parcel with what a stream has forwarded, of a batch with these events."""
         forwarded, ranks = stream.take_ranked()
+        turns = list(range(len(forwarded)))
+        if self._shared and len(set(streams := list(map(stream_of, forwarded)))) > 1:
+            turns.sort(key=numbered(streams).__getitem__)
         made = RunResult()
         if batch is not None and events:
-            self._collect(forwarded, batch, events, made)
+            self._collect([forwarded[turn] for turn in turns], batch, events, made)
         elif forwarded:
-            self._append(forwarded, made)
+            self._append([forwarded[turn] for turn in turns], made)
         if made.failures:  # find out which were refused
-            made, ranked, ranks = RunResult(), ranks, []
-            for event, rank in zip(forwarded, ranked, strict=True):
+            made, tried, turns = RunResult(), turns, []
+            for turn in tried:
                 before = len(made.output)
-                self._append([event], made)
-                ranks += [rank] * (len(made.output) - before)
+                self._append([forwarded[turn]], made)
+                turns += [turn] * (len(made.output) - before)
             result.failures += made.failures
-        places, ties = [place for place, _ in ranks], tuple(tie for _, tie in ranks)
-        last = (0, 0) if stream.event is None else (stream.event.seq, stream.event.time)
-        pieces = pieces_of(made.batches)
+        places, ties, keys = zip(*map(ranks.__getitem__, turns), strict=True) if turns else [()] * 3
+        last = None if self._shared else stream.event
         return Parcel(
-            supplier, round, pieces, packed_places(places), last, ties=ties if any(ties) else ()
+            parcel.supplier,
+            parcel.round,
+            pieces_of(made.batches),
+            packed_places(places),
+            (0, 0) if last is None else (last.seq, last.time),
+            ties=ties if any(ties) else (),
+            suppliers=parcel.suppliers,
+            turns=packed_places(turns) if self._shared else b"",
+            keys=packed_places(numbered(keys)) if stream.aligned else b"",
         )
+
+
+class JoinGroup(JoinRunner, KeyGroup):
+    """Runs a keyed filter with several parents."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from functools import cached_property
-from itertools import chain
+from itertools import chain, pairwise
 
 import msgspec
 import numpy as np
@@ -20,21 +20,25 @@ from activebroker.events.batch import concat, int_column
 from activebroker.events.small_batch import FEW, Ints, SmallBatch
 from activebroker.events.types import SEQ
 from activebroker.filters.event_time.operator import Operator
+from activebroker.filters.partitioned.group_stream import AT
 from activebroker.filters.partitioned.parcels import (
     LAST,
     Parcel,
+    Suppliers,
     batches_of,
     group_and_supplier,
     parcels_in,
     places_of,
+    unpacked,
 )
 from activebroker.filters.partitioned.part import Items, PartRunner
+from activebroker.filters.runners import output_order
 from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
 from activebroker.filters.runners.runner import SHARED, FilterRunner
 
 Queues = list[deque[Parcel]]  # by key group
-COUNT = "count"  # the name of a state
+COUNT, STREAMS = "count", "streams"  # the names of states
 
 log = logging.getLogger(__name__)
 
@@ -45,6 +49,11 @@ class Merger(PartRunner):
     @cached_property
     def held(self) -> dict[str, Queues]:
         """By supplier, the parcels of rounds that are not complete."""
+        return {}
+
+    @cached_property
+    def streams(self) -> dict[str, int]:
+        """Of a shared keyed filter: the numbers of the suppliers' open streams."""
         return {}
 
     def run(self, items: Items, context: RunContext = NO_CONTEXT) -> RunResult:
@@ -72,11 +81,13 @@ class Merger(PartRunner):
 
     def snapshot(self) -> dict[str, bytes]:
         held = {supplier: list(map(list, queues)) for supplier, queues in self.held.items()}
-        states = {SHARED: held, COUNT: self.count}
+        states = {SHARED: held, COUNT: self.count, STREAMS: self.streams}
         return {name: msgspec.msgpack.encode(each) for name, each in states.items() if each}
 
     def restore(self, states: dict[str, bytes]) -> None:
         self.count = msgspec.msgpack.decode(states[COUNT]) if COUNT in states else 0
+        if STREAMS in states:
+            self.streams.update(decoding.decode(states[STREAMS], type=dict[str, int]))
         if (state := states.get(SHARED)) is not None:
             held = decoding.decode(state, type=dict[str, list[list[Parcel]]])
             self.held.update({name: list(map(deque, queues)) for name, queues in held.items()})
@@ -113,7 +124,9 @@ class Merger(PartRunner):
         if self.part.ordered:
             return False
         heads = [(queue, queue[0].round or ()) for queue in queues if queue]
-        end = min((round for queue, round in heads if queue[0].ends), default=(LAST, LAST, LAST))
+        end = min(
+            (round for queue, round in heads if _has_end(queue[0])), default=(LAST, LAST, LAST)
+        )
         free = [queue.popleft() for queue, round in heads if round < end]
         for parcel in free:
             self._forward([parcel], _stream_of(parcel), result)
@@ -129,13 +142,39 @@ class Merger(PartRunner):
             )
 
     def _forward(self, parcels: list[Parcel], stream: int, result: RunResult) -> None:
-        parcels = [each for each in parcels if each.pieces]
+        suppliers, parcels = parcels[0].suppliers, [each for each in parcels if each.pieces]
         batches = [batch for each in parcels for batch in batches_of(each, self._payload.types)]
+        if suppliers is not None:
+            self._separate(suppliers, parcels, batches, result)
+            return
         if len(parcels) > 1:
             batches = _arranged(batches, _order(parcels))
         if issubclass(self._payload.cls, Operator):
             batches = list(map(self._numbered, batches))
         result.forward(*batches, stream=stream)
+
+    def _separate(
+        self, suppliers: Suppliers, parcels: list[Parcel], batches: list[Batch], result: RunResult
+    ) -> None:
+        """Put the output of a shared keyed filter into the streams of its suppliers."""
+        streams, suffix = self.streams, suppliers.suffix
+        for name, number in suppliers.streams.items():  # without order, a round may be an old one
+            streams[name + suffix] = max(number, streams.get(name + suffix, 0))
+        order = _order(parcels) if parcels else np.empty(0, np.int64)
+        places = unpacked(b"".join(each.places for each in parcels))[order]
+        cuts = np.searchsorted(places, [2 * place + AT for place, _ in suppliers.ends])
+        ends = [name + suffix for _, name in suppliers.ends]
+        for rows, end in zip(np.split(order, cuts), [*ends, None], strict=True):
+            for batch in (
+                _arranged(batches, _regrouped(parcels, batches, rows)) if len(rows) else ()
+            ):
+                name = batch.supplier + suffix
+                named = batch.of_supplier(name) if suffix else batch
+                result.forward(named, stream=streams.get(name, 0))
+            if end is not None:
+                result.output.append((end, streams.get(end, 0)))
+        for end in ends:
+            streams.pop(end, None)
 
     def _numbered(self, batch: Batch) -> Batch:
         seqs = int_column(np.arange(self.count, self.count + len(batch)))
@@ -148,28 +187,59 @@ def _stream_of(parcel: Parcel) -> int:
     return 0 if parcel.round is None or parcel.round[0] == LAST else parcel.round[0]
 
 
+def _has_end(parcel: Parcel) -> bool:
+    return parcel.ends or (parcel.suppliers is not None and bool(parcel.suppliers.ends))
+
+
 def _order(parcels: list[Parcel]) -> Ints:
     """The events of parcels, counted through all of them, in the order of their places."""
-    places = [places_of(each) for each in parcels]
+    places = np.concatenate(own := [places_of(each) for each in parcels])
+    order = np.arange(len(places))
+    if parcels[0].turns:
+        groups = np.repeat(np.arange(len(own)), list(map(len, own)))
+        order = np.lexsort((unpacked(b"".join(each.turns for each in parcels)), groups))
     if not any(each.ties for each in parcels):
-        return np.argsort(np.concatenate(places), kind="stable")
-    ties = (each.ties or [()] * len(own) for each, own in zip(parcels, places, strict=True))
-    ranks = list(zip(np.concatenate(places).tolist(), chain.from_iterable(ties), strict=True))
-    return np.array(sorted(range(len(ranks)), key=ranks.__getitem__))
+        return order[np.argsort(places[order], kind="stable")]
+    ties = (each.ties or [()] * len(its) for each, its in zip(parcels, own, strict=True))
+    ranks = list(zip(places.tolist(), chain.from_iterable(ties), strict=True))
+    return np.array(sorted(order.tolist(), key=ranks.__getitem__))
+
+
+def _regrouped(parcels: list[Parcel], batches: list[Batch], order: Ints) -> Ints:
+    """For an aligned filter, an order that makes larger batches; see `output_order.py`."""
+    if not parcels[0].keys or len(order) <= output_order.FEW:
+        return order
+    names = output_order.numbered(batch.supplier for batch in batches)
+    suppliers = np.repeat(names, list(map(len, batches)))[order]
+    if np.count_nonzero(np.diff(suppliers)) < output_order.FEW:
+        return order
+    keys = np.concatenate([unpacked(each.keys) | n << 32 for n, each in enumerate(parcels)])
+    return np.array(output_order.grouped(order.tolist(), suppliers.tolist(), keys[order].tolist()))
 
 
 def _arranged(batches: list[Batch], order: Ints) -> list[Batch]:
-    """The rows of batches in this order."""
+    """These rows of batches in this order: a batch for each run of one supplier and type."""
+    kinds = output_order.numbered((batch.supplier, batch.type) for batch in batches)
+    if not any(kinds):
+        return [_rows_of(batches, order)]
+    by_row = np.repeat(kinds, list(map(len, batches)))
+    wanted, wholes = by_row[order], {}
+    for kind in np.unique(wanted).tolist():
+        alike = [batch for batch, its in zip(batches, kinds, strict=True) if its == kind]
+        wholes[kind] = _rows_of(alike, (np.cumsum(by_row == kind) - 1)[order[wanted == kind]])
+    made, taken = [], dict.fromkeys(wholes, 0)
+    for first, end in pairwise([0, *(np.flatnonzero(np.diff(wanted)) + 1).tolist(), len(order)]):
+        kind = int(wanted[first])
+        made.append(wholes[kind].slice(taken[kind], end - first))
+        taken[kind] += end - first
+    return made
+
+
+def _rows_of(batches: list[Batch], order: Ints) -> Batch:
     supplier, type = batches[0].supplier, batches[0].type
-    if any(each.supplier != supplier or each.type != type for each in batches):
-        owners = np.repeat(np.arange(len(batches)), list(map(len, batches)))[order]
-        rows = np.concatenate([np.arange(len(each)) for each in batches])[order]
-        cuts = np.flatnonzero((np.diff(owners) != 0) | (np.diff(rows) != 1)) + 1
-        runs = zip(np.split(owners, cuts), np.split(rows, cuts), strict=True)
-        return [batches[owner[0]].slice(int(run[0]), len(run)) for owner, run in runs]
     small = [each.lists for each in batches if isinstance(each, SmallBatch)]
     if len(small) < len(batches):
-        return [concat(batches).copy_of(order)]
+        return concat(batches).copy_of(order)
     columns, at = (list(chain(*each)) for each in zip(*small, strict=True)), order.tolist()
     merged = SmallBatch(supplier, type, [[values[row] for row in at] for values in columns])
-    return [merged if len(merged) < FEW else Batch(supplier, type, merged.columns)]
+    return merged if len(merged) < FEW else Batch(supplier, type, merged.columns)

@@ -27,6 +27,7 @@ from activebroker.filters.partitioned.parcels import (
     places_of,
 )
 from activebroker.filters.partitioned.part import Items
+from activebroker.filters.runners.join_runner import Parents
 from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.results import RunResult
 from activebroker.filters.runners.runner import SHARED, FilterRunner
@@ -49,6 +50,10 @@ class OperatorGroup(RowGroup):
     @cached_property
     def _dtype(self) -> Any:
         return operator_of(self._payload).scale(inputs_of(self._payload)).dtype
+
+    @cached_property
+    def _parents(self) -> Parents:
+        return Parents(self._payload)
 
     def end_all(self) -> RunResult:
         result = self._result = RunResult()
@@ -77,15 +82,15 @@ class OperatorGroup(RowGroup):
         assert parcel.round is not None
         self._result, evaluator = result, self._evaluator
         timed = decoding.decode(parcel.newest, type=Timed)
+        evaluator.published = parcel.last[1]
         if batches:
             order = np.argsort(places := places_of(parcel), kind="stable")
             times = np.frombuffer(timed.times, self._dtype)[order]
-            own = list(map(self._payload.own, batches))
-            evaluator.process(
-                Ordered(own, [""] * len(own), order, times, places[order] + timed.first)
-            )
-        evaluator.published = parcel.last[1]
-        evaluator.evaluation.advance(timed.watermark)
+            parents, own = zip(*map(self._parents.apart, batches), strict=True)
+            numbers = places[order] + timed.first
+            evaluator.process(Ordered(list(own), list(parents), order, times, numbers))
+        if timed.watermark is not None:
+            evaluator.evaluation.advance(timed.watermark)
         return self._output(parcel.round)
 
     def _plainly(

@@ -4,6 +4,8 @@ The partitioner cuts each supplier's stream into *rounds*. Every key group gets 
 round, with its events and the round's progress of event time, and answers with one parcel of
 output. So the merger knows when a round is complete, and waits for no later event.
 
+A shared filter has one stream of rounds for all suppliers.
+
 Parcels are in checkpoints: fields may only be added, with defaults.
 """
 
@@ -56,6 +58,15 @@ class Piece(msgspec.Struct, frozen=True, array_like=True):
     data: bytes
 
 
+class Suppliers(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a round of a shared keyed filter says of its suppliers. Key groups pass it on."""
+
+    streams: dict[str, int] = {}  # the numbers of their streams
+    ends: tuple[tuple[int, str], ...] = ()  # the places at which streams end
+    last: str | None = None  # the supplier of the round's last event, if it has any
+    suffix: str = ""  # of these streams, if a channel above has replayed their events
+
+
 class Parcel(msgspec.Struct, frozen=True, omit_defaults=True):
     supplier: str
     round: Round | None  # None: made of replayed dead letters, which have no place in the order
@@ -70,6 +81,10 @@ class Parcel(msgspec.Struct, frozen=True, omit_defaults=True):
     # To the merger:
     ties: tuple[Tie, ...] = ()  # of each event, its order among those with the same place
     ends: bool = False  # it stands for the end of the stream
+    # Of a shared keyed filter. A key group sorts its output by supplier, to have large pieces.
+    suppliers: Suppliers | None = None
+    turns: bytes = b""  # of each event, its number in the order in which the group forwarded them
+    keys: bytes = b""  # of each event, a number for its key; only if the filter is aligned
 
 
 class Ticks(NamedTuple):
@@ -79,16 +94,18 @@ class Ticks(NamedTuple):
     seqs: list[int]
     times: list[int]
     newest: list[Any]
+    # In an aligned filter a header is that of the event before; None if the round has none.
+    suppliers: list[str | None] | None = None
 
     def packed(self) -> bytes:
         steps = np.diff(np.array(self[:3], np.int64), prepend=0)  # these compress well
-        return zlib.compress(pickle.dumps((steps.tobytes(), self.newest), 5), 1)
+        return zlib.compress(pickle.dumps((steps.tobytes(), *self[3:]), 5), 1)
 
     @classmethod
     def of(cls, packed: bytes) -> Ticks:
-        steps, newest = pickle.loads(zlib.decompress(packed))
+        steps, *others = pickle.loads(zlib.decompress(packed))
         places, seqs, times = np.frombuffer(steps, np.int64).reshape(3, -1).cumsum(1).tolist()
-        return cls(places, seqs, times, newest)
+        return cls(places, seqs, times, *others)
 
 
 def packed_places(places: Sequence[int] | Ints) -> bytes:
@@ -96,7 +113,11 @@ def packed_places(places: Sequence[int] | Ints) -> bytes:
 
 
 def places_of(parcel: Parcel) -> Ints:
-    return np.frombuffer(parcel.places, "<i4").astype(np.int64)
+    return unpacked(parcel.places)
+
+
+def unpacked(numbers: bytes) -> Ints:
+    return np.frombuffer(numbers, "<i4").astype(np.int64)
 
 
 def pieces_of(batches: Iterable[Batch]) -> tuple[Piece, ...]:

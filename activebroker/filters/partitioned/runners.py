@@ -3,25 +3,38 @@
 from __future__ import annotations
 
 from activebroker.filters.keyed import KeyedFilter
-from activebroker.filters.partitioned.aligned_partitioner import OperatorPartitioner
-from activebroker.filters.partitioned.key_group import KeyGroup, RowGroup
+from activebroker.filters.partitioned.aligned_partitioner import (
+    AlignedPartitioner,
+    KeyedPartitioner,
+    OperatorPartitioner,
+)
+from activebroker.filters.partitioned.group_stream import AlignedGroupStream
+from activebroker.filters.partitioned.key_group import JoinGroup, KeyGroup, RowGroup
 from activebroker.filters.partitioned.merger import Merger
 from activebroker.filters.partitioned.operator_group import OperatorGroup
 from activebroker.filters.partitioned.part import MERGER, PARTITIONER, Part, PartRunner
 from activebroker.filters.partitioned.partitioner import Partitioner
+from activebroker.filters.partitioned.shared_partitioner import SharedPartitioner
 from activebroker.filters.runners.runner import FilterRunner
 from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
 
 
 def part_runner(payload: Payload, envelope: Envelope, part: Part) -> FilterRunner:
-    runner: PartRunner | OperatorPartitioner
-    if envelope.alignment is not None and part.role == PARTITIONER:
-        runner = OperatorPartitioner(payload, envelope, part.whole)
+    runner: PartRunner | AlignedPartitioner
+    keyed, aligned = issubclass(payload.cls, KeyedFilter), envelope.alignment is not None
+    given = payload, envelope, part.whole
+    if part.role == MERGER:
+        runner = Merger.of(*given)
+    elif part.role == PARTITIONER and aligned:
+        runner = (KeyedPartitioner if keyed else OperatorPartitioner)(*given)
+    elif part.role == PARTITIONER:
+        runner = (SharedPartitioner if envelope.shared else Partitioner).of(*given)
+    elif keyed:
+        runner = group = (JoinGroup if payload.parents else KeyGroup).of(*given)
+        if aligned:
+            group.stream_class = AlignedGroupStream
     else:
-        group: type[PartRunner] = KeyGroup if issubclass(payload.cls, KeyedFilter) else RowGroup
-        kinds: dict[str, type[PartRunner]] = {PARTITIONER: Partitioner, MERGER: Merger}
-        kind = kinds.get(part.role, group if envelope.alignment is None else OperatorGroup)
-        runner = kind.of(payload, envelope, part.whole)
+        runner = (OperatorGroup if aligned else RowGroup).of(*given)
     runner.part = part
     return runner

@@ -47,6 +47,8 @@ class Parents:
     def __init__(self, payload: Payload) -> None:
         self.types = dict(payload.parents) or {"": payload.input}
         self._payloads = {name: replace(payload, input=each) for name, each in self.types.items()}
+        distinct = set(self.types.values())
+        self.common = distinct.pop() if len(distinct) == 1 else payload.input  # of all events
 
     def of(self, stream: str) -> tuple[str, Payload]:
         """The parent of a stream, and the payload with that parent's type as its input."""

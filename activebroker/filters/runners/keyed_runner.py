@@ -15,7 +15,7 @@ from activebroker.filters.event_time.timescale import TimeScale
 from activebroker.filters.event_time.unit_check import UnitCheck
 from activebroker.filters.key_selector import Keys, Read
 from activebroker.filters.keyed import KeyedFilter, watermark_of
-from activebroker.filters.runners.join_runner import JoinRunner, in_its_stream
+from activebroker.filters.runners.join_runner import JoinRunner, Parents, in_its_stream
 from activebroker.filters.runners.keyed_stream import KeyedStream
 from activebroker.filters.runners.late_events import LateEvents
 from activebroker.filters.runners.migration import Migration
@@ -30,9 +30,8 @@ class KeyedRunner(FilterRunner):
     """The instances of one derivation at one place, one for each key of each supplier's stream (of
     the stream of all suppliers, if shared)."""
 
-    aligned = False  # it is given the merged stream, with its watermarks
     keeps_key_order = True  # between the suppliers of its output, if it is aligned
-    _kind: type[KeyedStream] = KeyedStream
+    stream_class: type[KeyedStream] = KeyedStream
 
     def __init__(
         self, payload: Payload, *, channel: str, name: str, shared: bool, stop_on_error: bool
@@ -43,8 +42,7 @@ class KeyedRunner(FilterRunner):
         assert issubclass(payload.cls, KeyedFilter)
         self._cls: type[KeyedFilter] = payload.cls
         self._timed = self._cls.moves_clock()
-        types = set(payload.parents.values())
-        self._keys = Keys(self._cls, types.pop() if len(types) == 1 else payload.input, self._make)
+        self._keys = Keys(self._cls, Parents(payload).common, self._make)
         self._streams: dict[str, KeyedStream] = {}
         self._result = RunResult()  # of the run under way
         self._late = LateEvents(channel, name)
@@ -239,8 +237,7 @@ class KeyedRunner(FilterRunner):
         return stream
 
     def _new_stream(self, name: str) -> KeyedStream:
-        kind = AlignedStream if self.aligned else self._kind
-        stream = kind(self._cls, self._make, self._keys, self._payload.namespace)
+        stream = self.stream_class(self._cls, self._make, self._keys, self._payload.namespace)
         stream.fail, stream.late = partial(self._lose, stream), partial(self._lose_late, stream)
         stream.stale = partial(self._report_stale, stream)
         return stream
@@ -264,7 +261,7 @@ class KeyedRunner(FilterRunner):
 
     def _lose_late(self, stream: KeyedStream, event: Event) -> None:
         def describe() -> tuple[str, str]:
-            came = "is behind the watermark," if self.aligned else "came after an event of"
+            came = "is behind the watermark," if stream.aligned else "came after an event of"
             why = (
                 f"It {came} {stream.newest!r}, and lateness is {self._cls.lateness!r}. Define "
                 "on_late to take such events, or allow more."

@@ -8,7 +8,6 @@ of them.
 from __future__ import annotations
 
 import heapq
-import math
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime, timedelta
@@ -18,6 +17,7 @@ from activebroker.core.errors import InvalidFilter, TooManyKeys
 from activebroker.events import Event
 from activebroker.filters.event_time.jumps import confirmed
 from activebroker.filters.event_time.settings import Watermark
+from activebroker.filters.event_time.shifts import earliest, shifted
 from activebroker.filters.event_time.timescale import FOR_EVER
 from activebroker.filters.filter import refuse_unrun
 from activebroker.filters.key_selector import Keys, in_utc
@@ -143,7 +143,7 @@ class KeyedStream:
                 try:  # a call for each event would show
                     self._watermark = watermark = at + back
                 except OverflowError:
-                    self._watermark = watermark = _shifted(at, back)
+                    self._watermark = watermark = shifted(at, back)
                 if due and due[0][0] <= watermark:
                     self._run_due()
                     kept = len(forwarded)
@@ -151,7 +151,7 @@ class KeyedStream:
                         break
             self.event = event
             if bounded and at < time:
-                self._run_due_of(key, _shifted(time, back))
+                self._run_due_of(key, shifted(time, back))
                 kept = len(forwarded)
                 if self.stopped:
                     break
@@ -164,7 +164,7 @@ class KeyedStream:
                     raise barred
                 if (each := get(key)) is None:
                     each = self._first(key, time)
-                    if expires and not is_late and _shifted(time, self._ttl) <= watermark:
+                    if expires and not is_late and shifted(time, self._ttl) <= watermark:
                         self.stale(event)
                 each._keyed_changed = True
                 if expires and each._keyed_last < time:
@@ -191,7 +191,7 @@ class KeyedStream:
         """The times by which these advance the watermark, with the filter's `max_jump`."""
         if not times or self._max_jump is None:
             return times
-        first = _shifted(times[0], timedelta.min if isinstance(times[0], datetime) else -math.inf)
+        first = earliest(times[0])
         newest = None if self.newest in (None, first) else self.newest
         jump = self._span(self._max_jump, first)
         found, self._suspect = confirmed(times, newest, self._suspect, jump)
@@ -209,7 +209,7 @@ class KeyedStream:
         if self.newest is None:
             self._measure(newest)
         elif newest > self.newest:
-            self.newest, self._watermark = newest, _shifted(newest, -self._lateness)
+            self.newest, self._watermark = newest, shifted(newest, -self._lateness)
             self._run_due()
 
     def end(self) -> None:
@@ -263,7 +263,7 @@ class KeyedStream:
         self.instances[key] = instance
         if self._ttl is not None:
             heapq.heappush(
-                self._due, (_shifted(time, self._ttl), EXPIRY, instance._keyed_number, key)
+                self._due, (shifted(time, self._ttl), EXPIRY, instance._keyed_number, key)
             )
         if self._cls.on_start is not KeyedFilter.on_start:
             self._call("on_start", instance)
@@ -329,7 +329,7 @@ class KeyedStream:
         lateness, ttl = lateness_of(self._cls), ttl_of(self._cls)
         self._lateness = self._span(0 if self.aligned else lateness, time)
         self._ttl = None if ttl is None else self._span(ttl, time)
-        self.newest, self._watermark = time, _shifted(time, -self._lateness)
+        self.newest, self._watermark = time, shifted(time, -self._lateness)
         for key, each in self.instances.items():  # of a version without a watermark
             each._keyed_last, each._keyed_changed = time, True
             self._schedule(key, each)
@@ -349,7 +349,7 @@ class KeyedStream:
             each = self.instances.get(key)
             if each is None or each._keyed_number != number:
                 continue
-            if (until := _shifted(each._keyed_last, self._ttl)) > at:  # there were events since
+            if (until := shifted(each._keyed_last, self._ttl)) > at:  # there were events since
                 heapq.heappush(due, (until, EXPIRY, number, key))
             else:
                 self._expire(each)
@@ -358,7 +358,7 @@ class KeyedStream:
         """An event has not advanced the watermark, since it may be wrong. If it follows a real gap,
         its own key must not meet it with the state from before."""
         while (each := self.instances.get(key)) is not None and not self.stopped:
-            until = None if self._ttl is None else _shifted(each._keyed_last, self._ttl)
+            until = None if self._ttl is None else shifted(each._keyed_last, self._ttl)
             at, number = min((each._keyed_timers or {}).items(), default=(None, 0))
             if at is not None and at <= watermark and (until is None or at <= until):
                 self._run_timer(at, number, key)
@@ -493,15 +493,5 @@ class KeyedStream:
         for at, set_as in (each._keyed_timers or {}).items():
             heapq.heappush(self._due, (at, TIMER, set_as, key))
         if self._ttl is not None:
-            until = _shifted(each._keyed_last, self._ttl)
+            until = shifted(each._keyed_last, self._ttl)
             heapq.heappush(self._due, (until, EXPIRY, each._keyed_number, key))
-
-
-def _shifted(time: Any, span: Any) -> Any:
-    """`time + span`, or the end of its range where the sum is beyond that."""
-    try:
-        return time + span
-    except OverflowError:
-        if not isinstance(time, datetime):
-            return -math.inf  # an int far below all floats; those far above are no times
-        return (datetime.min if span < timedelta(0) else datetime.max).replace(tzinfo=time.tzinfo)

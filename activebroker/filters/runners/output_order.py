@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Sequence
 from itertools import chain, groupby
-from typing import Any
+from typing import Any, TypeVar
 
 from activebroker.events import Event
 from activebroker.filters.runners.dormant_key import Each
@@ -17,6 +17,7 @@ from activebroker.filters.runners.keyed_stream import KeyedStream
 
 FEW = 64  # batches of one piece of work, which keep their time order
 _UNKNOWN = object()
+T = TypeVar("T")
 
 
 class AlignedStream(KeyedStream):
@@ -42,12 +43,12 @@ class AlignedStream(KeyedStream):
     ) -> list[Event]:
         """As `take`, after events with these keys. Without `by_key`, only suppliers keep order."""
         owners, events = self._owners, self.take()
-        streams = list(map(_stream_of, events))
+        streams = list(map(stream_of, events))
         if sum(1 for _ in groupby(streams)) <= FEW:
             return events
         if not by_key:
-            return _grouped(events, streams, streams)
-        key_of = {(_stream_of(e), e.seq): key for e, key in zip(given, keys, strict=False)}
+            return grouped(events, streams, streams)
+        key_of = {(stream_of(e), e.seq): key for e, key in zip(given, keys, strict=False)}
         # One with a header of an earlier piece was kept by its instance, whichever that is.
         found = [
             owners[id(e)]
@@ -55,19 +56,23 @@ class AlignedStream(KeyedStream):
             else key_of.get((stream, getattr(e, "seq", -1)), _UNKNOWN)
             for e, stream in zip(events, streams, strict=True)
         ]
-        return events if any(e is _UNKNOWN for e in found) else _grouped(events, streams, found)
+        return events if any(e is _UNKNOWN for e in found) else grouped(events, streams, found)
 
 
-def _stream_of(event: Event) -> Hashable:
+def stream_of(event: Event) -> Hashable:
     """What is forwarded may be no event; that is reported later."""
     return getattr(event, "_channel", ""), getattr(event, "supplier", "")
 
 
-def _grouped(
-    events: Iterable[Event], streams: Iterable[Hashable], keys: Iterable[Hashable]
-) -> list[Event]:
+def numbered(values: Iterable[Hashable]) -> list[int]:
+    """A number for each value; equal values get the same."""
+    numbers: dict[Hashable, int] = {}
+    return [numbers.setdefault(value, len(numbers)) for value in values]
+
+
+def grouped(events: Iterable[T], streams: Iterable[Hashable], keys: Iterable[Hashable]) -> list[T]:
     """Each event joins the last batch of its stream, unless its key is in a later one."""
-    batches: list[list[Event]] = []
+    batches: list[list[T]] = []
     of_stream: dict[Hashable, int] = {}
     of_key: dict[Hashable, int] = {}
     for event, stream, key in zip(events, streams, keys, strict=True):

@@ -105,10 +105,6 @@ class RunResult:
         """The batches of the output."""
         return [item for item, _ in self.output if not isinstance(item, str)]
 
-    @property
-    def merged(self) -> list[tuple[Batch | str, int]]:
-        return self.output
-
     def forward(self, *batches: Batch, stream: int = 0) -> None:
         for batch in batches:
             self.output.append((batch, stream))

@@ -132,7 +132,10 @@ def _with_parts(
 
 def _check_alignment(old: Envelope, new: Envelope) -> None:
     """Raise InvalidFilter if events that wait, or the stream of the results, would be lost."""
-    if old.alignment != new.alignment and (old.alignment or new.alignment != Alignment()):
+    is_other = old.alignment != new.alignment and (old.alignment or new.alignment != Alignment())
+    if old.lineage.partitioned:  # the rounds that are under way are of one kind
+        is_other = (old.alignment, old.shared) != (new.alignment, new.shared)
+    if is_other:
         raise InvalidFilter(
             f"{new.name} and {old.name} do not take events in the same order, or are windows or "
             "patterns of different kinds. Derive a new channel."

@@ -77,7 +77,7 @@ def pack(
     alignment = alignment_of(spec, parents or {"": input_type})
     keyed = issubclass(spec.cls, KeyedFilter)  # other methods than enqueue see events, too
     tracking = tracking_of(spec, "", extraction.predicate) if not parents else None
-    if keyed and tracking is not None and spec.lineage.partitioned:  # it sends its own progress
+    if tracking is not None and spec.lineage.partitioned and alignment is None:  # takes no progress
         extraction, tracking = replace(extraction, predicate=TRUE), None
     if spec.operator is not None:
         extraction = replace(extraction, **OF_OPERATORS)
@@ -87,7 +87,9 @@ def pack(
             f"{spec.name} has both shared objects and intercept hooks: derive two filters, one "
             "from the other."
         )
-    commits = bool(parents or modes) or not is_deterministic(spec.cls) or spec.lineage.commits
+    # On several brokers, the partitioner alone decides in which order the parents' events come.
+    interleaves = parents and not spec.lineage.partitioned
+    commits = bool(interleaves or modes) or not is_deterministic(spec.cls) or spec.lineage.commits
     try:
         special = [cls for each in inputs for cls in subtypes(spec.classes, each)]
         classes = {name: each.cls for name, each in (parents or {}).items()}

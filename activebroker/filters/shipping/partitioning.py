@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from activebroker.core.errors import InvalidFilter
 from activebroker.filters.declarations import intercepts, is_stateless
 from activebroker.filters.event_time.operator import Operator
@@ -33,7 +35,8 @@ def needs_ticks(cls: type[FIFOFilter]) -> bool:
 def scheme_of(cls: type[FIFOFilter], operator: Operator | None = None) -> str:
     """What the partitioner does for a filter. It is stored, and compared in upgrades."""
     if operator is not None:
-        return f"by {operator.key_fields('')!r}, in time order"
+        keys = _keys_of(operator)
+        return f"by {keys.get('', keys)!r}, in time order"
     if not issubclass(cls, KeyedFilter):
         return "by rows"
     key = "a method" if callable(cls.key) else repr(cls.key)
@@ -41,17 +44,22 @@ def scheme_of(cls: type[FIFOFilter], operator: Operator | None = None) -> str:
     return f"by {key}{time}{' and timers' * needs_ticks(cls)}"
 
 
+def _keys_of(operator: Operator) -> dict[str, tuple[str, ...]]:
+    parents = sorted(operator.key) if isinstance(operator.key, Mapping) else [""]
+    return {parent: operator.key_fields(parent) for parent in parents}
+
+
 def check_partitioned(cls: type[FIFOFilter], operator: Operator | None, envelope: Envelope) -> None:
     """Raise InvalidFilter unless a filter can run on several brokers, as its lineage says."""
-    declared = watermark_of(cls)
-    if operator is not None and not operator.key_fields(""):
+    declared = watermark_of(cls) if operator is None else operator.watermark
+    if operator is not None and not all(_keys_of(operator).values()):
         why = "it has no key. Give it one"
-    elif operator is not None and operator.watermark.close_on_idle:
-        why = "only each key group would know its last window. Remove close_on_idle"
-    elif envelope.shared and operator is None:
-        why = "it is shared, and key groups keep suppliers apart. Remove shared = True"
-    elif declared is not None and declared.max_jump is not None:
-        why = "its partitioner keeps no state for max_jump. Remove that"
+    elif declared is not None and declared.close_on_idle:
+        why = "only each key group would know its last window or timer. Remove close_on_idle"
+    elif declared is not None and declared.max_jump is not None and envelope.alignment is None:
+        why = (
+            "its partitioner keeps no state for max_jump. Remove that, set shared = True and a time"
+        )
     elif envelope.shares:
         why = "it has shared objects. Keep them in a second filter"
     elif envelope.on_error == "stop":

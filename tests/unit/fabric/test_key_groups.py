@@ -319,17 +319,13 @@ class Total(ab.FIFOFilter):
         super().enqueue(event)
 
 
-class Together(Counts):
-    shared = True
-
-
 class Stops(Counts):
     on_error = "stop"
 
 
 def test_what_cannot_be_partitioned_is_refused_with_a_remedy(fabric):
     root = fabric.channel("clicks", Click)
-    for filter, remedy in ((Total, "KeyedFilter"), (Together, "Remove shared"), (Stops, "skip")):
+    for filter, remedy in ((Total, "KeyedFilter"), (Stops, "skip")):
         with pytest.raises(InvalidFilter, match=remedy):
             root.derive(filter, at=BROKERS)
     with pytest.raises(InvalidFilter, match="causal"):

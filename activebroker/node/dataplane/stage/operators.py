@@ -126,12 +126,15 @@ class FilterPart(Filter):
         self.aligns &= part.role == PARTITIONER
         self.commits = part.commits(envelope.commits)
         self.prefix = group_prefix(part.number) if part.role == KEY_GROUP else ""
-        self.reorders = self.aligns or part.role == MERGER
+        self._has_one_stream = envelope.shared and part.role == PARTITIONER
+        self.reorders = self._has_one_stream or part.role == MERGER
 
     def spans(self, piece: Piece) -> Spans:
         return _spans(piece.items)
 
     def made(self, result: RunResult, piece: Piece, inputs: Offsets) -> list[Item]:
+        if self._has_one_stream:
+            return _as_numbered(result, "")
         made = super().made(result, piece, inputs)
         return [_renamed(item, self.prefix) for item in made] if self.prefix else made
 

@@ -1,0 +1,214 @@
+"""Splits the events of a round among the key groups. All partitioners do that in the same way."""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+from itertools import accumulate, pairwise
+from typing import Any, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+from msgspec.structs import replace
+
+from activebroker.core.errors import InvalidFilter
+from activebroker.events import Batch, sketch
+from activebroker.events.slices import take_each
+from activebroker.events.small_batch import Ints, SmallBatch
+from activebroker.filters.event_time.unit_check import UnitCheck
+from activebroker.filters.key_selector import Keys, key_fields
+from activebroker.filters.keyed import KeyedFilter, watermark_of
+from activebroker.filters.partitioned.key_hash import group_of
+from activebroker.filters.partitioned.parcels import (
+    Parcel,
+    Piece,
+    Round,
+    Ticks,
+    as_batch,
+    packed_places,
+    pieces_of,
+)
+from activebroker.filters.partitioned.part import PartRunner
+from activebroker.filters.runners.join_runner import Parents
+from activebroker.filters.runners.results import RunResult
+from activebroker.filters.shipping.partitioning import needs_ticks
+from activebroker.filters.shipping.payload import Payload
+from activebroker.filters.shipping.signed_envelope import Envelope
+
+PARCEL_EVENTS = 512  # on average at most: a key group takes a parcel whole
+REMEMBERED_KEYS = 100_000
+# A parcel is padded to this fraction of an equal share. Else a stalled group with few events would
+# hardly use its credit, while the merger holds the output of all others.
+SKEW = 4
+
+
+class Assigned(NamedTuple):
+    """Events with their key groups, and their times if the filter has a watermark."""
+
+    batch: Batch
+    groups: Ints
+    times: list[Any]
+    rows: list[int] | None = None  # if events were lost: where the others were in their batch
+
+
+class Share(NamedTuple):
+    """One key group's events of a round."""
+
+    pieces: tuple[Piece, ...]
+    rows: Ints  # counted through all batches of the round
+    padding: bytes
+
+
+class Groups(dict[Any, int]):
+    """The groups of recent keys."""
+
+    def __init__(self, count: int) -> None:
+        self._count = count
+
+    def __missing__(self, key: Any) -> int:
+        group = self[key] = group_of(key, self._count)
+        return group
+
+
+def shares_of(batches: Sequence[Batch], groups: Sequence[Ints], count: int) -> Iterator[Share]:
+    """The share of each of `count` key groups. An event whose group is `count` is in none."""
+    parts: list[list[Batch]] = [[] for _ in range(count)]
+    rows: list[list[Ints]] = [[np.empty(0, np.int64)] for _ in range(count)]
+    start = 0
+    for batch, its in zip(batches, groups, strict=True):
+        order = np.argsort(its.astype(np.uint16), kind="stable")  # a radix sort
+        cuts = pairwise([0, *np.bincount(its)[:count].cumsum().tolist()])
+        taken = {group: order[first:end] for group, (first, end) in enumerate(cuts) if first < end}
+        for group, part in zip(taken, take_each(batch, list(taken.values())), strict=True):
+            parts[group].append(part)
+            rows[group].append(taken[group] + start)
+        start += len(batch)
+    least = sum(batch.nbytes for batch in batches) // (SKEW * count)
+    for pieces, own in zip(map(pieces_of, parts), rows, strict=True):
+        padding = bytes(max(0, least - sum(len(piece.data) for piece in pieces)))
+        yield Share(pieces, np.concatenate(own), padding)
+
+
+def key_columns(batch: Batch, fields: Sequence[str]) -> list[list[Any]] | None:
+    """The values of fields, if columns are certain to hold them: building events costs far more."""
+    record = batch.type.listed
+    if record is None or isinstance(batch, SmallBatch):
+        return None
+    if not all(name in batch.type.raw_fields for name in fields):
+        return None
+    try:
+        return [record.fields[name].decode(batch.columns.column(name)) for name in fields]
+    except (ValueError, pa.ArrowException):  # invalid UTF-8, which costs only its event
+        return None
+
+
+class Splitter(PartRunner):
+    """Makes the parcels of a keyed or a stateless filter."""
+
+    def assign(self, batch: Batch, result: RunResult) -> Assigned:
+        """Events without a key or a time are lost here."""
+        if not issubclass(self._payload.cls, KeyedFilter):
+            runs = min(self.part.groups, rows := len(batch))
+            turn = batch.first_seq * 0x9E3779B1 >> 16 & 0xFFFF  # small batches go to all groups
+            return Assigned(batch, (np.arange(rows) * runs // rows + turn) % self.part.groups, [])
+        if len(self._groups) > REMEMBERED_KEYS:
+            self._groups.clear()
+        _, payload = self._parents.of(batch.supplier)
+        batch, misfits = payload.held(batch)
+        for each in misfits:
+            self._fail(result, each.error, batch.supplier, each.seq, each.content)
+        batch = payload.own(batch)
+        if (keys := self._column_keys(batch)) is not None:
+            return Assigned(batch, np.fromiter(map(self._groups.__getitem__, keys), np.int64), [])
+        rows = list(range(len(batch)))
+        batch, events, unreadable = batch.shared() if self._only_looks else batch.read()
+        for each in unreadable:
+            self._fail(result, each.error, batch.supplier, each.seq, each.content)
+        for each in reversed(unreadable):
+            del rows[each.row]
+        good, keys, times, lost = self._keys.read(events)
+        if not self._shared:  # else the aligner does
+            self._units.see(times, self._payload.cls.time)
+        failed = [(event, error) for _, event, error in lost]
+        known, refusals = self._groups, {}
+        for key in set(keys).difference(known):
+            try:
+                known[key] = group_of(key, self.part.groups)
+            except InvalidFilter as error:
+                refusals[key] = error
+        if refusals:
+            failed += [(e, refusals[k]) for e, k in zip(good, keys, strict=True) if k in refusals]
+            times = [time for time, key in zip(times, keys, strict=False) if key not in refusals]
+            keys = [key for key in keys if key not in refusals]
+        if failed:
+            for event, why in failed:
+                self._fail(result, why, event.supplier, event.seq, sketch(event.content))
+            gone = {id(event) for event, _ in failed}
+            kept = [row for row, event in enumerate(events) if id(event) not in gone]
+            batch, rows = batch.take(kept), [rows[row] for row in kept]
+        groups = np.fromiter(map(known.__getitem__, keys), np.int64)
+        return Assigned(batch, groups, times, rows if failed or unreadable else None)
+
+    def _column_keys(self, batch: Batch) -> list[Any] | None:
+        """With a watermark the events are built, since one that cannot be must not advance it."""
+        cls: Any = self._payload.cls  # a KeyedFilter
+        fields = key_fields(cls)
+        if not fields or cls.moves_clock() or (columns := key_columns(batch, fields)) is None:
+            return None
+        return columns[0] if isinstance(cls.key, str) else list(zip(*columns, strict=True))
+
+    def parcels(self, assigned: Assigned, round: Round | None) -> list[tuple[int, Parcel]]:
+        """Of a round that has the events of one batch, in their order."""
+        batch, newest = assigned.batch, list(accumulate(assigned.times, max))
+        ticks = _ticks(batch, newest).packed() if needs_ticks(self._payload.cls) else b""
+        last = batch.last_seq, int(batch.times[-1])
+        common = Parcel(batch.supplier, round, last=last, count=len(batch), ticks=ticks)
+        return self.split(common, [assigned], np.arange(len(batch)), newest)
+
+    def replay(self, batch: Batch, result: RunResult) -> None:
+        """Pass on dead letters, which are in no round."""
+        if len((assigned := self.assign(batch, result)).batch):
+            result.forward(as_batch(batch.supplier, self.parcels(assigned, None)))
+
+    def split(
+        self, common: Parcel, assigned: Sequence[Assigned], places: Ints, newest: list[Any]
+    ) -> list[tuple[int, Parcel]]:
+        """Add each group's events to what all parcels of a round have in common. `places` is by
+        row; `newest` is by place, and empty without a watermark."""
+        batches, groups = [each.batch for each in assigned], [each.groups for each in assigned]
+        parcels = []
+        for pieces, rows, padding in shares_of(batches, groups, self.part.groups):
+            own, seen = places[rows], b""
+            if newest:
+                seen = pickle.dumps([*map(newest.__getitem__, own.tolist()), newest[-1]], 5)
+            at = packed_places(own)
+            parcels.append(replace(common, pieces=pieces, places=at, newest=seen, padding=padding))
+        return list(enumerate(parcels))
+
+    @cached_property
+    def _parents(self) -> Parents:
+        return Parents(self._payload)
+
+    @cached_property
+    def _keys(self) -> Keys:
+        payload: Any = self._payload  # of a KeyedFilter
+        return Keys(payload.cls, self._parents.common, payload.make)
+
+    @cached_property
+    def _units(self) -> UnitCheck:
+        return UnitCheck(self._channel, self._name, watermark_of(self._payload.cls))
+
+    @cached_property
+    def _groups(self) -> Groups:
+        return Groups(self.part.groups)
+
+    def reconfigure(self, payload: Payload, envelope: Envelope) -> None:
+        super().reconfigure(payload, envelope)
+        vars(self).pop("_keys", None)  # a method `key` may read the parameters
+
+
+def _ticks(batch: Batch, newest: list[Any]) -> Ticks:
+    rows = [0, *(row for row in range(1, len(newest)) if newest[row] is not newest[row - 1])]
+    seqs, times = batch.seqs[rows].tolist(), batch.times[rows].tolist()
+    return Ticks(rows, seqs, times, [newest[row] for row in rows])
