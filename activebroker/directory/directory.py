@@ -35,6 +35,7 @@ from activebroker.directory.engine.request_queue import (
 from activebroker.directory.engine.steps import Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.channels import Channels
+from activebroker.directory.handlers.derivations import Derivations
 from activebroker.directory.handlers.membership import Membership
 from activebroker.directory.handlers.obstacles import Obstacles, lane_of
 from activebroker.directory.handlers.reconfiguration import describe_filter, reconfigure
@@ -154,7 +155,8 @@ class Directory:
         placement = SupplierPlacement(
             context, wiring, queue, self._moves, teardown, self._scheduler
         )
-        self._channels = Channels(context, wiring, teardown, placement, self._leases, routing)
+        self._derivations = Derivations(context, wiring, teardown, placement, self._leases)
+        self._channels = Channels(context, wiring, teardown, placement, self._derivations, routing)
         self.copies = None if stored is None else Copies(context, stored.head, self._tell_members)
         self._membership = Membership(context, queue, teardown, self._leases, routing, self.copies)
         self._resumption = Resumption(
@@ -317,7 +319,7 @@ class Directory:
             case SwitchChannel():
                 return switch(self.context, self._wiring, body)
             case Derive():
-                return self._channels.derive(body, self._upgrades.is_parked)
+                return self._derivations.derive(body, self._upgrades.is_parked)
             case AddSource():
                 return self._sources.add(body)
             case ChangeSource():
@@ -354,7 +356,10 @@ class Directory:
             case "move", int(number):
                 self._queue.move_on(number, DeadlinePassed())
             case "lease", str(name):
-                end, obstacle = self._channels.end_unheld(name), self._obstacle(CloseChannel(name))
+                end, obstacle = (
+                    self._derivations.end_unheld(name),
+                    self._obstacle(CloseChannel(name)),
+                )
                 self._queue.submit(end, lambda result, error: None, obstacle, math.inf)
             case "returned", str(name):
                 self._queue.submit(self._wiring.await_no_more(name), lambda result, error: None)

@@ -168,6 +168,7 @@ class Derive(Request, frozen=True):
     started: bool = False  # those replays do not wait for a consumer
     sink: ConnectorSpec | None = None  # write the channel's events there
     partitioning: Partitioning | None = None  # then `at` is its first broker
+    partial: Envelope | None = None  # aggregates at the suppliers; `envelope` merges its results
 
     answer = ChannelInfo
 

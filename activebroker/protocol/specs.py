@@ -70,6 +70,7 @@ class ChannelInfo(msgspec.Struct, frozen=True):
     later: tuple[Version, ...] | None = None
     needs_code: bool = False  # no place can run its filter: upgrade it to the requested one
     warning: str = ""  # for the user who has asked to derive it
+    partial: ChannelInfo | None = None  # its parent, if that has its partial results
 
 
 class FilterInfo(msgspec.Struct, frozen=True):

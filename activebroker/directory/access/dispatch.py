@@ -88,7 +88,7 @@ class Dispatch:
         if isinstance(body, PrepareMove):
             return self._moves[body.prepare.plan.move].request.to
         made = self._context.graph.made(body.stage.makes)
-        return made.asked if isinstance(made, Derived) else ""
+        return made.placement.asked if isinstance(made, Derived) else ""
 
     def _permit(self, node: str, flows: Iterable[FlowSpec]) -> None:
         members, graph = self._context.members, self._context.graph

@@ -10,6 +10,8 @@ from msgspec.structs import replace
 from activebroker.core.names import member_of
 from activebroker.directory.engine.context import Context
 from activebroker.directory.model.channels import Channel, Derived
+from activebroker.directory.model.roles import Log
+from activebroker.directory.model.streams import reads_log
 from activebroker.filters import Envelope
 from activebroker.filters.shipping.signed_envelope import bare
 from activebroker.protocol.allow_list import has_pickles
@@ -57,7 +59,7 @@ def _is_predicate(channel: Channel, spec: StageSpec, envelope: Envelope) -> bool
         return False
     above: Channel = channel
     while isinstance(above, Derived):
-        if above.is_log or above.reads_log:  # its events have positions
+        if isinstance(above, Log) or reads_log(above):  # its events have positions
             return False
         above = above.parent
     has_more = envelope.shared or envelope.shares or envelope.commits or envelope.lineage.carries

@@ -28,7 +28,7 @@ from activebroker.directory.access.audit import Audit
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.request_queue import Obstacle, RequestQueue
 from activebroker.directory.engine.steps import Change
-from activebroker.directory.model.channels import Derived, JoinBranch
+from activebroker.directory.model.channels import Derived
 from activebroker.directory.persistence.format import MEMBER
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.matching.rights import parsed_right
@@ -189,7 +189,7 @@ class Invitations:
 
     def _filters_of(self, *members: str) -> list[Derived]:
         own = (each for each in self._context.graph.derived if each.envelope.author in members)
-        return [each for each in own if not each.closed and not isinstance(each, JoinBranch)]
+        return [each for each in own if not each.closed and each.outer is None]
 
     def _end_filters(self) -> Change[None]:
         """As a change, so that it finds those that were being derived, too."""

@@ -20,7 +20,8 @@ from activebroker.core.names import member_of, owned_by
 from activebroker.directory.access.audit import Audit
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.steps import Change
-from activebroker.directory.model.channels import Channel, Derived, Log, Sequencer
+from activebroker.directory.model.channels import Channel, Derived
+from activebroker.directory.model.roles import Log, Sequencer
 from activebroker.events import JSON, TypeDescription, TypeRegistry
 from activebroker.filters import Envelope
 from activebroker.protocol.allow_list import Rule, has_pickles, rule_of
@@ -299,7 +300,7 @@ class _Check:
         if channel is None:
             raise UnknownChannel(f"There is no channel {name!r}.", channel=name)
         if isinstance(body, ReadLetters) and isinstance(channel, Derived):
-            for each in channel.heads or (channel,):  # the letters are events of its parents
+            for each in channel.heads:  # the letters are events of its parents
                 self._channel(each.parent_name, SUBSCRIBE)
 
 
@@ -310,4 +311,4 @@ def _subject(body: Any) -> str:
 def _envelopes(body: Derive | Reconfigure) -> Iterator[Envelope]:
     yield body.envelope
     yield from (each for _, each in body.branches)
-    yield from body.between if isinstance(body, Reconfigure) else ()
+    yield from body.between if isinstance(body, Reconfigure) else filter(None, [body.partial])

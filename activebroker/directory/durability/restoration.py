@@ -2,26 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
 from graphlib import TopologicalSorter
 
 from activebroker.core.decoding import decode
+from activebroker.core.names import PARTIAL, is_partial
 from activebroker.directory.engine.context import Context
-from activebroker.directory.model.channels import (
-    Channel,
-    Derived,
-    JoinBranch,
-    Junction,
-    Log,
-    Root,
-    Sequencer,
-    Sink,
-    kind_below,
-)
-from activebroker.directory.model.partitioned import KeyGroup, Partitioner
+from activebroker.directory.model.channels import Channel, Derived, Root
+from activebroker.directory.model.derivation import Definition, NoCheckpoint, Placement
 from activebroker.directory.model.parts import SUPPLIER
-from activebroker.directory.model.shared_objects import Home
+from activebroker.directory.model.roles import Log, Sequencer
 from activebroker.directory.persistence.format import (
     ABSENT,
     BASE,
@@ -41,10 +30,11 @@ from activebroker.directory.persistence.format import (
     Subscriber,
 )
 from activebroker.directory.persistence.table import Records
-from activebroker.events import ANY, describe
+from activebroker.directory.plans.plan import PartialRole, Step, install, role_below
 from activebroker.filters import Envelope
-from activebroker.filters.partitioned.part import KEY_GROUP, PARTITIONER
+from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.copies import CODE
+from activebroker.protocol.roles import BranchRole, LogRole, PartRole, Role, SinkRole
 from activebroker.protocol.specs import UNPLACED, Checkpoint, Had, Offsets, SavedOutput
 from derivation.protocol import InBlocks, State
 
@@ -93,7 +83,7 @@ def restore(context: Context) -> dict[Channel, list[int]]:
     for channel in restored:
         stored = records.of(SUBSCRIBER, channel.name).items()
         eras_of = {name: decode(value, type=Subscriber).era for name, value in stored}
-        away = channel.away if isinstance(channel, Derived) else {}
+        away = channel.recovery.away if isinstance(channel, Derived) else {}
         had = {f"inlet {id}": each.offsets for id, each in away.items()}
         for name, began in (channel.subscribers | had).items():
             channel.root.before_restart[name] = eras_of.get(name, 0), began
@@ -104,51 +94,36 @@ def _derived(
     context: Context, name: str, declared: Declaration, stored: Derivation, is_branch: bool
 ) -> Derived:
     records = context.records
-    sources = [context.graph.channels[each] for each in stored.parents]
-    branches = [each for each in sources if isinstance(each, JoinBranch)]
-    parent = sources[0]
-    if branches:
-        parent = Junction("+".join(each.parent_name for each in branches), describe(ANY))
-        for branch in branches:
-            parent.add(branch)
-    kind: Callable[..., Derived] = JoinBranch if is_branch else kind_below(parent)
+    envelope = decode(records.of(CODE, name)[""], type=Envelope)
+    role: Role | PartialRole = role_below(parent := context.graph.channels[stored.parents[0]])
     if stored.log is not None:
-        kind = partial(Log, spec=stored.log, home=stored.asked, number=stored.number)
+        role = LogRole(stored.log, is_new=False)
     elif stored.sink is not None:
-        kind = partial(Sink, spec=stored.sink)
+        role = SinkRole(stored.sink)
     elif stored.part is not None:
-        kind = {PARTITIONER: Partitioner, KEY_GROUP: KeyGroup}.get(stored.part.role, kind)
-    channel = kind(
-        name,
-        declared.type,
-        parent=parent,
-        envelope=decode(records.of(CODE, name)[""], type=Envelope),
-        at=stored.at,
-        asked=stored.asked,
-        instead=stored.instead,
-        owner=stored.owner,
-        owned=False,
-        durable=True,
-        lease=stored.lease,
-        gated=stored.gated,
-        replay=stored.replay,
-        part=stored.part,
-        right=stored.right,
-        returning=stored.returning,
-        stopped=stored.stopped,
-        again=stored.log is not None,
-        branches=parent.branches if isinstance(parent, Junction) else (),
+        role = PartRole(stored.part)
+    elif is_branch:
+        role = BranchRole(branch_prefix(stored.replay.parent if stored.replay else parent.known_as))
+    elif envelope.name == PARTIAL and is_partial(name):
+        role = PartialRole()
+    definition = Definition(
+        envelope, stored.owner, stored.lease, stored.right, stored.replay, stored.gated
     )
+    step = Step(name, role, stored.parents, stored.asked, declared.type, definition)
+    channel = install(context, step)
+    channel.placement = Placement(stored.at, stored.asked, stored.instead, stored.returning)
+    if isinstance(channel, Log):
+        channel.number = stored.number
     if channel.recovers:
-        channel.checkpoint, channel.fresh = _checkpoint(records, name), stored.log is not None
-        if channel.checkpoint is None and stored.log is None:
-            channel.checkpoint = Checkpoint({}, {}, {})  # it takes what suppliers publish again
+        # With an empty checkpoint, a filter takes what suppliers publish again.
+        empty = NoCheckpoint.FRESH if isinstance(channel, Log) else Checkpoint({}, {}, {})
+        channel.recovery.start = _checkpoint(records, name) or empty
+        channel.recovery.stopped = stored.stopped
     else:
-        channel.again, channel.stopped = True, False  # it begins anew with its suppliers
-    if channel.envelope.shares:
+        channel.definition.restored = True  # it begins anew with its suppliers
+    if channel.shared is not None:
         shared = records.of(SHARED, name)
         entries = {int(each): shared[each] for each in shared if each != BASE}
-        channel.shared = Home(context.tell)
         channel.shared.restore(shared.get(BASE), entries)
     if isinstance(channel, Sequencer):
         channel.root.sequencer = channel
@@ -181,7 +156,7 @@ def _subscribers(records: Records, channel: Channel) -> list[int]:
             channel.subscribers[name] = each.began
         elif isinstance(channel, Derived):
             inlets += [] if each.away else [each.inlet]
-            channel.away[each.inlet] = Had(each.incarnation, each.began)
+            channel.recovery.away[each.inlet] = Had(each.incarnation, each.began)
     return inlets
 
 

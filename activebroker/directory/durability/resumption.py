@@ -16,9 +16,10 @@ from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.engine.steps import Change, Together
 from activebroker.directory.engine.wiring import Wiring
-from activebroker.directory.model.channels import Derived, JoinBranch, Log, Root
+from activebroker.directory.model.channels import Derived, Root
 from activebroker.directory.model.demand import demand
 from activebroker.directory.model.parts import CONSUMER, FIXED_PLACES, SPARK, SUPPLIER
+from activebroker.directory.model.roles import JoinBranch, Log
 from activebroker.directory.placement.leases import Leases
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
 from activebroker.directory.recovery.teardown import Teardown
@@ -63,7 +64,7 @@ class Resumption:
                 continue
             self._leases.orphan(channel)
             if inlets:
-                channel.awaits, self._awaited[channel] = True, inlets
+                channel.recovery.awaits, self._awaited[channel] = True, inlets
             if channel.stages:
                 self._waiting[channel] = inlets
                 self._scheduler.park(channel, "the fabric has restarted")
@@ -121,7 +122,10 @@ class Resumption:
         from the events of a supplier that may still come back. Until then it must not change."""
         for each in (channel, *self._graph.below(channel)) if self.is_early else ():
             made = {} if each.checkpoint is None else each.checkpoint.outputs
-            if any(name and at > made.get(name, NOWHERE) for name, at in each.delivered.items()):
+            if any(
+                name and at > made.get(name, NOWHERE)
+                for name, at in each.recovery.delivered.items()
+            ):
                 return True
         return False
 
@@ -129,9 +133,9 @@ class Resumption:
         """The program of an embedded fabric begins anew, and cannot ask for a filter again that has
         no name. It would run beside its successor until its lease is over."""
         for channel in self._graph.derived_downwards():
-            is_own = channel.owner == self._context.me and not channel.envelope.identity
+            is_own = channel.owner == self._context.me and not channel.whole.envelope.identity
             if is_own and not channel.closed and not self._context.keeps(channel):
-                yield from self._teardown.discard([channel])
+                yield from self._teardown.discard(self._graph.ending_with(channel))
 
     def _await_no_more(self) -> Change[None]:
         awaited, self._awaited = self._awaited, {}
@@ -178,7 +182,7 @@ class Resumption:
     def _beside(self, channel: Derived) -> list[Derived]:
         """The filters that run where this one does, and are placed first."""
         children = self._graph.children(channel)
-        follows = isinstance(channel, JoinBranch) and channel.part is None
+        follows = isinstance(channel, JoinBranch)
         return [each for each in children if each.at == SUPPLIER or follows]
 
     def _place(self, channel: Derived) -> str:
@@ -192,6 +196,6 @@ class Resumption:
                     return stage.node
         while channel.beside and isinstance(above := channel.sources[0], Derived):
             channel = above
-        if channel.asked not in FIXED_PLACES:
-            return channel.asked
+        if channel.placement.asked not in FIXED_PLACES:
+            return channel.placement.asked
         return channel.owner if channel.at in (CONSUMER, SPARK) else channel.at

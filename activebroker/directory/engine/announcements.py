@@ -7,8 +7,10 @@ from itertools import filterfalse
 
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.steps import Attempt, Calls, Change
-from activebroker.directory.model.channels import Derived, Log
+from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.graph import Graph
+from activebroker.directory.model.roles import JoinBranch, Log
+from activebroker.directory.model.streams import announced_to
 from activebroker.filters.event_time.placeholders import PARENT, is_placeholder
 from activebroker.protocol.orders import ReportOffsets
 from activebroker.protocol.specs import NOWHERE, Offsets
@@ -37,7 +39,7 @@ def announce_first(context: Context, channel: Derived) -> Change[None]:
     """A filter is about to be fed: by the suppliers that are open, and by those of a log's past."""
     if not _heeded(context.graph, channel):
         return
-    streams, replay = channel.announced, channel.replay
+    streams, replay = announced_to(channel), channel.definition.replay
     if channel.unfed:
         streams = {name: 0 for name in streams if name == PARENT}
     elif replay is not None and isinstance(channel.parent, Log):
@@ -63,10 +65,10 @@ def _reached(
     for channel in channels:
         if channel.closed:
             continue
-        if channel.aligns or (channel.envelope.keys_apart and not channel.is_hidden_part):
+        if channel.aligns or (channel.envelope.keys_apart and not channel.hidden):
             yield channel, streams
         if not channel.own_stream and (children := graph.children(channel)):
-            prefix = channel.prefix if channel.part is None else ""
+            prefix = channel.prefix if isinstance(channel, JoinBranch) else ""
             onward = {
                 prefix + name: at
                 for name, at in streams.items()

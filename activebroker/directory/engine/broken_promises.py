@@ -17,8 +17,9 @@ from activebroker.core.errors import ActiveBrokerError
 from activebroker.core.timeouts import LOG_LAST_WRITE_TIMEOUT, PUSHDOWN_TIMEOUT
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.steps import Calls
-from activebroker.directory.model.channels import Channel, Derived, Junction, Log, Made, Root
+from activebroker.directory.model.channels import Channel, Derived, Junction, Made, Root
 from activebroker.directory.model.parts import Outlet
+from activebroker.directory.model.roles import Log
 from activebroker.protocol.messages import CheckpointTaken
 from activebroker.protocol.orders import AwaitLogEnd, ClosingNotice, FilterNotice
 
@@ -36,7 +37,7 @@ def upstream(channel: Channel) -> list[Root]:
 
 def is_kept(channel: Derived) -> bool:
     """Whether a filter lives until it is closed, and survives its suppliers."""
-    return channel.lease is None and channel.recovers and not channel.closed
+    return channel.definition.lease is None and channel.recovers and not channel.closed
 
 
 def is_promised(context: Context, channel: Derived) -> bool:
@@ -50,7 +51,7 @@ def trouble_of(channel: Derived) -> str:
     """Why a filter does not keep the effect of events; empty if it does."""
     if channel.stopped and channel.recovers:
         return STOPPED
-    return UNSAVED if channel.trouble == UNSAVED else ""
+    return UNSAVED if channel.recovery.trouble == UNSAVED else ""
 
 
 def notices_for(context: Context, root: Root, outlet: Outlet, again: bool) -> Calls:
@@ -60,7 +61,7 @@ def notices_for(context: Context, root: Root, outlet: Outlet, again: bool) -> Ca
         why = trouble_of(each)
         concerned = why or (again and not each.recovers)
         if concerned and root in upstream(each) and is_promised(context, each):
-            each.trouble = why
+            each.recovery.trouble = why
             calls.append((outlet.node, FilterNotice(outlet.id, each.name, why)))
     return calls
 
@@ -69,7 +70,7 @@ def trouble_notices(context: Context, channel: Derived, why: str) -> Calls:
     """A filter has this trouble from now on, or none. Returns the calls that tell its suppliers."""
     if why and not is_promised(context, channel):
         return []
-    channel.trouble = why
+    channel.recovery.trouble = why
     return [(each.node, FilterNotice(each.id, channel.name, why)) for each in _outlets(channel)]
 
 
@@ -96,7 +97,7 @@ def saved(context: Context, made: Made, taken: CheckpointTaken) -> tuple[Checkpo
     why = UNSAVED if taken.unsaved and is_kept(made) else ""
     if why and made.checkpoint is not None:  # its last state has effects that were acknowledged
         taken = replace(taken, checkpoint=replace(taken.checkpoint, state=made.checkpoint.state))
-    return taken, [] if why == made.trouble else trouble_notices(context, made, why)
+    return taken, [] if why == made.recovery.trouble else trouble_notices(context, made, why)
 
 
 def closing_notices(context: Context, top: Channel, waits: Callable[[str], bool]) -> Calls:
@@ -107,17 +108,18 @@ def closing_notices(context: Context, top: Channel, waits: Callable[[str], bool]
     for each in graph.subtree(*tops):
         if not isinstance(each, Derived) or each.closed:
             continue
+        is_log = isinstance(each, Log)
         is_away = waits(each.name) and is_promised(context, each)
-        outlets = _outlets(each) if each.is_log or is_away or each.trouble else []
-        if each.trouble and isinstance(top, Derived):
+        outlets = _outlets(each) if is_log or is_away or each.recovery.trouble else []
+        if each.recovery.trouble and isinstance(top, Derived):
             calls += [(o.node, FilterNotice(o.id, each.name, closed=True)) for o in outlets]
-        if not outlets or not (each.is_log or is_away):
+        if not outlets or not (is_log or is_away):
             continue
-        notice = ClosingNotice(0, each.name, each.is_log, whole=isinstance(top, Root))
+        notice = ClosingNotice(0, each.name, is_log, whole=isinstance(top, Root))
         calls += _to_each(outlets, notice)
         stage = next((s for s in each.stages.values() if s.node in context.members), None)
         if stage is None or waits(each.name):
-            why = f"its broker {each.pinned!r} was away" if each.is_log else "it had no place"
+            why = f"its broker {each.pinned!r} was away" if is_log else "it had no place"
             calls += _to_each(outlets, notice.ended(why))
         else:
             ended = partial(_log_ended, context, outlets, notice)

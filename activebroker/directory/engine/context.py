@@ -75,7 +75,9 @@ class Context:
         if not self.records.durable or not isinstance(made, Derived) or made.closed:
             return False
         below = self.graph.below(made)
-        return made.lease is None or any(e.lease is None and not e.closed for e in below)
+        return made.definition.lease is None or any(
+            e.definition.lease is None and not e.closed for e in below
+        )
 
     def outlet(self, id: int) -> Outlet | None:
         """The outlet with this id, also if it has left its channel."""

@@ -7,10 +7,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from activebroker.directory.engine.context import Context
-from activebroker.directory.model.channels import Derived, Inlet, Made, Relay, Root, Sink
+from activebroker.directory.model.channels import Derived, Inlet, Made, Relay, Root
+from activebroker.directory.model.derivation import NoCheckpoint, Placement
 from activebroker.directory.model.flow import Flow
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.parts import Outlet, Stage
+from activebroker.directory.model.roles import Sink
+from activebroker.directory.model.stage_specs import stage_spec
 from activebroker.matching import union
 from activebroker.protocol.messages import PrepareMove, SwapFlows
 from activebroker.protocol.requests import Move, Offload
@@ -164,15 +167,14 @@ def plan_move(
         saves=not recovered,
     )
     if not recovered:
-        channel.checkpoint, channel.fresh = None, not old  # without a stage it has done nothing yet
+        # Without a stage it has done nothing yet.
+        channel.recovery.start = NoCheckpoint.MISSING if old else NoCheckpoint.FRESH
 
     def commit(graph: Graph) -> None:
         for stage in old:
             graph.displace(channel, stage.id)
         channel.left.update({each.id: each for each in old_outlets if not each.drained})
-        channel.at = channel.asked = request.to
-        channel.instead = ""
-        channel.returning = stays
+        channel.placement = Placement(request.to, request.to, "", stays, channel.stages)
         for stage in new:
             channel.stages[stage.id] = stage
             graph.add_outlet(channel, new_outlets[stage.node])
@@ -185,7 +187,7 @@ def plan_move(
     return PlannedMove(
         channel=channel,
         plan=plan,
-        stages={stage.node: channel.stage_spec(stage, recovers=True) for stage in new},
+        stages={stage.node: stage_spec(channel, stage, recovers=True) for stage in new},
         old_stages={stage.node: stage.id for stage in old},
         sources=sources,
         outputs=outputs,
@@ -211,7 +213,15 @@ def plan_offload(
     above = graph.relay_at(source)
     stage = Stage(graph.new_id(), node)
     wanted = union(flow.inlet.interest for flow in moved)
-    relay = Relay(f"relay {stage.id}", channel, request.supplier, own, node, wanted, above=above)
+    relay = Relay(
+        f"relay {stage.id}",
+        channel,
+        request.supplier,
+        own,
+        Placement(node, node),
+        wanted,
+        above=above,
+    )
     # A relay may be behind its subscribers, or have events with gaps on their way.
     begun = {} if above is None else above.subscribers
     relay.subscribers = {f.inlet.subscriber: begun.get(f.inlet.subscriber, {}) for f in moved}
@@ -254,7 +264,7 @@ def plan_offload(
     return PlannedMove(
         channel=relay,
         plan=plan,
-        stages={node: relay.stage_spec(stage, True)},
+        stages={node: stage_spec(relay, stage, True)},
         old_stages={},
         sources={feed.id: (source, feed.spec())},
         outputs={

@@ -16,9 +16,10 @@ from activebroker.core.timeouts import PUSHDOWN_TIMEOUT
 from activebroker.directory.engine.bursts import Bursts
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.steps import Attempt, Calls, Change
-from activebroker.directory.model.channels import Channel, Derived, Log, Made, Relay, Root
+from activebroker.directory.model.channels import Channel, Derived, Made, Relay, Root
 from activebroker.directory.model.demand import demand
 from activebroker.directory.model.parts import Outlet
+from activebroker.directory.model.roles import Log
 from activebroker.matching import Interest
 from activebroker.protocol.orders import (
     AwaitBacklog,

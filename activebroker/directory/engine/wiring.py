@@ -14,15 +14,11 @@ from activebroker.directory.engine.pushdown import Pushdown
 from activebroker.directory.engine.steps import Ask, Attempt, Calls, Change
 from activebroker.directory.model.channels import Channel, Derived, Inlet
 from activebroker.directory.model.flow import Flow
+from activebroker.directory.model.lost_subscriptions import has_waited_for
 from activebroker.directory.model.parts import Stage
+from activebroker.directory.model.stage_specs import stage_spec
 from activebroker.protocol.messages import CallBody, ExpectFlow, Greet
-from activebroker.protocol.orders import (
-    CloseFlow,
-    Deploy,
-    ForgetSubscriber,
-    OpenFlow,
-    Undeploy,
-)
+from activebroker.protocol.orders import CloseFlow, Deploy, ForgetSubscriber, OpenFlow, Undeploy
 from activebroker.protocol.specs import NOWHERE, Offsets, later, of_suppliers
 
 NEVER = (sys.maxsize, 0)  # an offset after all others
@@ -80,7 +76,7 @@ class Wiring:
             for inlet in inlets:
                 channel.subscribers.setdefault(inlet.subscriber, dict(inlet.had))
         for _, inlet in missing:
-            if isinstance(channel, Derived) and channel.has_waited_for(inlet.id):
+            if isinstance(channel, Derived) and has_waited_for(channel, inlet.id):
                 channel.subscribers.setdefault(inlet.subscriber, dict(inlet.had))
         new = {each.subscriber for _, each in missing if each.subscriber not in channel.subscribers}
         whole: Offsets = {}
@@ -153,9 +149,11 @@ class Wiring:
         stages = [self.graph.place(channel, node, engine) for node in nodes]
         try:
             self.greet([(node, channel.owner) for node in nodes])  # to report failures
-            spec, recovers = channel.stage_spec, channel.recovers
             awaits = yield from Ask[bool](
-                [(each.node, Deploy(spec(each, recovers))) for each in stages]
+                [
+                    (each.node, Deploy(stage_spec(channel, each, channel.recovers)))
+                    for each in stages
+                ]
             )
         except ActiveBrokerError:
             for stage in stages:
@@ -163,7 +161,7 @@ class Wiring:
             yield from self.tidy((stage.node, Undeploy(stage.id)) for stage in stages)
             raise
         if any(awaits):
-            channel.awaits = True
+            channel.recovery.awaits = True
             self._context.set_timer(("returned", channel.name), ORDER_TIMEOUT)
             with suppress(DeadlineExceeded):  # then they begin when they are back
                 yield from self.pushdown.widen(channel)
@@ -172,7 +170,7 @@ class Wiring:
         """The subscribers that a filter had before its process lost the fabric have had their time
         to come back."""
         if isinstance(channel := self.graph.channels.get(name), Derived):
-            channel.awaits = False
+            channel.recovery.awaits = False
             yield from self.pushdown.update(channel)
 
     def remove_stages(self, channel: Derived) -> Change[None]:

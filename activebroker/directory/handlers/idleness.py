@@ -14,7 +14,9 @@ from activebroker.core.timeouts import REVIEW_TIMEOUT, SUPPLIER_RETURN_TIMEOUT
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.steps import Attempt, Calls, Change, Together
 from activebroker.directory.handlers.sources import Source, Sources
-from activebroker.directory.model.channels import Derived, Log, Made, Root, awaited_by
+from activebroker.directory.model.channels import Derived, Made, Root
+from activebroker.directory.model.roles import Log
+from activebroker.directory.model.streams import awaited_by, suppliers_of
 from activebroker.filters.event_time.placeholders import SOURCE, is_placeholder
 from activebroker.protocol.orders import AwaitBacklog, ReportSent
 from activebroker.protocol.sources import ReportIdle
@@ -52,9 +54,11 @@ class Inquiry:
 
     def _in_output(self, channel: Derived, names: Names, holder: str) -> Change[set[str]]:
         """As `busy`, by the names that streams have below a filter."""
-        first, prefix = channel.partitioner or channel, channel.prefix
+        first, prefix = channel.entry, channel.prefix
         if channel.own_stream:
-            above = [*first.suppliers, *awaited_by(first)] if channel.own_stream in names else []
+            above = (
+                [*suppliers_of(first), *awaited_by(first)] if channel.own_stream in names else []
+            )
             return {channel.own_stream} if (yield from self.busy(first, above)) else set()
         own = {each.removeprefix(prefix) for each in names if each.startswith(prefix)}
         found = yield from self.busy(first, own, holder.removeprefix(prefix))

@@ -111,7 +111,7 @@ class Membership:
             bearer = None if own is None else own.node
         elif isinstance(body, Derive):
             known = self._graph.channels.get(body.name or "")
-            if isinstance(known, Derived) and known.owned and not known.closed:
+            if isinstance(known, Derived) and not known.orphaned and not known.closed:
                 bearer = known.owner
         return None if bearer == getattr(body, "node", None) else bearer
 

@@ -7,9 +7,7 @@ from dataclasses import dataclass
 
 from activebroker.directory.durability.resumption import Resumption
 from activebroker.directory.engine.context import Context
-from activebroker.directory.engine.request_queue import (
-    RequestQueue,
-)
+from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.handlers.membership import Membership
 from activebroker.directory.handlers.stopped_upgrades import StoppedUpgrades
 from activebroker.directory.model.channels import Channel, Derived
@@ -116,7 +114,7 @@ class Obstacles:
             if each.next is not None:
                 return f"The filter of channel {each.name!r} is still changing"
             # One that was lost on its way to its suppliers has no inlet for a further one.
-            if not (whole or (supplies and each.returning)) or not waits(each.name):
+            if not (whole or (supplies and each.placement.returning)) or not waits(each.name):
                 continue
             if each.pinned and closes_pinned:
                 continue  # its broker may never come back
@@ -141,17 +139,17 @@ class Obstacles:
     def _of_source(self, body: ChangeRequest, channel: Channel) -> str | None:
         if not isinstance(source := serving(channel), Derived):
             return None
-        beside = isinstance(body, Derive) and body.at == SUPPLIER
+        beside = isinstance(body, Derive) and (body.at == SUPPLIER or body.partial is not None)
         if isinstance(body, Derive) and body.again and self._resumption.holds(source):
             # Its program asks for a stored filter, before it makes its subscriptions again.
             beside = beside and body.name not in self._context.graph.channels
-        if source.returning and (beside or isinstance(body, Reconfigure)):
+        if source.placement.returning and (beside or isinstance(body, Reconfigure)):
             return f"Channel {channel.name!r} is still on its way to its suppliers"
         if beside and self._scheduler.waits(source.name):
             return f"The filter of channel {source.name!r} waits for a place to restart"
         # A parent that is recovered at one place cannot feed a filter at several.
         above, follows = source.parent, isinstance(body, Move) and body.to == SUPPLIER
-        if follows and isinstance(above, Derived) and above.returning:
+        if follows and isinstance(above, Derived) and above.placement.returning:
             return f"Channel {above.name!r} is still on its way to its suppliers"
         return None
 

@@ -36,20 +36,13 @@ from activebroker.directory.handlers.upgrades import (
     refusal,
     will_count,
 )
-from activebroker.directory.model.channels import (
-    Derived,
-    JoinBranch,
-    Log,
-    Made,
-    Next,
-    Relay,
-    Sequencer,
-    Sink,
-)
+from activebroker.directory.model.channels import Derived, Made, Relay
+from activebroker.directory.model.derivation import Next
 from activebroker.directory.model.flow import Flow
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.parts import Outlet
+from activebroker.directory.model.roles import JoinBranch, Log, Merger, Sequencer, Sink
 from activebroker.filters import Envelope
 from activebroker.filters.shipping.next_version import history, version_of
 from activebroker.matching import EVERYTHING, Interest, union
@@ -69,9 +62,9 @@ def describe_filter(context: Context, upgrades: StoppedUpgrades, name: str, done
     except ActiveBrokerError as error:
         done(None, error)
         return
-    fed: Sequence[Derived] = channel.heads or [channel]
+    fed = channel.entry.branches or [channel.entry]
     parents = tuple(structs.replace(each.parent.info, name=each.parent_name) for each in fed)
-    branches = () if channel.part else tuple(each.envelope for each in channel.branches)
+    branches = tuple(each.envelope for each in channel.entry.branches)
     info = FilterInfo(channel.envelope, parents, branches, upgrades.is_dormant(channel))
     context.records.when_stored(done, info)
 
@@ -92,27 +85,31 @@ def reconfigure(
     if body.replaces not in ("", channel.envelope.code_hash):
         why = f"{STAYS}: another process has reconfigured it meanwhile"
         raise _error(body, Failure(Cause.OUTDATED, why))
-    if channel.part is not None:
-        if body.upgrades:
-            check(channel, body.envelope)
-        if failure := (yield from _change_parts(context, wiring, channel, body, upgrades)):
-            raise _error(body, failure)
-        return
-    if len(body.branches) != len(channel.branches) or len(body.between) != len(body.branches):
+    entry = channel.entry
+    if len(body.branches) != len(entry.branches) or len(body.between) != len(body.branches):
         raise InvalidFilter(f"The filter of channel {channel.name!r} has several parents.")
     if body.upgrades:
         check(channel, body.envelope)
-    before = [each.envelope for each in channel.branches]
-    failure = yield from _change_branches(context, wiring, channel, body.between, body)
-    if failure is None and body.upgrades and upgrades and upgrades.is_dormant(channel):
+    before = [each.envelope for each in entry.branches]
+    failure = yield from _change_branches(context, wiring, entry, body.between, body)
+    if failure is None and isinstance(channel, Merger):
+        failure = yield from _change_parts(context, wiring, channel, body, upgrades)
+    elif failure is None and body.upgrades and upgrades and upgrades.is_dormant(channel):
         failure = yield from upgrades.revive(channel, body.envelope, body.patience)
     elif failure is None:
         failure = yield from _change(context, wiring, channel, body.envelope, body)
-    if channel.next is None:  # a branch that stays wide only passes on more than it has to
+    # While steps have both versions, branches stay wide: they only pass on more than they have to.
+    if channel.next is None and (failure is None or not _is_mixed(channel)):
         after = [each for _, each in body.branches] if failure is None else before
-        yield from _change_branches(context, wiring, channel, after, body)
+        yield from _change_branches(context, wiring, entry, after, body)
     if failure is not None:
         raise _error(body, failure)
+
+
+def _is_mixed(channel: Derived) -> bool:
+    """Whether key groups have, or may get, another envelope than their merger."""
+    groups = channel.branches if isinstance(channel, Merger) else ()
+    return any(each.next or each.envelope != channel.envelope for each in groups)
 
 
 def _with_filter(graph: Graph, name: str) -> Derived:
@@ -166,9 +163,9 @@ def _change_parts(
     """Change the key groups of a filter on several brokers one after the other, while its
     partitioner takes the events of both versions; then that, and last the merger, whose envelope
     users see. Returns as `_change` does."""
-    first, new, pushdown = merger.partitioner, body.envelope, wiring.pushdown
-    assert first is not None
-    dormant = [e for e in (merger, *merger.parts) if upgrades and upgrades.is_dormant(e)]
+    first, new, pushdown = merger.entry, body.envelope, wiring.pushdown
+    order = [*merger.branches, first, merger]
+    dormant = [e for e in order if upgrades and upgrades.is_dormant(e)]
     relays = _relays(wiring.graph, first)
     if not dormant:
         until = context.now + body.patience
@@ -176,7 +173,6 @@ def _change_parts(
             yield from _widen(pushdown, first, relays, _wide(wiring.graph, first, new), until)
         ) is None:
             return Failure(Cause.TIMEOUT, f"{STAYS}: its partitioner {LATE}")
-    order = [*merger.branches, first, merger]
     for each in order:
         same_version = version_of(each.envelope) == version_of(new)
         if body.upgrades and same_version and each.envelope.lineage.number == new.lineage.number:
@@ -237,8 +233,7 @@ def _change(
                 orders = _orders(
                     channel, change, feeds, [e for e in sent if e is not None], widened
                 )
-                is_branch = isinstance(channel, JoinBranch) and channel.part is None
-                upgrades = body.upgrades and not is_branch
+                upgrades = body.upgrades and not isinstance(channel, JoinBranch)
                 step = _upgrade_stages if upgrades else _change_stages
                 outcome = yield from step(context, wiring, channel, change, orders, body.patience)
     except ActiveBrokerError:

@@ -17,15 +17,18 @@ from activebroker.directory.engine.steps import Attempt, Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.upgrades import STAYS, Failure, accept, refusal, will_count
 from activebroker.directory.logs.replays import read_on
-from activebroker.directory.model.channels import Derived, Log, Next
+from activebroker.directory.model.channels import Derived
+from activebroker.directory.model.derivation import Next, NoCheckpoint
 from activebroker.directory.model.parts import CONSUMER, SPARK, Stage
+from activebroker.directory.model.roles import Log
+from activebroker.directory.model.stage_specs import stage_spec
 from activebroker.directory.recovery import dead_letters
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.filters import Envelope
 from activebroker.matching import EVERYTHING
 from activebroker.protocol.orders import ChangeStage, Deploy, ReleaseInlet, SetPredicate, Undeploy
-from activebroker.protocol.specs import LOG, UNPLACED, Checkpoint, Offsets, later
+from activebroker.protocol.specs import UNPLACED, Checkpoint, Offsets, later
 
 
 class StoppedUpgrades:
@@ -51,7 +54,7 @@ class StoppedUpgrades:
 
     def is_dormant(self, channel: Derived) -> bool:
         """Whether a filter runs nowhere, and has a state from which it could."""
-        has_state = channel.recovers and (channel.checkpoint is not None or channel.fresh)
+        has_state = channel.recovers and channel.recovery.start is not NoCheckpoint.MISSING
         return has_state and (channel.stopped or self.is_parked(channel))
 
     def revive(
@@ -93,7 +96,11 @@ class StoppedUpgrades:
 
     def _places(self, channel: Derived) -> list[str]:
         """Where it was asked to run, and then the places of any recovery."""
-        asked = [channel.owner if channel.asked in (CONSUMER, SPARK) else channel.asked]
+        asked = [
+            channel.owner
+            if channel.placement.asked in (CONSUMER, SPARK)
+            else channel.placement.asked
+        ]
         if channel.beside:
             asked = [each.node for each in channel.parent.outlets.values()]
         places = dict.fromkeys([*asked, *self._scheduler.candidates(channel)])
@@ -107,7 +114,7 @@ class StoppedUpgrades:
         change.node = node
         state = {} if channel.checkpoint is None else channel.checkpoint.state
         stage = Stage(id, node, stream=self._graph.stream(id))
-        spec = channel.stage_spec(stage, True, Checkpoint(state, {}, {}))
+        spec = stage_spec(channel, stage, True, Checkpoint(state, {}, {}))
         order = ChangeStage(id, change.id, change.envelope, {}, {})
         try:
             yield [(node, Deploy(structs.replace(spec, successor=change.envelope)))]
@@ -130,7 +137,6 @@ class StoppedUpgrades:
         what its subscribers have."""
         places = tuple(stage for _, stage in channel.places)
         engine = next((each.engine for each in channel.stages.values()), "python")
-        engine = LOG if isinstance(channel, Log) else engine
         releases = self._wiring.to_members(
             (each.node, ReleaseInlet(each.id, places)) for each in channel.wanting
         )
@@ -139,19 +145,17 @@ class StoppedUpgrades:
         channel.parent.forget_filter(channel.name)
         dead_letters.begun_anew(self._context, channel)
         before = channel.checkpoint or Checkpoint({}, {}, {})
-        outputs = reduce(later, [*filter(None, had), channel.delivered], before.outputs)
-        channel.checkpoint, channel.stopped = (
-            Checkpoint(before.state, before.inputs, outputs),
-            False,
-        )
+        outputs = reduce(later, [*filter(None, had), channel.recovery.delivered], before.outputs)
+        channel.recovery.start = Checkpoint(before.state, before.inputs, outputs)
+        channel.recovery.stopped = False
         read_on(channel, before.inputs)
-        self._graph.place(channel, UNPLACED, engine)
+        self._graph.place(channel, UNPLACED, channel.engine or engine)
         self._context.recorder.checkpoint(channel)
 
     def _reopen(self, log: Log) -> Change[None]:
         """A log has been stopped with its filter. As a new one would, it counts on from what it has
         on disk; its groups stay."""
         yield from self._begin_anew(log)
-        log.checkpoint, log.fresh = None, True
+        log.recovery.start = NoCheckpoint.FRESH
         self._context.recorder.checkpoint(log)
         yield from self._teardown.recover(log, f"{log.name!r} was stopped", prefers=log.home)

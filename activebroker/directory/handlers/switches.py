@@ -21,9 +21,10 @@ from activebroker.core.errors import (
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.steps import Ask, Attempt, Calls, Change
 from activebroker.directory.engine.wiring import Wiring
-from activebroker.directory.model.channels import Channel, Derived, Inlet, Junction, Log, Made, Root
+from activebroker.directory.model.channels import Channel, Derived, Inlet, Junction, Made, Root
 from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.rights import restricted, right_of
+from activebroker.directory.model.roles import Log
 from activebroker.protocol.orders import (
     AdmitSupplier,
     AwaitMarks,
@@ -142,13 +143,13 @@ class _Switch:
         yield from self._wiring.connect(new)
         self._go_on_unless("")
         at = yield from self._mark()
-        if isinstance(new, Derived) and new.gated:
+        if isinstance(new, Derived) and new.definition.gated:
             gates: Calls = [(each.node, OpenGate(each.id)) for each in new.stages.values()]
             began = yield from Attempt[Offsets](gates)
             self._go_on_unless(
                 "the new filter did not answer" if None in began else "", Cause.TIMEOUT
             )
-            new.gated, subscribers = False, new.parent.subscribers
+            new.definition.gated, subscribers = False, new.parent.subscribers
             for upto in began:  # if it is recovered, it begins at the marks again
                 for known in (subscribers, *(each.subscribers for each in self._relays())):
                     if new.name in known:

@@ -48,7 +48,7 @@ def check(channel: Derived, envelope: Envelope) -> None:
 
 def accept(context: Context, channel: Derived, envelope: Envelope) -> None:
     """The new code is prepared: give the channel what that needs."""
-    if not channel.is_hidden_part:
+    if not channel.hidden:
         add_version(channel, envelope.output)
     if envelope.shares and channel.shared is None:
         channel.shared = Home(context.tell)

@@ -10,7 +10,8 @@ from activebroker.directory.engine.steps import Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.idleness import Inquiry, is_partition
 from activebroker.directory.handlers.sources import Sources
-from activebroker.directory.model.channels import Derived, streams_into
+from activebroker.directory.model.channels import Derived
+from activebroker.directory.model.streams import reads_log, streams_into, suppliers_of
 from activebroker.filters.event_time.placeholders import shown
 from activebroker.protocol.watermarks import (
     HoldSupplier,
@@ -43,7 +44,7 @@ class Watermarks:
         context = self._context
         if (channel := self._channel(body.channel)) is None or body.stage not in channel.stages:
             return
-        opened = channel.suppliers
+        opened = suppliers_of(channel)
         gone = tuple(each for each in body.suppliers if each not in opened)
         if gone and not body.overdue:
             return
@@ -51,12 +52,12 @@ class Watermarks:
         gone = tuple(each for each in gone if each not in unread)
         until = context.now + REVIEW_TIMEOUT
         # After a restart, what a supplier publishes again waits in its buffer.
-        backlogs = bool(gone) if channel.reads_log else channel.replays
+        backlogs = bool(gone) if reads_log(channel) else channel.recovery.repeats
         flush = self._wiring.pushdown.flush(channel, until, backlogs, resent=True)
-        if (gone or channel.replays) and not (yield from flush):
+        if (gone or channel.recovery.repeats) and not (yield from flush):
             return
         if (stage := channel.stages.get(body.stage)) is not None and stage.node in context.members:
-            channel.replays = False
+            channel.recovery.repeats = False
             context.ask(stage.node, TellSuppliers(stage.id, opened, True, gone))
 
     def inquire(self, body: IdlenessAsked) -> Change[None]:
@@ -74,7 +75,7 @@ class Watermarks:
         if (channel := self._channel(body.channel)) is None:
             return
         outlets = dict(streams_into(channel))
-        known_as = channel.name if channel.part is None else channel.part.whole
+        known_as = channel.whole.name
         reason = (
             f"the filter of channel {known_as!r} waits for supplier {shown(body.holder)!r}, and "
             "holds as many later events as max_waiting allows. Let that supplier publish or close, "

@@ -16,6 +16,7 @@ from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.steps import Change
 from activebroker.directory.model.channels import Channel, Derived, inputs_of
 from activebroker.directory.model.names import channel_named
+from activebroker.directory.model.roles import Log
 from activebroker.protocol.numbered import BATCHES
 from activebroker.protocol.requests import BeginBatch, EndBatch
 from activebroker.protocol.specs import NOWHERE
@@ -65,7 +66,9 @@ def _takers(context: Context, channel: Channel) -> list[Derived]:
     return [
         each
         for each in context.graph.below(channel)
-        if each.recovers and not each.closed and not (each.is_log and each.parent is channel)
+        if each.recovers
+        and not each.closed
+        and not (isinstance(each, Log) and each.parent is channel)
         if channel in upstream(each)
     ]
 

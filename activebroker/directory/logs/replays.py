@@ -19,9 +19,10 @@ from activebroker.directory.engine.announcements import announce_first
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.steps import Ask, Change
 from activebroker.directory.engine.wiring import Wiring
-from activebroker.directory.model.channels import Channel, Derived, Log
+from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.names import source_named
 from activebroker.directory.model.parts import SUPPLIER
+from activebroker.directory.model.roles import Log
 from activebroker.protocol.orders import LocateInLog
 from activebroker.protocol.requests import StartReplay
 from activebroker.protocol.specs import Offsets, Replay, Since, later
@@ -33,8 +34,8 @@ WAITS = "its replay begins with its first subscription or log, or with start_rep
 def place_of(channel: Channel, at: str) -> str:
     """A place for a channel's filter. For one that replays, "supplier" is the log's broker."""
     if at == SUPPLIER and isinstance(channel, Derived):
-        for each in (channel, *channel.heads):
-            if each.replay is not None and isinstance(each.parent, Log):
+        for each in channel.entry.branches or [channel.entry]:
+            if each.definition.replay is not None and isinstance(each.parent, Log):
                 return each.parent.home
     return at
 
@@ -63,34 +64,34 @@ def start_replays(context: Context, wiring: Wiring, channel: Channel) -> Change[
     """A channel has a consumer: start the replays that wait for one, here and above."""
     for each in list(_lineage(channel)):
         remind_no_more(context, each)
-        if (replay := each.replay) is None or not replay.waits or each.closed:
+        if (replay := each.definition.replay) is None or not replay.waits or each.closed:
             continue
         assert isinstance(each.parent, Log)
         start = replay.start
         if start == Since():
             with suppress(ActiveBrokerError):  # then the log looks it up when it is back
                 start = yield from _find(each.parent, start)
-        each.replay = replace(replay, start=start, waits=False)
+        each.definition.replay = replace(replay, start=start, waits=False)
         context.recorder.update(each)
         try:
             yield from announce_first(context, each)
             yield from wiring.connect(each.parent, context.graph.feeding_inlets(each))
         except ActiveBrokerError:
-            each.replay = replay
+            each.definition.replay = replay
             context.recorder.update(each)
             raise
 
 
 def read_on(channel: Derived, inputs: Offsets) -> None:
     """A filter subscribes anew, and its state has seen these inputs: its log has the others."""
-    if (replay := channel.replay) is not None:
+    if (replay := channel.definition.replay) is not None:
         start = replace(replay.start, had=later(replay.start.had, inputs))
-        channel.replay = replace(replay, start=start)
+        channel.definition.replay = replace(replay, start=start)
 
 
 def waits_for_consumer(channel: Derived) -> bool:
     """Whether a filter is not fed yet, by its parent or by one of several."""
-    return not channel.closed and any(each.unfed for each in (channel, *channel.heads))
+    return not channel.closed and any(each.unfed for each in channel.heads)
 
 
 def remind_later(context: Context, channel: Derived) -> None:
@@ -99,7 +100,7 @@ def remind_later(context: Context, channel: Derived) -> None:
 
 
 def remind_no_more(context: Context, channel: Derived) -> None:
-    if any(each.replay for each in (channel, *channel.heads)):
+    if any(each.definition.replay for each in channel.heads):
         context.set_timer(("replay", channel.name), None)
 
 

@@ -6,18 +6,11 @@ from collections.abc import Iterable
 
 from activebroker.core.errors import Cause
 from activebroker.directory.engine.steps import Calls
-from activebroker.directory.model.channels import (
-    Channel,
-    Derived,
-    Log,
-    Made,
-    Relay,
-    Root,
-    Sequencer,
-)
+from activebroker.directory.model.channels import Channel, Derived, Made, Relay, Root
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.names import serving
 from activebroker.directory.model.parts import Outlet
+from activebroker.directory.model.roles import Log, Sequencer
 from activebroker.protocol.orders import LogNotice
 
 

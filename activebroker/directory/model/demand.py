@@ -6,7 +6,7 @@ from functools import lru_cache
 
 from activebroker.core.errors import ProtocolError
 from activebroker.core.limits import MAX_PUSHED_PREDICATES
-from activebroker.directory.model.channels import Derived, JoinBranch, Log, Sequencer, Sink
+from activebroker.directory.model.channels import Derived
 from activebroker.events import TypeDescription, schema_of
 from activebroker.filters.shipping.outputs import PackedOutput
 from activebroker.matching import EVERYTHING, Interest, union
@@ -30,16 +30,8 @@ def hindrance(channel: Derived) -> str:
     """Why a filter needs all that its own predicate selects, whatever its subscribers want; empty
     if it does not."""
     envelope = channel.envelope
-    if isinstance(channel, Log):
-        return "a log keeps all events"
-    if isinstance(channel, Sink):
-        return "a sink writes all events"
-    if isinstance(channel, Sequencer):
-        return "a sequencer puts all events in order"
-    if channel.part is not None:
-        return "its filter runs on several brokers"
-    if isinstance(channel, JoinBranch):
-        return "a filter with several parents wants these of this one"
+    if channel.needs_all:
+        return channel.needs_all
     if envelope.outputs is None and envelope.stateful:
         return "its filter may keep state or have effects"
     if envelope.outputs is None or not envelope.in_step:
@@ -52,7 +44,7 @@ def hindrance(channel: Derived) -> str:
         return "its parameters are changing"
     if channel.leaves_step:
         return "a filter above it is being upgraded"
-    if channel.awaits:
+    if channel.recovery.awaits:
         return "its subscribers may be about to join the fabric again"
     interests = set()
     for inlet in channel.inlets.values():

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from activebroker.core.names import member_of
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Relay
 from activebroker.directory.model.parts import Outlet
+from activebroker.directory.model.roles import Log
 from activebroker.protocol.specs import FlowSpec, Offsets, Since
 
 
@@ -56,7 +57,7 @@ class Flow:
             began or {},
             self.inlet.start or log,
             self.inlet.subscriber in before,
-            self.inlet.makes is not None and self.inlet.makes.is_log,
+            isinstance(self.inlet.makes, Log),
             right=self.inlet.right,
             member=self.member,
             aligns=isinstance(made := self.inlet.makes, Derived) and bool(made.envelope.alignment),

@@ -9,20 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Iterator
 
 from activebroker.core.indexed import Indexed
-from activebroker.directory.model.channels import (
-    Channel,
-    Derived,
-    Inlet,
-    JoinBranch,
-    Log,
-    Made,
-    Next,
-    Relay,
-    Root,
-    Sink,
-)
+from activebroker.directory.model.channels import Channel, Derived, Inlet, Made, Relay, Root
+from activebroker.directory.model.derivation import Next
 from activebroker.directory.model.flow import Flow
 from activebroker.directory.model.parts import SUPPLIER, Outlet, Stage
+from activebroker.directory.model.roles import Log, Sink
 from activebroker.directory.model.tree_shapes import Branch, attach
 from activebroker.filters import Envelope
 from activebroker.filters.shipping.lineage import Version
@@ -131,27 +122,21 @@ class Graph:
 
     def family(self, channel: Channel) -> list[Root]:
         """The root of a channel, and those that are tied to it by filters with several parents."""
-        branches = (each for each in self.channels.under(_BRANCH) if isinstance(each, JoinBranch))
-        ties = [(each.root, each.junction) for each in branches if not each.closed]
+        joins = (e for e in self.channels.under(_JOINS) if isinstance(e, Derived) and not e.closed)
+        ties = [(branch.root, each.root) for each in joins for branch in each.branches]
         roots = [channel.root]
         for root in roots:
             roots += {r: None for tie in ties if root in tie for r in tie if r not in roots}
         return roots
 
     def ending_with(self, top: Channel) -> list[Channel]:
-        """The uppermost of the channels that end with one. A filter with several parents ends with
-        any of them, and all its branches do."""
-        below = self.subtree(top)
-        joins = [
-            each
-            for each in below
-            if isinstance(each, Derived) and each.branches and not each.closed
-        ]
-        others = [branch for each in joins for branch in each.heads if branch not in below]
-        is_inside = any(
-            top is each or (top in each.parts and top not in each.heads) for each in joins
-        )
-        return [*([] if is_inside else [top]), *others]
+        """The uppermost of the channels that end with one. A plan ends as a whole: with any of its
+        steps, and with any of its parents."""
+        ending = (each for each in self.subtree(top) if isinstance(each, Derived))
+        plans = {each.whole: None for each in ending if not each.closed}
+        tops = dict.fromkeys([top, *(head for whole in plans for head in whole.heads)])
+        below = set(self.below(*tops))
+        return [each for each in tops if each not in below]
 
     def subtree(self, *channels: Channel) -> list[Channel]:
         """These channels, of which none is below another, and all below them, parents first."""
@@ -261,7 +246,7 @@ class Graph:
 
     def fold(self, relay: Relay, below: Relay) -> None:
         """Let a relay that is lost serve the subscriptions of one below it, which it replaces."""
-        relay.fallen += tuple(below.places)
+        relay.recovery.fallen += tuple(below.places)
         for inlet in below.wanting:
             if not inlet.relays:
                 relay.subscribers[inlet.subscriber] = below.subscribers[inlet.subscriber]
@@ -294,8 +279,8 @@ class Graph:
 
     def relocate(self, channel: Derived, at: str) -> None:
         """Change the name of the channel's place, and what follows from it for its inlets."""
-        channel.at, channel.instead = at, ""
-        channel.returning = channel.returning and at == SUPPLIER
+        channel.placement.at, channel.placement.instead = at, ""
+        channel.placement.returning = channel.placement.returning and at == SUPPLIER
         for inlet in self.feeding_inlets(channel):
             inlet.beside, inlet.recovers = at == SUPPLIER, channel.recovers
 
@@ -405,7 +390,7 @@ class Graph:
         return flows
 
 
-_BRANCH, _KEPT, _CLOSED, _WRITES = "branch", "kept", "closed", "writes"
+_JOINS, _KEPT, _CLOSED, _WRITES = "joins", "kept", "closed", "writes"
 
 
 def _labels(channel: Channel) -> list[Hashable]:
@@ -414,14 +399,14 @@ def _labels(channel: Channel) -> list[Hashable]:
 
 
 def _ties(channel: Channel) -> list[Hashable]:
-    """The channels of which it is a child, whether it is a branch, and its first filter."""
+    """The channels of which it is a child, whether it has branches, and its first filter."""
     if not isinstance(channel, Derived):
         return []
     lineage = channel.envelope.lineage
     kept = [(_KEPT, lineage.earlier[0].text if lineage.earlier else lineage.text)] * bool(
         lineage.place
     )
-    return [channel.parent, *channel.branches, *[_BRANCH] * isinstance(channel, JoinBranch), *kept]
+    return [channel.parent, *channel.branches, *[_JOINS] * bool(channel.branches), *kept]
 
 
 def _relay_labels(relay: Relay) -> list[Hashable]:

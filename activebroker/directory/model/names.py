@@ -3,31 +3,26 @@
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Collection
 from itertools import count
 
 from activebroker.core.errors import (
     Cause,
     Closed,
     InvalidFilter,
+    InvalidOption,
     InvalidSubscription,
     UnknownChannel,
     UnknownPlace,
     suggestion,
 )
 from activebroker.core.names import fitted
-from activebroker.directory.model.channels import (
-    Channel,
-    Derived,
-    JoinBranch,
-    Junction,
-    Log,
-    Root,
-    Sequencer,
-)
+from activebroker.directory.model.channels import Channel, Derived, Junction, Root
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.parts import CONSUMER, FIXED_PLACES, SPARK, SUPPLIER, Outlet
+from activebroker.directory.model.roles import Log, Partitioned, Sequencer, Sink
 from activebroker.filters import Envelope
-from activebroker.protocol.specs import CAUSAL, Member
+from activebroker.protocol.specs import CAUSAL, Member, Since
 
 
 def channel_named(graph: Graph, name: str, or_part: bool = False) -> Channel:
@@ -42,16 +37,11 @@ def channel_named(graph: Graph, name: str, or_part: bool = False) -> Channel:
         raise Closed(
             f"Channel {name!r} was closed.{channel.ended}", cause=channel.cause, channel=name
         )
-    if isinstance(channel, Derived) and channel.part is not None and channel.is_hidden_part:
-        if not or_part:
-            raise UnknownChannel(
-                f"{name!r} is a {channel.part.role} of a filter on several brokers: use channel "
-                f"{channel.part.whole!r}."
-            )
-    elif isinstance(channel, JoinBranch):
+    is_allowed = or_part and isinstance(channel, Partitioned)
+    if isinstance(channel, Derived) and channel.hidden and not is_allowed:
         raise UnknownChannel(
-            f"{name!r} is a branch of a filter with several parents, and only that filter takes "
-            f"its events: derive a channel of your own from {channel.parent.name!r}."
+            f"{name!r} is {channel.hidden}: use channel {channel.whole.name!r}, or derive a "
+            f"channel of your own from {channel.heads[0].parent_name!r}."
         )
     return channel
 
@@ -87,6 +77,31 @@ def log_of(graph: Graph, channel: Channel) -> Log:
         cause=Cause.NO_LOG,
         channel=channel.known_as,
     )
+
+
+def log_since(graph: Graph, channel: Channel, since: Since) -> Log:
+    """The log of a channel, if a subscriber can begin there."""
+    log = log_of(graph, channel)
+    if since.seqs and log.root.order == CAUSAL:
+        raise InvalidSubscription(
+            f"Channel {log.root.name!r} has causal order, one for all suppliers: give "
+            "since as a position or a time, not by supplier."
+        )
+    if since.seqs and isinstance(log.parent, Derived):
+        raise InvalidSubscription(
+            f"The events of channel {log.parent.name!r} have the sequence numbers of "
+            "those that its filter was given: give since as a time."
+        )
+    return log
+
+
+def with_events(channel: Channel) -> Channel:
+    """The channel. Raises InvalidOption if it is a sink."""
+    if isinstance(channel, Sink):
+        raise InvalidOption(
+            f"{channel.name!r} is a sink, and has no events: use channel {channel.parent_name!r}."
+        )
+    return channel
 
 
 def place_named(
@@ -191,14 +206,15 @@ def open_names(graph: Graph) -> list[str]:
     return [each.name for each in graph.channels.values() if not each.closed]
 
 
-def free_name(graph: Graph, name: str) -> str:
-    """`name`, followed by a number if a channel has that name already."""
+def free_name(graph: Graph, name: str, taken: Collection[str] = ()) -> str:
+    """`name`, followed by a number if a channel has that name already, or it is `taken`."""
 
     def numbered(number: int) -> str:
         return fitted(f"{name}-{number}" if number > 1 else name)
 
     def is_free(number: int) -> bool:
-        return (known := graph.channels.get(numbered(number))) is None or known.closed
+        known = graph.channels.get(wanted := numbered(number))
+        return (known is None or known.closed) and wanted not in taken
 
     # There may be thousands of one name: the search is for one that is free after one that is not.
     free = next(2**power for power in count() if is_free(2**power))

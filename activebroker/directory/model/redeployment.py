@@ -12,9 +12,11 @@ from collections.abc import Callable, Iterable
 from msgspec import structs
 
 from activebroker.core.errors import NameTaken
-from activebroker.directory.model.channels import Channel, Derived, Log, Sink
+from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.parts import CONSUMER, SUPPLIER
+from activebroker.directory.model.roles import Log, Merger, PartialAggregator, Sink
+from activebroker.filters import Envelope
 from activebroker.filters.shipping.lineage import Version
 from activebroker.filters.shipping.next_version import version_of
 from activebroker.protocol.requests import Derive
@@ -29,7 +31,9 @@ def name_of_twin(graph: Graph, body: Derive, right: str = "") -> str | None:
     twins = (
         each.name
         for each in (graph.kept_as(version_of(body.envelope)) if place else ())
-        if not each.closed and each.envelope.lineage.place == place and each.right == right
+        if not each.closed
+        and each.envelope.lineage.place == place
+        and each.definition.right == right
         if each.envelope.author == body.envelope.author and _later(each, body) is not None
     )
     return next(twins, None)
@@ -49,29 +53,36 @@ def found_again(
 ) -> ChannelInfo | None:
     """The answer, if the request is for this channel. With another `right`, the same filter has
     other results."""
-    if not isinstance(known, Derived) or known.right != right:
+    if not isinstance(known, Derived) or known.definition.right != right:
         return None
     asked = body.channel, body.at, body.log
+
+    def answer(later: tuple[Version, ...], needs_code: bool = False) -> ChannelInfo:
+        info, warning = known.info, _placed_otherwise(known, body)
+        if info.partial is not None and body.partial is not None:
+            half = structs.replace(info.partial, later=_after(known.steps[0], body.partial))
+            info = structs.replace(info, partial=half)
+        return structs.replace(info, later=later, needs_code=needs_code, warning=warning)
+
     if body.log is not None or isinstance(known, Log):
         same = isinstance(known, Log) and (known.info.parent, known.home, known.spec) == asked
         later: tuple[Version, ...] | None = () if same else None
     elif body.sink is not None or isinstance(known, Sink):
         later = () if _same_sink(known, body) else None
-        if later is not None and known.owned and known.owner == body.node:
-            return structs.replace(known.info, later=later, warning=_placed_otherwise(known, body))
+        if later is not None and not known.orphaned and known.owner == body.node:
+            return answer(later)
     else:
         later = _later(known, body)
-        if not later and _needs_code(known, body, is_parked(known)):
-            return structs.replace(
-                known.info, later=(), needs_code=True, warning=_placed_otherwise(known, body)
-            )
+        if not later and _needs_code(known, body, is_parked):
+            return answer((), needs_code=True)
     if later is None:
         return None
-    if not known.owned and known.owner == body.node:  # an earlier process of its name derived it
-        known.owned, known.lease = True, body.lease
-    elif known.lease is not None or body.lease is not None:
+    if known.orphaned and known.owner == body.node:  # an earlier process of its name derived it
+        for step in known.steps:
+            step.orphaned, step.definition.lease = None, body.lease
+    elif known.definition.lease is not None or body.lease is not None:
         return None
-    return structs.replace(known.info, later=later, warning=_placed_otherwise(known, body))
+    return answer(later)
 
 
 def _placed_otherwise(known: Derived, body: Derive) -> str:
@@ -79,14 +90,14 @@ def _placed_otherwise(known: Derived, body: Derive) -> str:
     kept = f"Channel {known.name!r} exists already"
     if (wanted := body.partitioning) is None:
         at_its_log = body.since and body.at == SUPPLIER
-        if at_its_log or body.at in (known.asked, known.at, known.envelope.lineage.place):
+        if at_its_log or body.at in (known.placement.asked, known.at, known.envelope.lineage.place):
             return ""
         if isinstance(known, Sink):
             return connector_stays("Sink", known.spec, known.at, body.at)
         places, asked = repr(known.at), repr(body.at)
     else:
-        assert known.part is not None
-        now, before = {e.at for e in known.branches}, {e.asked for e in known.branches}
+        assert isinstance(known, Merger)
+        now, before = {e.at for e in known.branches}, {e.placement.asked for e in known.branches}
         if set(wanted.brokers) in (now, before):
             if (wanted.groups, wanted.ordered) == (known.part.groups, known.part.ordered):
                 return ""
@@ -106,8 +117,8 @@ def beside_twin(graph: Graph, made: Derived) -> str:
         return beside_connector("Sink", made.spec, made.at, others)
     envelope = made.envelope
     for each in graph.kept_as(version_of(envelope)) if envelope.lineage.place else ():
-        whose = each.envelope.author, each.right, each.info.parent
-        if each.closed or whose != (envelope.author, made.right, made.info.parent):
+        whose = each.envelope.author, each.definition.right, each.info.parent
+        if each.closed or whose != (envelope.author, made.definition.right, made.info.parent):
             continue
         is_same = version_of(each.envelope).is_same(version_of(envelope))
         if is_same and each.envelope.lineage.place != envelope.lineage.place:
@@ -146,7 +157,7 @@ def remedy(known: Channel, body: Derive, right: str = "") -> str:
     """What to do about a name that a channel has."""
     if not isinstance(known, Derived) or isinstance(known, Log) != (body.log is not None):
         return "choose another name."
-    if known.right != right:
+    if known.definition.right != right:
         return "it was derived with another right. Choose another name."
     if isinstance(known, Sink):
         what = f"it writes {known.info.parent!r} to {known.spec.url}."
@@ -168,7 +179,7 @@ def remedy(known: Channel, body: Derive, right: str = "") -> str:
             "it has another filter. To give it this one and keep its state, use "
             f"fabric.channel({known.name!r}).upgrade(...); otherwise choose another name."
         )
-    if known.lease is None:
+    if known.definition.lease is None:
         return "it is kept. Derive it with keep=True, or choose another name."
     return "choose another name, or open it by its name. Only a kept channel is derived twice."
 
@@ -178,13 +189,18 @@ def check_sink(graph: Graph, parent: Channel, body: Derive) -> None:
     when it runs again, and both would write. Raises NameTaken."""
     if body.sink is not None and any(body.name in each.sources for each in graph.roots):
         raise NameTaken(f"A source {body.name!r} exists already: choose another name.")
-    if body.sink is None or not isinstance(parent, Derived) or parent.lease is None:
+    if body.sink is None or not isinstance(parent, Derived) or parent.definition.lease is None:
         return
     for each in graph.below(parent.root):
         old = each.parent
         if each.closed or not isinstance(each, Sink) or each.spec.url != body.sink.url:
             continue
-        if old is parent or not isinstance(old, Derived) or old.owned or old.lease is None:
+        if (
+            old is parent
+            or not isinstance(old, Derived)
+            or not old.orphaned
+            or old.definition.lease is None
+        ):
             continue
         if old.envelope.name == parent.envelope.name:
             raise NameTaken(
@@ -197,36 +213,43 @@ def check_sink(graph: Graph, parent: Channel, body: Derive) -> None:
 def _same_sink(known: Derived, body: Derive) -> bool:
     if not isinstance(known, Sink) or body.sink is None:
         return False
-    same_kind = (known.asked == CONSUMER) == (body.at == CONSUMER)
+    same_kind = (known.placement.asked == CONSUMER) == (body.at == CONSUMER)
     return same_kind and (known.info.parent, known.spec.url) == (body.channel, body.sink.url)
 
 
-def _needs_code(known: Derived, body: Derive, parked: bool) -> bool:
+def _needs_code(known: Derived, body: Derive, is_parked: Callable[[Derived], bool]) -> bool:
     """Whether a kept filter runs nowhere, and takes the code that it is deployed with."""
-    if known.lease is not None or body.lease is not None or body.again:
+    if known.definition.lease is not None or body.lease is not None or body.again:
         return False
-    unsupplied = not known.stages and not known.recovers
-    foreign = unsupplied and known.envelope.python != body.envelope.python
-    return (parked or foreign) and _same_parents(known, body)
+    steps = [each for each in known.steps if not each.hidden]
+    unsupplied = (each for each in steps if not each.stages and not each.recovers)
+    foreign = any(each.envelope.python != body.envelope.python for each in unsupplied)
+    return (foreign or any(map(is_parked, steps))) and _same_parents(known, body)
 
 
 def _later(known: Derived, body: Derive) -> tuple[Version, ...] | None:
     """The versions that a channel has had after the requested one; None if it never had that."""
     if not _same_parents(known, body):
         return None
-    wanted, running = version_of(body.envelope), version_of(known.envelope)
-    if running.is_same(wanted) or known.envelope == body.envelope:
+    if body.partial is not None and _after(known.steps[0], body.partial) is None:
+        return None
+    return _after(known, body.envelope)
+
+
+def _after(step: Derived, envelope: Envelope) -> tuple[Version, ...] | None:
+    wanted, running = version_of(envelope), version_of(step.envelope)
+    if running.is_same(wanted) or step.envelope == envelope:
         return ()
-    versions = (*known.envelope.lineage.earlier, running)
+    versions = (*step.envelope.lineage.earlier, running)
     first = next((at for at, each in enumerate(versions) if each.is_same(wanted)), None)
     return None if first is None else versions[first + 1 :]
 
 
 def _same_parents(known: Derived, body: Derive) -> bool:
-    if (known.part is None) != (body.partitioning is None) or known.is_hidden_part:
+    """Whether a channel has the parents of a request, and a plan of the same shape."""
+    shape = isinstance(known, Merger), isinstance(known.steps[0], PartialAggregator)
+    if known.outer or shape != (body.partitioning is not None, body.partial is not None):
         return False
-    parents = [] if known.part else [each.parent_name for each in known.branches]
     # Where a replay begins counts only the first time.
-    if {each.parent_name for each in (known, *known.heads) if each.replay} != body.since.keys():
-        return False
-    return known.info.parent == body.channel and parents == [name for name, _ in body.branches]
+    has = [(each.parent_name, each.definition.replay is not None) for each in known.heads]
+    return has == [(name, name in body.since) for name in dict(body.branches) or [body.channel]]

@@ -10,8 +10,9 @@ from msgspec.msgpack import encode
 from activebroker.core.decoding import decode
 from activebroker.core.encoding import encoded
 from activebroker.core.limits import MAX_ABSENT_SUPPLIERS
-from activebroker.directory.model.channels import Channel, Derived, Inlet, Junction, Log, Root, Sink
+from activebroker.directory.model.channels import Channel, Derived, Inlet, Junction, Root
 from activebroker.directory.model.graph import Graph
+from activebroker.directory.model.roles import Log, Partitioned, Sink
 from activebroker.directory.persistence.format import (
     ABSENT,
     BASE,
@@ -68,7 +69,7 @@ class Recorder:
         channel = self._graph.channels.get(name)
         if channel is None or channel.closed or not self._records.durable:
             return
-        parts = channel.parts if isinstance(channel, Derived) else [channel.sequencer]
+        parts = channel.inner if isinstance(channel, Derived) else [channel.sequencer]
         for each in (channel, *filter(None, parts)):
             is_new = each not in self._known
             self._known.setdefault(each, None)
@@ -171,7 +172,7 @@ class Recorder:
             or channel not in self._known
         ):
             return
-        inlet, away = channel.inlets.get(id), channel.away.get(id)
+        inlet, away = channel.inlets.get(id), channel.recovery.away.get(id)
         era = self._era_of(channel, f"inlet {id}")
         if inlet is not None and inlet.node != self._me:  # else it ends with the fabric
             began = channel.subscribers.get(inlet.subscriber, {})
@@ -231,21 +232,21 @@ def _declaration(channel: Channel) -> Declaration:
     derivation = Derivation(
         tuple(each.name for each in channel.sources),
         channel.at,
-        channel.asked,
+        channel.placement.asked,
         channel.owner,
-        channel.lease,
-        channel.instead,
+        channel.definition.lease,
+        channel.placement.instead,
         next((each.engine for each in channel.stages.values()), "python"),
         isinstance(channel.parent, Junction),
         channel.spec if isinstance(channel, Log) else None,
         channel.number if isinstance(channel, Log) else 0,
-        channel.gated,
-        channel.returning,
+        channel.definition.gated,
+        channel.placement.returning,
         channel.stopped,
-        replay=channel.replay,
+        replay=channel.definition.replay,
         sink=channel.spec if isinstance(channel, Sink) else None,
-        part=channel.part,
-        right=channel.right,
+        part=channel.part if isinstance(channel, Partitioned) else None,
+        right=channel.definition.right,
     )
     versions = None if channel.versions is channel.parent.versions else tuple(channel.versions)
     return Declaration(channel.type, versions, derivation=derivation)

@@ -15,6 +15,7 @@ from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.engine.steps import Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Channel, Derived
+from activebroker.directory.model.derivation import NoCheckpoint
 from activebroker.directory.model.parts import CONSUMER, SUPPLIER
 from activebroker.directory.placement.moves import Moves
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
@@ -75,8 +76,8 @@ class SupplierPlacement:
         nodes = [node for node in self._graph.unserved(child) if node not in placed]
         try:
             yield from self._wiring.deploy(child, nodes, "python")
-            if nodes and child.durable:
-                child.instead = ""
+            if nodes and child.recovery.durable:
+                child.placement.instead = ""
         except PayloadRefused as refusal:
             yield from self._instead(child, str(refusal))
         except Unreachable:
@@ -93,7 +94,7 @@ class SupplierPlacement:
         for child in self._graph.children(channel):
             if self._is_beside(child) and child.stages:  # it runs beside this filter, which leaves
                 yield from self._instead(child, reason, first)
-        asked = channel.asked
+        asked = channel.placement.asked
         places = [*filter(None, [first]), channel.owner, *self._scheduler.candidates(channel)]
         places += [stage.node for stage in channel.stages.values()]
         for node in (*dict.fromkeys(places), None):  # None: catch up once more
@@ -118,7 +119,7 @@ class SupplierPlacement:
             if channel.closed:
                 return
             if channel.at != SUPPLIER:
-                channel.asked, channel.instead = asked, reason
+                channel.placement.asked, channel.placement.instead = asked, reason
                 self._context.recorder.update(channel)
                 log.log(
                     logging.INFO if node == first else logging.WARNING,
@@ -127,14 +128,16 @@ class SupplierPlacement:
                 )
                 return
         if self._context.recorder.has(channel) and self._context.keeps(channel):
-            channel.instead = reason  # to end it would delete the states of the filters below
+            channel.placement.instead = (
+                reason  # to end it would delete the states of the filters below
+            )
             raise PayloadRefused(
                 f"The kept filter of channel {channel.name!r} can run nowhere: {reason} Deploy it "
                 "again, or close that channel; then open the supplier.",
                 cause=Cause.NO_PLACE,
                 channel=channel.name,
             )
-        channel.instead, channel.ended = reason, f" Its filter can run nowhere: {reason}"
+        channel.placement.instead, channel.ended = reason, f" Its filter can run nowhere: {reason}"
         yield from self._teardown.abandon(
             channel, f"Channel {channel.name!r} has ended.{channel.ended}", Cause.NO_PLACE
         )
@@ -146,11 +149,11 @@ class SupplierPlacement:
             move = Move(channel.name, at, channel.owner, ORDER_TIMEOUT)
             yield from self._moves.move_to(channel, [node], "python", move)
             return
-        channel.at, channel.checkpoint, channel.fresh = at, None, True
+        channel.placement.at, channel.recovery.start = at, NoCheckpoint.FRESH
         try:
             yield from self._wiring.deploy(channel, [node], "python")
             self._wiring.check(self._graph.through(channel))
         except ActiveBrokerError:
-            channel.at = SUPPLIER
+            channel.placement.at = SUPPLIER
             yield from self._wiring.remove_stages(channel)
             raise

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from activebroker.directory.engine.context import Context
 from activebroker.directory.model.channels import Channel, Derived
+from activebroker.directory.model.derivation import Orphaned
 
 
 class Leases:
@@ -16,7 +17,7 @@ class Leases:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._graph = context.graph
-        self._orphans: dict[Derived, None] = {}  # only their leases may run
+        self._orphans: dict[Derived, Orphaned] = {}  # only their leases may run
 
     def taken(self, channel: Channel) -> bool:
         """Whether the channel has a subscription, or an open channel derived from it."""
@@ -29,32 +30,32 @@ class Leases:
                 self.orphan(channel)
 
     def orphan(self, channel: Derived) -> None:
-        channel.owned = False
-        if channel.lease is not None:
-            self._orphans[channel] = None
+        channel.orphaned = channel.orphaned or Orphaned()
+        if channel.definition.lease is not None:
+            self._orphans[channel] = channel.orphaned
 
     def review(self) -> None:
         """After a change: begin the leases of channels that nobody holds now, and stop the
         others."""
-        for channel in list(self._orphans):
+        for channel, orphaned in list(self._orphans.items()):
             there = self._graph.channels.get(channel.name) is channel
-            if channel.closed or channel.owned or not there:
+            if channel.closed or not channel.orphaned or not there:
                 del self._orphans[channel]
-            if channel.lease is None or not there:
+            if channel.definition.lease is None or not there:
                 continue
-            runs = not (channel.closed or channel.owned or self.taken(channel))
-            if runs and channel.runs_out is None:
-                channel.runs_out = self._context.now + channel.lease
-                self._context.set_timer(("lease", channel.name), channel.lease)
-            elif not runs and channel.runs_out is not None:
-                channel.runs_out = None
+            runs = not (channel.closed or not channel.orphaned or self.taken(channel))
+            if runs and orphaned.runs_out is None:
+                orphaned.runs_out = self._context.now + channel.definition.lease
+                self._context.set_timer(("lease", channel.name), channel.definition.lease)
+            elif not runs and orphaned.runs_out is not None:
+                orphaned.runs_out = None
                 self._context.set_timer(("lease", channel.name), None)
 
     def has_run_out(self, channel: Derived) -> str:
         """Why a channel ends whose lease has run out; empty if somebody holds it again."""
-        if channel.runs_out is None:
+        if channel.orphaned is None or channel.orphaned.runs_out is None:
             return ""
         return (
             f" {channel.owner!r}, which derived it, is gone, and nobody has taken it for "
-            f"{channel.lease:g} s."
+            f"{channel.definition.lease:g} s."
         )

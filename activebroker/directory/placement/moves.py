@@ -22,7 +22,7 @@ from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.engine.steps import Attempt, Change, outcome_of
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.logs.replays import place_of
-from activebroker.directory.model.channels import Channel, Derived, Log, Made, Relay, Root, Sink
+from activebroker.directory.model.channels import Channel, Derived, Made, Relay, Root
 from activebroker.directory.model.flow import Flow
 from activebroker.directory.model.names import (
     broker_named,
@@ -32,8 +32,9 @@ from activebroker.directory.model.names import (
     source_named,
     supplier_named,
 )
-from activebroker.directory.model.partitioned import Partitioner, reassigned
-from activebroker.directory.model.parts import CONSUMER, FIXED_PLACES, SPARK, SUPPLIER, Outlet
+from activebroker.directory.model.parts import CONSUMER, SPARK, SUPPLIER, Outlet
+from activebroker.directory.model.roles import Log, Partitioned, Partitioner, Sink
+from activebroker.directory.placement.rescaling import rescaled
 from activebroker.directory.placement.state_precopy import copy_ahead
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
 from activebroker.directory.recovery.teardown import Teardown
@@ -126,7 +127,7 @@ class Moves:
         """Move a derived channel's filter, and then its branches, if it has several parents; or the
         sequencer of a channel. Raises MoveFailed, or an error about the request."""
         named = channel_named(self._graph, body.channel, or_part=True)
-        if isinstance(named, Derived) and named.part is not None:
+        if isinstance(named, Partitioned):
             yield from self._move_parts(named, body)
             return
         channel = source_named(self._graph, body.channel)
@@ -146,29 +147,17 @@ class Moves:
                 return  # the branches work where they are
             yield from self._move(branch, body)
 
-    def _move_parts(self, channel: Derived, body: Move) -> Change[None]:
+    def _move_parts(self, channel: Partitioned, body: Move) -> Change[None]:
         """Give the brokers equal shares of a filter's key groups, with the fewest moves; or move
         one hidden part. Each move is complete in itself."""
         brokers = [body.to, *body.others]
-        if body.to in FIXED_PLACES or len(brokers) > max(1, len(channel.branches)):
-            raise MoveRefused(
-                f"Channel {channel.name!r} has {len(channel.branches)} key groups, which run at "
-                "brokers: name that many brokers at most, or derive a new channel.",
-                cause=Cause.KEY_GROUPS,
-                channel=channel.name,
-            )
+        moves = rescaled(channel, brokers)
         for name in brokers:
             broker_named(self._members, name)
-        owners = {each.name: each.at for each in channel.branches}
-        moves = {} if channel.at in brokers else {channel.name: body.to}
-        moves |= reassigned(owners, brokers)
-        first = channel.partitioner
-        if first and first.at in owners.values() and first.at not in brokers and not first.replay:
-            moves[first.name] = body.to
-        for each in (channel, *channel.parts):
-            if each.name not in moves:
-                each.asked = each.at if each.at in brokers and each is not first else each.asked
-                continue
+        for each in (channel, *channel.branches):
+            if each not in moves and each.at in brokers:
+                each.placement.asked = each.at
+        for each, to in moves.items():
             if (yield from self._queue.catch_up()):
                 if self._is_whole(channel) and all(name in self._members for name in brokers):
                     # Plan again: a recovery may have put key groups elsewhere.
@@ -180,7 +169,6 @@ class Moves:
                     channel=channel.name,
                 )
             try:
-                to = moves[each.name]
                 yield from self._move(each, replace(body, channel=each.name, to=to, others=()))
             finally:
                 self._context.recorder.update(each)
@@ -226,7 +214,7 @@ class Moves:
                     node=lost,
                 )
             self._graph.relocate(channel, body.to)
-            channel.asked = body.to
+            channel.placement.asked = body.to
             self._checkpoints.accept(channel.name)  # it may have waited to be at its suppliers
             return None
         yield from self.move_to(channel, nodes, engine, body)

@@ -12,8 +12,10 @@ from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.engine.steps import Change
 from activebroker.directory.engine.wiring import Wiring
-from activebroker.directory.model.channels import Channel, Derived, Next
+from activebroker.directory.model.channels import Channel, Derived
+from activebroker.directory.model.derivation import Next, NoCheckpoint
 from activebroker.directory.model.parts import SUPPLIER
+from activebroker.directory.model.roles import Log
 from activebroker.directory.recovery import dead_letters
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.flows import BEGUN
@@ -50,7 +52,7 @@ class CheckpointStore:
         """The state of a filter that runs nowhere has been made for its new code."""
         if body.change == change.id and (member := self._context.members.get(change.node)):
             before = channel.checkpoint or Checkpoint({}, {}, {})
-            channel.checkpoint = replace(before, state=body.checkpoint.state, incremental=False)
+            channel.recovery.start = replace(before, state=body.checkpoint.state, incremental=False)
             channel.take(change.envelope)
             self._context.recorder.checkpoint(channel)
             self._context.records.after_storing(partial(self._tell, member, body.stage))
@@ -82,7 +84,7 @@ class CheckpointStore:
                 earlier -= places.keys()
             if earlier:
                 return
-            if made.returning and moving is None:
+            if made.placement.returning and moving is None:
                 # Until its turn, checkpoints are kept: a change before it may wait for the filter.
                 self._queue.submit(self._stay(made), lambda result, error: None)
         waiting = self.waiting.get(name, {})
@@ -90,17 +92,18 @@ class CheckpointStore:
             waiting.clear()  # sent before the filter was lost with its suppliers again
         for stage, node in places.items():
             if node not in self._context.members or (
-                isinstance(made, Derived) and stage <= made.fenced
+                isinstance(made, Derived) and stage <= made.recovery.fenced
             ):
                 continue  # gone, leaving or replaced: the filter restarts from the last checkpoint
             if (taken := waiting.pop(stage, None)) is not None:
                 taken, notices = saved(self._context, made, taken)
                 # Each stage of a filter at its suppliers has a part of the checkpoint.
-                made.checkpoint = merged(made.checkpoint, taken.checkpoint, len(places) > 1)
+                whole = merged(made.checkpoint, taken.checkpoint, len(places) > 1)
+                made.recovery.start = whole
                 stored = partial(self._tell, self._context.members[node], stage)
                 if isinstance(made, Derived):
                     self._goes_on(made, taken.change)
-                    self._begin_subscribers(made, made.checkpoint)
+                    self._begin_subscribers(made, whole)
                     dead_letters.checkpointed(self._context, made, taken.replayed)
                     if made.shared is not None:
                         made.shared.commit(stage, taken.updates)
@@ -115,7 +118,7 @@ class CheckpointStore:
     def suppliers_left(self, root: Channel) -> None:
         """Closed suppliers retain nothing any more. Filters may have waited for that."""
         for child in () if root.left else self._graph.children(root):
-            if child.returning:
+            if child.placement.returning:
                 self.accept(child.name)
 
     def _tell(self, member: Member, stage: int) -> None:
@@ -124,14 +127,13 @@ class CheckpointStore:
 
     def _begin_subscribers(self, channel: Derived, checkpoint: Checkpoint) -> None:
         """Those that came while a log could not be opened begin at its first checkpoint since."""
-        for inlet in channel.inlets.values() if channel.is_log else ():
+        for inlet in channel.inlets.values() if isinstance(channel, Log) else ():
             if inlet.start is None and channel.subscribers.get(inlet.subscriber) == {}:
                 channel.subscribers[inlet.subscriber] = dict(checkpoint.outputs or BEGUN)
                 self._context.recorder.subscribers(channel, [inlet])
 
     def _goes_on(self, channel: Derived, change: int | None) -> None:
         """A filter has a new checkpoint, which was taken after a `change` of it."""
-        channel.fresh = False
         if (next := channel.next) is not None and next.id == change:
             channel.take(next.envelope)
             if next.late:
@@ -141,7 +143,7 @@ class CheckpointStore:
     def _stay(self, channel: Derived) -> Change[None]:
         """A filter has come to its suppliers, and what it made before is safe: from now on it is
         lost with them."""
-        if channel.closed or not channel.returning:
+        if channel.closed or not channel.placement.returning:
             return
         if channel.left or self._queue.move_of(channel.name):
             return  # it has moved again before this change had its turn
@@ -149,9 +151,11 @@ class CheckpointStore:
             return  # it may have a backlog of these suppliers: their names must not open elsewhere
         if any(stage.node not in self._context.members for stage in channel.stages.values()):
             return  # it was lost with one of them, and restarts elsewhere
-        channel.returning, channel.checkpoint = False, None
-        channel.away, channel.delivered = {}, {}
-        channel.stopped &= len(channel.stages) == 1  # else each stage is on its own from now on
+        channel.placement.returning, channel.recovery.start = False, NoCheckpoint.MISSING
+        channel.recovery.away, channel.recovery.delivered = {}, {}
+        channel.recovery.stopped &= (
+            len(channel.stages) == 1
+        )  # else each stage is on its own from now on
         self.forget(channel.name)
         self._graph.relocate(channel, SUPPLIER)
         self._context.recorder.checkpoint(channel)
@@ -165,6 +169,6 @@ class CheckpointStore:
         )
         for child in self._graph.children(channel):
             # A filter beside this one could be recovered as long as this one.
-            if child.at == SUPPLIER and not child.closed and not child.returning:
-                child.returning = True
+            if child.at == SUPPLIER and not child.closed and not child.placement.returning:
+                child.placement.returning = True
                 self.accept(child.name)

@@ -6,7 +6,6 @@ from collections.abc import Iterable
 from itertools import takewhile
 
 from activebroker.core.errors import Cause, ReplayFailed
-from activebroker.core.names import is_partial
 from activebroker.core.streams import MERGED
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.steps import Attempt, Calls, Change
@@ -32,7 +31,9 @@ from activebroker.protocol.letters import (
 def posted(context: Context, body: LettersPosted) -> None:
     """Take the failures of a stage, or what has come of a replay."""
     channel = context.graph.channels.get(body.channel)
-    if not isinstance(channel, Derived) or body.stage <= max(channel.born, channel.fenced):
+    if not isinstance(channel, Derived) or body.stage <= max(
+        channel.recovery.born, channel.recovery.fenced
+    ):
         return  # the stage is of an earlier channel, or its successor gets these events again
     ledger = _ledger(context, channel)
     if body.failed:
@@ -43,7 +44,7 @@ def posted(context: Context, body: LettersPosted) -> None:
 
 def checkpointed(context: Context, channel: Derived, replayed: Replayed | None) -> None:
     """A filter has a new checkpoint, which has the effects of what was `replayed`."""
-    if replayed is not None or context.records.of(SPAN, _whole(context.graph, channel)):
+    if replayed is not None or context.records.of(SPAN, channel.whole.name):
         ledger = _ledger(context, channel)
         released = 0 if channel.checkpoint is None else channel.checkpoint.released
         ledger.cover(inputs_of(channel) | {MERGED: (0, released)}, exactly=channel.envelope.commits)
@@ -108,8 +109,7 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change[Roun
     )
     if not letters:
         return Round(0, upto, upto)
-    above = (channel.partitioner or channel).parent
-    parts = {each.name: each for each in (*channel.parts, above) if isinstance(each, Derived)}
+    parts = {each.name: each for each in channel.inner}
     by_part: dict[Derived, list[Letter]] = {}
     for letter in letters:
         by_part.setdefault(parts.get(letter.part, channel), []).append(letter)
@@ -141,21 +141,10 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change[Roun
 
 
 def _ledger(context: Context, channel: Channel) -> Ledger:
-    if (whole := _whole(context.graph, channel)) == channel.name:
-        return Ledger(channel.remains or context.records, whole)
-    merger = context.graph.channels.get(whole, channel)
-    return Ledger(merger.remains or context.records, whole, channel.name)
-
-
-def _whole(graph: Graph, channel: Channel) -> str:
-    """The channel that keeps the letters of this one."""
-    if is_partial(channel.name) and isinstance(channel, Derived):
-        # Anybody can choose such a name: the letters of two authors must not mix.
-        for below in graph.children(channel):
-            if below.envelope.author == channel.envelope.author and below.right == channel.right:
-                return _whole(graph, below)
-    part = channel.part if isinstance(channel, Derived) else None
-    return channel.name if part is None else part.whole
+    """The last step of a plan keeps the letters of all its steps."""
+    if not isinstance(channel, Derived) or (whole := channel.outer) is None:
+        return Ledger(channel.remains or context.records, channel.name)
+    return Ledger(whole.remains or context.records, whole.name, channel.name)
 
 
 def _by_stage(channel: Derived, letters: Iterable[Letter]) -> list[tuple[Stage, list[Letter]]]:

@@ -21,18 +21,18 @@ def set_horizon(context: Context, channel: Derived) -> Change[None]:
     """A filter's earlier places have been taken down, and it is about to restart elsewhere."""
     if channel.envelope.intercepts:
         offsets = yield from _published(context, channel.root.outlets.values())
-        channel.horizon = Horizon(offsets, context.graph.stream(context.graph.new_id()))
+        channel.recovery.horizon = Horizon(offsets, context.graph.stream(context.graph.new_id()))
 
 
 def extend_horizons(context: Context, root: Root, own: Outlet) -> Change[None]:
     """A supplier continues with its stream. It may have been away when filters were recovered."""
     for channel in list(context.graph.below(root)):
-        horizon = channel.horizon
+        horizon = channel.recovery.horizon
         if horizon.stream and own.supplier not in horizon.offsets:
             offsets = yield from _published(context, [own])
-            channel.horizon = Horizon(horizon.offsets | offsets, horizon.stream)
+            channel.recovery.horizon = Horizon(horizon.offsets | offsets, horizon.stream)
             for stage in channel.stages.values():
-                context.ask(stage.node, SetHorizon(stage.id, channel.horizon))
+                context.ask(stage.node, SetHorizon(stage.id, channel.recovery.horizon))
 
 
 def _published(context: Context, outlets: Iterable[Outlet]) -> Change[Offsets]:

@@ -21,18 +21,12 @@ from activebroker.core.timeouts import CANDIDATE_PROBE_TIMEOUT
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.steps import Attempt, Calls, Change
 from activebroker.directory.engine.wiring import Wiring
-from activebroker.directory.model.channels import (
-    Channel,
-    Derived,
-    Inlet,
-    JoinBranch,
-    Made,
-    Relay,
-    inputs_of,
-)
+from activebroker.directory.model.channels import Channel, Derived, Inlet, Made, Relay, inputs_of
+from activebroker.directory.model.derivation import NoCheckpoint
 from activebroker.directory.model.flow import Flow
-from activebroker.directory.model.partitioned import KeyGroup
 from activebroker.directory.model.parts import CONSUMER, SPARK, SUPPLIER, Outlet, Stage
+from activebroker.directory.model.roles import JoinBranch, Log, Partitioned
+from activebroker.directory.model.stage_specs import stage_spec
 from activebroker.directory.recovery import dead_letters
 from activebroker.directory.recovery.hook_horizons import set_horizon
 from activebroker.protocol.orders import (
@@ -85,7 +79,7 @@ class Restart:
             case Derived() if not made.recovers:
                 return "it has been lost with its supplier"
             case Derived():
-                known = made.checkpoint is not None or made.fresh
+                known = made.recovery.start is not NoCheckpoint.MISSING
                 return "" if known else "there is no checkpoint of it"
 
     def candidates(
@@ -114,9 +108,8 @@ class Restart:
                 if stage.node in load:
                     load[stage.node] += 1
         brokers = sorted(load, key=lambda at: (at != made.at, is_vital(at), load[at]))
-        if isinstance(made, Derived) and made.part is not None:
-            groups = made.junction.branches if isinstance(made, KeyGroup) else made.branches
-            own = {stage.node for each in groups for stage in each.stages.values()}
+        if isinstance(made, Partitioned):
+            own = {stage.node for each in made.whole.branches for stage in each.stages.values()}
             brokers.sort(key=lambda at: (at != made.at, at not in own, load[at]))
         consumers = [inlet.node for inlet in made.wanting]
         match made:
@@ -124,7 +117,7 @@ class Restart:
                 beside = [
                     stage.node
                     for child in self._graph.children(made)
-                    if child.at == SUPPLIER or (isinstance(made, JoinBranch) and not made.part)
+                    if child.at == SUPPLIER or isinstance(made, JoinBranch)
                     for stage in child.stages.values()
                 ]
                 places = dict.fromkeys([*beside, *brokers, made.owner, *consumers])
@@ -157,15 +150,15 @@ class Restart:
             return None
         outlets = tuple(stage for _, stage in old)
         if isinstance(made, Derived):
-            made.fenced = max((made.fenced, *outlets))
-            made.replays = made.aligns
+            made.recovery.fenced = max((made.recovery.fenced, *outlets))
+            made.recovery.repeats = made.aligns
             dead_letters.recovered(self._context, made)
             if made.shared is not None:
                 made.shared.remove(outlets)
         inlets = made.wanting
         received = yield from self._release(made, inlets, outlets)
         if isinstance(made, Derived):
-            made.delivered = reduce(later, received.values(), made.delivered)
+            made.recovery.delivered = reduce(later, received.values(), made.recovery.delivered)
             yield from set_horizon(self._context, made)
         feeds = self._feeds(made)
         if isinstance(made, Relay) and not feeds:
@@ -212,15 +205,15 @@ class Restart:
     def _relocate(self, channel: Derived, node: str) -> None:
         """Note in the topology that a filter continues at a node."""
         channel.left.clear()
-        channel.returning, channel.fallen = False, ()
+        channel.placement.returning, channel.recovery.fallen = False, ()
         if not channel.beside and not channel.pinned:
             gone = f"The process at {channel.at!r}, where it ran, is gone."
             is_back = channel.at in (CONSUMER, SPARK) and node == channel.owner
-            if self._context.records.durable and (is_back or node == channel.asked):
+            if self._context.records.durable and (is_back or node == channel.placement.asked):
                 self._graph.relocate(channel, channel.at if is_back else node)
             else:
                 self._graph.relocate(channel, node)
-                channel.instead = gone
+                channel.placement.instead = gone
         self._context.recorder.update(channel)
         if node not in self._members:
             return
@@ -228,7 +221,7 @@ class Restart:
             for each in child.stages.values():
                 if child.at == SUPPLIER and each.node != node:  # the filter could not run there
                     self._graph.relocate(child, each.node)
-                    child.instead = (
+                    child.placement.instead = (
                         f"Channel {channel.name!r}, whose filter was beside it, continues at "
                         f"{node!r}."
                     )
@@ -239,9 +232,9 @@ class Restart:
         """Start a filter from its checkpoint at the first of `places` that takes it, or is lost
         while it does. Returns the stage, None if there was none."""
         graph = self._graph
-        if isinstance(made, Derived) and made.durable and not made.is_log:
+        if made.recovery.durable and not isinstance(made, Log):
             # Without any it would begin anew, and not take what suppliers publish again.
-            made.checkpoint = made.checkpoint or Checkpoint({}, {}, {})
+            made.recovery.start = made.checkpoint or Checkpoint({}, {}, {})
         for node in places:
             if (member := self._members.get(node)) is None:
                 continue
@@ -254,7 +247,7 @@ class Restart:
                 continue
             stage = graph.place(made, node, engine)
             try:
-                spec = made.stage_spec(stage, True, made.checkpoint)
+                spec = stage_spec(made, stage, True, made.checkpoint)
                 yield [(node, Deploy(spec, _begins_with_output(made)))]
             except ActiveBrokerError as error:
                 log.warning("channel %r cannot restart at %r: %s", made.name, node, error)
@@ -326,11 +319,11 @@ class Restart:
             (stage.node, OpenFlow(flow.spec(since=at, follows=follows, began=began, log=log)))
             for flow, at in down
             for began in [made.subscribers.get(flow.inlet.subscriber, {})]
-            for log in [Since() if made.is_log and at else None]
+            for log in [Since() if isinstance(made, Log) and at else None]
         )
         begun = yield from Attempt[Offsets](opening)
         for (flow, at), offsets in zip(down, begun, strict=False):
-            if made.is_log and offsets and not at:
+            if isinstance(made, Log) and offsets and not at:
                 made.subscribers[flow.inlet.subscriber] = offsets
         if _begins_with_output(made):
             self._context.ask(stage.node, StartStage(stage.id))
@@ -385,7 +378,7 @@ def _begins_with_output(made: Made) -> bool:
 
 
 def _relocate_relay(relay: Relay, node: str, inlets: list[Inlet], got: dict[int, Offsets]) -> None:
-    relay.at, relay.fallen = node, ()
+    relay.placement.at, relay.recovery.fallen = node, ()
     for inlet in inlets:  # if it is handed over, it is not sent again what it has
         if inlet.makes is None and inlet.id in got:
             relay.subscribers[inlet.subscriber] = dict(got[inlet.id])

@@ -20,6 +20,7 @@ from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.engine.steps import Attempt, Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Derived, Made, Relay, inputs_of
+from activebroker.directory.model.roles import Log
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
 from activebroker.directory.recovery.quarantine import MINUTE, Budget, Record, acquit
 from activebroker.directory.recovery.restart import Refusals, Restart, Stages
@@ -131,7 +132,7 @@ class RecoveryScheduler:
             each
             for each in self._graph.all_made()
             if each.recovers
-            and not each.is_log  # a log runs no code of users, and causes no death
+            and not isinstance(each, Log)  # a log runs no code of users, and causes no death
             and any(s.node == node for s in each.stages.values())
         ]
         now = self._context.now

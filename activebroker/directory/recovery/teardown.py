@@ -20,9 +20,12 @@ from activebroker.directory.engine.steps import Attempt, AwaitStored, Calls, Cha
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.logs.replays import remind_no_more
 from activebroker.directory.logs.required_logs import log_notices, lost_logs
-from activebroker.directory.model.channels import Channel, Derived, Inlet, Log, Relay, Root
+from activebroker.directory.model.channels import Channel, Derived, Inlet, Relay, Root
+from activebroker.directory.model.derivation import NoCheckpoint
+from activebroker.directory.model.lost_subscriptions import remember_lost
 from activebroker.directory.model.output_progress import bequeath, unrepeated
 from activebroker.directory.model.parts import SUPPLIER, Stage
+from activebroker.directory.model.roles import Log
 from activebroker.directory.recovery import dead_letters
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
 from activebroker.directory.recovery.restart import Stages
@@ -164,7 +167,9 @@ class Teardown:
 
     def _complete(self, inlet: Inlet) -> tuple[str, CallBody]:
         flows = tuple(flow.id for flow in self._graph.into(inlet.id))
-        if isinstance(made := inlet.makes, Derived) and made.fenced:  # it has been recovered
+        if (
+            isinstance(made := inlet.makes, Derived) and made.recovery.fenced
+        ):  # it has been recovered
             reached = unrepeated(self._graph, made)
             return inlet.node, CloseInlet(inlet.id, flows, tuple(reached.items()))
         return inlet.node, CloseInlet(inlet.id, flows)
@@ -187,7 +192,8 @@ class Teardown:
                 remind_no_more(self._context, channel)
                 for stage_id in list(channel.stages):
                     self._graph.displace(channel, stage_id)
-                channel.checkpoint, channel.returning, channel.next = None, False, None
+                channel.recovery.start = NoCheckpoint.MISSING
+                channel.placement.returning, channel.next = False, None
                 self._checkpoints.forget(channel.name)
             channel.inlets.clear()
             channel.subscribers.clear()
@@ -227,7 +233,7 @@ class Teardown:
             self._retire(each.root)
 
     def _relay_stopped(self, relay: Relay) -> None:
-        relay.stopped = True
+        relay.recovery.stopped = True
         for node, notice in lost_logs(self._graph, relay, "its relay was stopped"):
             self._context.ask(node, notice)
         self._context.ask(relay.feeder.node, ForgetSubscriber(relay.feeder.id, relay.name))
@@ -238,7 +244,7 @@ class Teardown:
         before = self._graph.retaining(channel.parent, channel.name)
         alone = len(channel.stages) == 1  # else each stage has the streams of its own node
         # A filter is recovered as a whole, and from now on the events of this stage are missing.
-        channel.stopped = alone or channel.recovers
+        channel.recovery.stopped = alone or channel.recovers
         self._context.recorder.update(channel)
         for node, notice in lost_logs(self._graph, channel, f"{channel.name!r} was stopped"):
             self._context.ask(node, notice)
@@ -303,7 +309,7 @@ class Teardown:
                     yield from self.remove_supplier(channel, outlet.supplier)
         for inlet in list(channel.inlets.values()):
             if inlet.node == name and inlet.makes is None:
-                if isinstance(channel, Derived) and (oldest := channel.remember(inlet)):
+                if isinstance(channel, Derived) and (oldest := remember_lost(channel, inlet)):
                     self._context.recorder.subscription(channel, oldest)
                 yield from self._wiring.remove_inlet(channel, inlet.id)
 
@@ -348,7 +354,7 @@ class Teardown:
         """A node is gone where a derived channel's filter was, or where an outlet of it retained
         events from before a move."""
         if (moving := self._queue.move_of(channel.name)) is not None:
-            channel.fallen += tuple(each for each in channel.places if each[0] == node)
+            channel.recovery.fallen += tuple(each for each in channel.places if each[0] == node)
             self._queue.give_up(moving, f"{node!r} was lost")
             return  # it is recovered when that has failed
         yield from self.recover(
@@ -384,7 +390,7 @@ class Teardown:
     def _shelve(self, channel: Derived, reason: str, cause: str) -> Change[None]:
         """A stored filter cannot continue: it gets no more events, and keeps its records."""
         log.warning("the filter of channel %r is stopped: %s", channel.name, reason)
-        channel.stopped = True
+        channel.recovery.stopped = True
         self._context.recorder.update(channel)
         yield from self._wiring.tidy(
             lost_logs(self._graph, channel, f"{channel.name!r} was stopped")
@@ -426,7 +432,7 @@ class Teardown:
         elif why := (yield from self._scheduler.recover(relay)):
             log.warning("supplier %r ends with its relay %r: %s", relay.supplier, relay.name, why)
             yield from self._wiring.tidy(lost_logs(self._graph, relay, "its relay is gone"))
-            if relay.fallen and relay.fed and relay.own.node in self._members:
+            if relay.recovery.fallen and relay.fed and relay.own.node in self._members:
                 yield from self._end_served(relay)  # those below it have seen no flow break
             yield from self._drop_fallen(relay)
             yield from self.remove_supplier(relay.parent, relay.supplier)
@@ -449,9 +455,9 @@ class Teardown:
 
     def _drop_fallen(self, relay: Relay) -> Change[None]:
         """A lost relay does not continue: take down those that were below it."""
-        if relay.fallen:
-            stages = tuple(stage for _, stage in relay.fallen)
-            calls: Calls = [(node, Undeploy(stage, True)) for node, stage in relay.fallen]
+        if relay.recovery.fallen:
+            stages = tuple(stage for _, stage in relay.recovery.fallen)
+            calls: Calls = [(node, Undeploy(stage, True)) for node, stage in relay.recovery.fallen]
             calls += [(each.node, ReleaseInlet(each.id, stages)) for each in relay.wanting]
             yield from self._wiring.tidy(calls)
 
@@ -497,5 +503,5 @@ class Teardown:
         ]
         answers = yield from Attempt[Offsets](self._wiring.to_members(calls))
         for (channel, _), had in zip(reversed(consumers), reversed(answers), strict=False):
-            channel.delivered = later(channel.delivered, had or {})
+            channel.recovery.delivered = later(channel.recovery.delivered, had or {})
         yield from self.discard(tops)

@@ -94,7 +94,7 @@ class RouterChange:
             # Only the supplier has the events that a relay drops when it is taken down.
             if own.id not in root.outlets or own.node not in self._context.members:
                 return
-            top.at = self._place(top)
+            top.placement.at = self._place(top)
             yield from self._teardown.lose_relay(top)
         yield from self._queue.catch_up()
         yield from self._trees.grow(root, own)

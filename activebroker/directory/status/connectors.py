@@ -11,7 +11,7 @@ from activebroker.core.errors import ActiveBrokerError, UnknownConnector, sugges
 from activebroker.core.timeouts import REPORT_TIMEOUT
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.handlers.sources import Source, Sources
-from activebroker.directory.model.channels import Sink
+from activebroker.directory.model.roles import Sink
 from activebroker.protocol.sources import ReportConnector
 from activebroker.protocol.specs import UNPLACED
 from activebroker.protocol.status import Activity, ConnectorStatus, NodeStatus, Status

@@ -12,18 +12,10 @@ from activebroker.core.names import member_of
 from activebroker.core.timeouts import REPORT_TIMEOUT
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.logs.replays import WAITS, waits_for_consumer
-from activebroker.directory.model.channels import (
-    Channel,
-    Inlet,
-    JoinBranch,
-    Relay,
-    Root,
-    Sequencer,
-    Sink,
-)
+from activebroker.directory.model.channels import Channel, Derived, Inlet, Relay, Root
 from activebroker.directory.model.demand import wants, why_no_less
 from activebroker.directory.model.graph import Graph
-from activebroker.directory.model.partitioned import Partitioner
+from activebroker.directory.model.roles import Partitioned, Sequencer, Sink
 from activebroker.directory.model.tree_shapes import Branch
 from activebroker.directory.status.move_stories import Stories
 from activebroker.matching import EVERYTHING
@@ -128,7 +120,9 @@ def listing(context: Context, body: ListChannels, invited: Invited | None) -> li
 
 
 def _is_hidden(channel: Channel) -> bool:
-    return isinstance(channel, JoinBranch | Partitioner | Sequencer | Sink)
+    return isinstance(channel, Sequencer | Sink) or (
+        isinstance(channel, Derived) and bool(channel.hidden)
+    )
 
 
 def _is_own(channel: Channel, invited: Invited) -> bool:
@@ -151,25 +145,26 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
     )
     if isinstance(channel, Root):
         return structs.replace(told, routing=channel.routing, chosen=channel.chosen)
+    runs_out = None if channel.orphaned is None else channel.orphaned.runs_out
     return structs.replace(
         told,
         parent=next((each.name for each in channel.sources), None),
         branches=[each.name for each in channel.branches],
         description=(channel.envelope.source or "") if channel.own_stream else "",
-        role="" if channel.part is None else channel.part.role,
+        role=channel.part.role if isinstance(channel, Partitioned) else "",
         at=channel.at,
-        asked=channel.asked,
-        instead=channel.instead,
+        asked=channel.placement.asked,
+        instead=channel.placement.instead,
         unstarted=WAITS if waits_for_consumer(channel) else "",
         filter=channel.envelope.name,
         predicate=channel.envelope.predicate,
         exact=channel.envelope.exact,
         wants=None if channel.closed else wants(channel),
         why="" if channel.closed else why_no_less(channel),
-        owner=channel.owner if channel.owned else "",
+        owner="" if channel.orphaned else channel.owner,
         right=channel.input_right,
-        lease=channel.lease,
-        runs_out_in=None if channel.runs_out is None else channel.runs_out - now,
+        lease=channel.definition.lease,
+        runs_out_in=None if runs_out is None else runs_out - now,
         stages=[StagePlace(each.id, each.node, each.engine) for each in channel.stages.values()],
     )
 

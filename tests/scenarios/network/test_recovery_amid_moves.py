@@ -246,7 +246,7 @@ def test_a_filter_has_come_to_its_suppliers_though_it_was_to_move_on() -> None:
     scene.net.run_until(lambda: second.done)
     assert first.error is None and "stays where it was" in str(second.error)
     scene.settle()
-    assert not scene.derived(moving.derived).returning
+    assert not scene.derived(moving.derived).placement.returning
     scene.derive(HoldBack, "supplier", moving.derived)
     moving.publish(2, 3, 0, 1)
     moving.finish()

@@ -9,7 +9,7 @@ from planting_for_tests import Original, Plants
 
 from activebroker.directory.engine.pushdown import Pushdown
 from activebroker.directory.model import demand
-from activebroker.directory.model.channels import Sequencer
+from activebroker.directory.model.roles import Sequencer
 from activebroker.node.dataplane import inlets
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.subscription_switch import Switch

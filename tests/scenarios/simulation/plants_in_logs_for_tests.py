@@ -7,8 +7,9 @@ from typing import Any
 from msgspec.structs import replace
 from planting_for_tests import Original, Plants
 
-from activebroker.directory.model.channels import Log, Made
+from activebroker.directory.model.channels import Made
 from activebroker.directory.model.flow import Flow
+from activebroker.directory.model.roles import Log
 from activebroker.directory.recovery.restart import Restart
 from activebroker.matching import Chunk
 from activebroker.node.dataplane.flow.log_outlet import LogOutlet

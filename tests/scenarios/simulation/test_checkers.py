@@ -19,6 +19,7 @@ from activebroker.core.errors import (
 )
 from activebroker.core.limits import FLOW_CREDIT_BYTES, MAX_RETAINED_BYTES
 from activebroker.directory.model.channels import Derived, Root
+from activebroker.directory.model.derivation import Definition, Placement
 from activebroker.directory.model.parts import Outlet
 from activebroker.events import Event, EventType, encode
 from activebroker.events.wire import describe
@@ -27,9 +28,7 @@ from activebroker.node.dataplane.flow.inlet import LOST
 from activebroker.node.inputs import InletOpened
 from activebroker.protocol.messages import CheckpointTaken
 from activebroker.protocol.requests import OpenSupplier
-from activebroker.protocol.roles import (
-    RelayRole,
-)
+from activebroker.protocol.roles import RelayRole
 from activebroker.protocol.specs import Checkpoint, FlowSpec
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.simulation.checks import delivery as checkers
@@ -438,13 +437,11 @@ def test_what_a_closed_channel_leaves_in_the_picture_is_found() -> None:
         "x",
         describe(ITEM),
         parent=Root("y", describe(ITEM)),
-        envelope=envelope_of(Count),
-        at="hub",
-        asked="hub",
-        owner="hub",
+        definition=Definition(envelope_of(Count), "hub"),
+        placement=Placement("hub", "hub"),
     )
     channel.left[5] = Outlet(5, "east", "s1")
-    channel.checkpoint = Checkpoint({}, {}, {})
+    channel.recovery.start = Checkpoint({}, {}, {})
     left = list(checkers.nothing_left(scene.world.hosts["hub"]))
     assert [line.split(" of ")[0] for line in left] == ["left: left", "left: checkpoint"]
     directory._checkpoints.waiting["x"] = {7: CheckpointTaken("x", 7, channel.checkpoint)}

@@ -32,7 +32,7 @@ class Deaths(Fabric):
     def dies(self, node: str, at_event: int = 1, back: bool = True) -> str:
         """A broker dies with this event of A before the filter. Returns why it does not go on."""
         checkpoint = Checkpoint({}, {"A": (1, at_event - 1)}, {})
-        self.late.checkpoint = checkpoint
+        self.late.recovery.start = checkpoint
         self.replies["a", ReportSent] = {"A": (1, at_event)}
         self.gone(node)
         self.carry_out(self.scheduler.died(node))

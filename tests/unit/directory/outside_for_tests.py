@@ -14,6 +14,7 @@ from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.engine.steps import Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.channels import Channels
+from activebroker.directory.handlers.derivations import Derivations
 from activebroker.directory.handlers.membership import Membership
 from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.placement.leases import Leases
@@ -197,9 +198,13 @@ class Fabric:
         return Routing(self.context)
 
     @cached_property
+    def derivations(self) -> Derivations:
+        return Derivations(self.context, self.wiring, self.teardown, self.placement, self.leases)
+
+    @cached_property
     def channels(self) -> Channels:
         return Channels(
-            self.context, self.wiring, self.teardown, self.placement, self.leases, self.routing
+            self.context, self.wiring, self.teardown, self.placement, self.derivations, self.routing
         )
 
     @cached_property

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from activebroker.directory.engine.move_plan import plan_offload
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Relay, Root
+from activebroker.directory.model.derivation import Definition, Placement
 from activebroker.directory.model.flow import Flow
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.parts import Outlet, Stage
@@ -90,10 +91,8 @@ class Trade:
             name,
             ANY_TYPE,
             parent=parent or self.x,
-            envelope=envelope(),
-            at=at,
-            asked=at,
-            owner="c",
+            definition=Definition(envelope(), "c"),
+            placement=Placement(at, at),
         )
         self.graph.channels[name] = channel
         return channel

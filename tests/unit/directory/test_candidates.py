@@ -8,11 +8,18 @@ import pytest
 from outside_for_tests import Fabric
 from picture_for_tests import Trade
 
+from activebroker.directory.model.channels import Derived
+from activebroker.directory.model.derivation import NoCheckpoint
 from activebroker.directory.model.parts import SUPPLIER
 from activebroker.directory.recovery.restart import Restart
 from activebroker.protocol.specs import Checkpoint
 
 SAVED = Checkpoint({"A": b"state"}, {"A": (1, 9)}, {"A": (1, 8)})
+
+
+def holder_of(channel: Derived, field: str) -> object:
+    parts = channel.definition, channel.placement, channel.recovery, channel
+    return next(each for each in parts if hasattr(each, field))
 
 
 class Bench(Fabric):
@@ -47,7 +54,7 @@ def test_where_a_filter_can_go_on(
     bench: Bench, late: dict[str, str], asked: dict[str, Any], places: list[str]
 ) -> None:
     for name, value in late.items():
-        setattr(bench.late, name, value)
+        setattr(holder_of(bench.late, name), name, value)
     assert bench.recovery.candidates(bench.late, **asked) == places
 
 
@@ -75,8 +82,8 @@ def test_a_relay_goes_to_its_supplier_as_a_last_resort(bench: Bench) -> None:
     ("change", "why"),
     [
         ({}, ""),
-        ({"fresh": False}, "there is no checkpoint of it"),
-        ({"fresh": False, "checkpoint": SAVED}, ""),
+        ({"start": NoCheckpoint.MISSING}, "there is no checkpoint of it"),
+        ({"start": SAVED}, ""),
         ({"stopped": True}, "it has been stopped"),
         ({"closed": True}, "it has been stopped"),
         ({"at": SUPPLIER}, "it has been lost with its supplier"),
@@ -86,7 +93,7 @@ def test_a_relay_goes_to_its_supplier_as_a_last_resort(bench: Bench) -> None:
 )
 def test_what_cannot_go_on_anywhere(bench: Bench, change: dict[str, object], why: str) -> None:
     for name, value in change.items():
-        setattr(bench.late, name, value)
+        setattr(holder_of(bench.late, name), name, value)
     assert bench.recovery.impossible(bench.late) == why
 
 

@@ -62,7 +62,7 @@ class Bench(Fabric):
             CloseSupplier: self.channels.close_supplier,
             Subscribe: self.channels.subscribe,
             Unsubscribe: self.channels.unsubscribe,
-            Derive: self.channels.derive,
+            Derive: self.derivations.derive,
         }
         return self.carry_out(change[type(body)](body))
 

@@ -7,7 +7,7 @@ from outside_for_tests import Fabric
 from picture_for_tests import LOW, Trade, envelope
 
 from activebroker.directory.engine.steps import Change
-from activebroker.directory.model.channels import Next
+from activebroker.directory.model.derivation import Next, NoCheckpoint
 from activebroker.directory.model.parts import SUPPLIER, Outlet
 from activebroker.protocol.messages import CheckpointStored, CheckpointTaken
 from activebroker.protocol.orders import ForgetSaved, ForgetSubscriber, ReportNode, SetPredicate
@@ -39,7 +39,7 @@ def bench() -> Bench:
 def test_the_last_one_is_kept_and_its_node_told(bench: Bench) -> None:
     bench.taken(FIRST)
     bench.taken(SECOND)
-    assert bench.late.checkpoint == SECOND and not bench.late.fresh
+    assert bench.late.checkpoint == SECOND and bench.late.recovery.start is not NoCheckpoint.FRESH
     assert bench.told == [("b1", CheckpointStored(bench.trade.stage.id))] * 2
 
 
@@ -136,8 +136,8 @@ def test_a_part_whose_stream_has_ended_takes_the_state_with_it(bench: Bench) -> 
 def test_a_filter_that_is_back_at_its_suppliers_is_not_kept_for_when_all_is_safe(
     bench: Bench,
 ) -> None:
-    bench.late.at, bench.late.returning = SUPPLIER, True
-    bench.late.checkpoint = FIRST
+    bench.late.placement.at, bench.late.placement.returning = SUPPLIER, True
+    bench.late.recovery.start = FIRST
     bench.checkpoints.accept("x.Late")
     bench.go_on()
     assert bench.asked == [
@@ -151,14 +151,18 @@ def test_a_filter_that_is_back_at_its_suppliers_is_not_kept_for_when_all_is_safe
 def test_then_a_stage_that_was_stopped_does_not_stop_the_others(bench: Bench, stages: int) -> None:
     if stages == 2:
         bench.trade.put(bench.late, "b2")
-    bench.late.at, bench.late.returning, bench.late.stopped = SUPPLIER, True, True
+    bench.late.placement.at, bench.late.placement.returning, bench.late.recovery.stopped = (
+        SUPPLIER,
+        True,
+        True,
+    )
     bench.checkpoints.accept("x.Late")
-    assert not bench.late.returning and bench.late.stopped == (stages == 1)
+    assert not bench.late.placement.returning and bench.late.stopped == (stages == 1)
 
 
 def wait_for_its_turn(bench: Bench) -> None:
     """The filter is back at its suppliers, and a checkpoint comes within another change."""
-    bench.late.at, bench.late.returning = SUPPLIER, True
+    bench.late.placement.at, bench.late.placement.returning = SUPPLIER, True
     bench.checkpoints.taken(CheckpointTaken("x.Late", bench.trade.stage.id, FIRST))
 
 
@@ -182,21 +186,21 @@ def test_it_is_kept_for_if_that_change_has_moved_it_there_once_more(bench: Bench
         bench.late.left[999] = bench.trade.own  # any outlet that has not drained
 
     bench.carry_out(other())
-    assert bench.asked == [] and bench.late.returning
+    assert bench.asked == [] and bench.late.placement.returning
 
 
 def test_it_is_kept_for_if_one_of_its_places_is_lost_by_then(bench: Bench) -> None:
-    bench.late.at, bench.late.returning = SUPPLIER, True
+    bench.late.placement.at, bench.late.placement.returning = SUPPLIER, True
     bench.gone("b1")
     bench.checkpoints.accept("x.Late")
     bench.go_on()
-    assert bench.asked == [] and bench.late.returning
+    assert bench.asked == [] and bench.late.placement.returning
 
 
 def test_one_that_leaves_its_suppliers_in_name_only_is_kept_for_again(bench: Bench) -> None:
     """Just when it could be lost with them, it is moved to another name of the same process."""
     bench.graph.relocate(bench.late, SUPPLIER)
-    bench.late.returning = True
+    bench.late.placement.returning = True
 
     def checkpoint_first() -> NodeStatus:
         bench.checkpoints.taken(CheckpointTaken("x.Late", bench.trade.stage.id, FIRST))

@@ -8,6 +8,7 @@ from picture_for_tests import Trade
 
 from activebroker.core.limits import MAX_FORMER_MEMBERS
 from activebroker.directory.model.channels import Inlet
+from activebroker.directory.model.lost_subscriptions import remember_lost
 from activebroker.protocol.orders import OpenFlow, ReportOffsets
 from activebroker.protocol.requests import OpenSupplier, Subscribe
 from activebroker.protocol.specs import NOWHERE, FlowSpec, Had
@@ -74,8 +75,8 @@ def test_a_filter_that_has_begun_anew_counts_from_the_start(fabric: Fabric, trad
 
 def test_only_the_last_lost_subscriptions_are_remembered(trade: Trade) -> None:
     for id in range(10_000):
-        trade.late.remember(Inlet(id, "c"))
-    assert list(trade.late.away) == list(range(10_000 - MAX_FORMER_MEMBERS, 10_000))
+        remember_lost(trade.late, Inlet(id, "c"))
+    assert list(trade.late.recovery.away) == list(range(10_000 - MAX_FORMER_MEMBERS, 10_000))
 
 
 def test_a_filter_is_owed_what_its_supplier_publishes_again(fabric: Fabric, trade: Trade) -> None:

@@ -8,7 +8,9 @@ from picture_for_tests import LOW, Trade, envelope
 
 from activebroker.core.errors import NameTaken, PayloadRefused, Unreachable
 from activebroker.directory.model.channels import Derived
+from activebroker.directory.model.derivation import Orphaned
 from activebroker.directory.model.parts import SUPPLIER
+from activebroker.directory.model.stage_specs import stage_spec
 from activebroker.filters import Envelope
 from activebroker.protocol.orders import Deploy, OpenFlow, Undeploy
 from activebroker.protocol.requests import Derive
@@ -31,14 +33,14 @@ class Bench(Fabric):
         lease: float | None = None,
     ) -> Derived:
         body = Derive("x", name, filter or envelope(), at, node, lease)
-        info = self.carry_out(self.channels.derive(body))
+        info = self.carry_out(self.derivations.derive(body))
         channel = self.graph.channels[info.name]
         assert isinstance(channel, Derived)
         return channel
 
     def orphan(self, lease: float | None = 5.0) -> None:
         """Whoever derived x.Late is gone, and so is its subscription."""
-        self.late.lease = lease
+        self.late.definition.lease = lease
         self.leases.disown(self.late.owner)
         self.graph.remove_inlet(self.late, 901)
 
@@ -53,7 +55,7 @@ def test_a_filter_is_there_before_it_is_fed(bench: Bench) -> None:
     (stage,) = new.stages.values()
     (flow,) = bench.graph.into(stage.id)
     assert bench.asked == [
-        ("b2", Deploy(new.stage_spec(stage, recovers=True))),
+        ("b2", Deploy(stage_spec(new, stage, recovers=True))),
         ("a", OpenFlow(flow.spec())),
     ]
 
@@ -103,7 +105,7 @@ def test_a_filter_that_can_run_nowhere_is_refused_with_the_reason(bench: Bench) 
 
 def test_a_filter_that_its_suppliers_cannot_run_is_derived_all_the_same(bench: Bench) -> None:
     bench.replies["a", Deploy] = PayloadRefused("no numpy at a")
-    assert bench.derive("x.New", at=SUPPLIER).instead == "no numpy at a"
+    assert bench.derive("x.New", at=SUPPLIER).placement.instead == "no numpy at a"
 
 
 def test_a_filter_that_nothing_reaches_is_taken_away(bench: Bench) -> None:
@@ -118,9 +120,12 @@ def test_a_filter_that_nothing_reaches_is_taken_away(bench: Bench) -> None:
 
 
 def test_a_process_that_comes_back_adopts_what_it_had_derived(bench: Bench) -> None:
-    bench.late.owned = False
+    bench.late.orphaned = Orphaned()
     assert bench.derive("x.Late", lease=3.0) is bench.late
-    assert bench.asked == [] and (bench.late.owned, bench.late.lease) == (True, 3.0)
+    assert bench.asked == [] and (not bench.late.orphaned, bench.late.definition.lease) == (
+        True,
+        3.0,
+    )
 
 
 @pytest.mark.parametrize(
@@ -129,7 +134,7 @@ def test_a_process_that_comes_back_adopts_what_it_had_derived(bench: Bench) -> N
 def test_another_derivation_adopts_nothing_that_is_taken(
     bench: Bench, node: str, filter: Envelope
 ) -> None:
-    bench.late.owned, bench.late.lease = False, 5.0
+    bench.late.orphaned, bench.late.definition.lease = Orphaned(), 5.0
     with pytest.raises(NameTaken, match="is still taken, though 'c', which derived it, is gone"):
         bench.derive("x.Late", node=node, filter=filter)
 
@@ -143,7 +148,7 @@ def test_an_orphan_that_nobody_takes_gives_way(bench: Bench) -> None:
 
 def test_what_has_an_owner_does_not_give_way(bench: Bench) -> None:
     bench.orphan()
-    bench.late.owned = True
+    bench.late.orphaned = None
     with pytest.raises(NameTaken):
         bench.derive("x.Late", at="b2", node="a")
 
@@ -157,12 +162,12 @@ def test_what_is_to_live_without_an_owner_does_not_give_way(bench: Bench) -> Non
 def test_a_channel_whose_lease_has_run_out_ends(bench: Bench) -> None:
     bench.orphan()
     bench.leases.review()
-    bench.carry_out(bench.channels.end_unheld("x.Late"))
+    bench.carry_out(bench.derivations.end_unheld("x.Late"))
     assert bench.late.closed
     assert bench.late.ended == " 'c', which derived it, is gone, and nobody has taken it for 5 s."
 
 
 @pytest.mark.parametrize("name", ["x.Late", "x", "gone"])
 def test_a_channel_that_is_held_again_does_not_end(bench: Bench, name: str) -> None:
-    bench.carry_out(bench.channels.end_unheld(name))
+    bench.carry_out(bench.derivations.end_unheld(name))
     assert bench.asked == [] and not bench.late.closed

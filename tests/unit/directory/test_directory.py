@@ -115,7 +115,7 @@ def test_who_leaves_is_no_member_any_more(bench: Whole) -> None:
 
 
 def test_a_channel_that_nobody_holds_ends_with_its_lease(bench: Whole) -> None:
-    bench.late.lease = 5.0
+    bench.late.definition.lease = 5.0
     bench.lose("c")
     assert bench.timers == {("lease", "x.Late"): 5.0}
     bench.directory.timer_fired(("lease", "x.Late"))
@@ -124,7 +124,7 @@ def test_a_channel_that_nobody_holds_ends_with_its_lease(bench: Whole) -> None:
 
 
 def test_a_channel_that_is_taken_again_keeps_going(bench: Whole) -> None:
-    bench.late.lease = 5.0
+    bench.late.definition.lease = 5.0
     bench.lose("c")
     bench.ask(Subscribe("x.Late", "a", 903))
     bench.work()

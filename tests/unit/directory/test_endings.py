@@ -192,7 +192,7 @@ def test_a_relay_stays_until_it_has_passed_on_all_of_its_supplier(
 def test_for_a_filter_that_was_stopped_nothing_is_kept(
     fabric: Fabric, trade: Trade, places: list[str], returning: bool, goes_on: bool
 ) -> None:
-    trade.late.at, trade.late.returning = SUPPLIER, returning
+    trade.late.placement.at, trade.late.placement.returning = SUPPLIER, returning
     for node in places[1:]:
         trade.put(trade.late, node)
     fabric.teardown.drained(trade.stage.id, stopped=True)

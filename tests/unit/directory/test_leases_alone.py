@@ -6,6 +6,8 @@ import pytest
 from outside_for_tests import Fabric
 from picture_for_tests import Trade
 
+from activebroker.directory.model.derivation import Orphaned
+
 
 class Bench(Fabric):
     """x.Late is `c`'s, with a lease of 5 s, and `c` takes it."""
@@ -14,7 +16,7 @@ class Bench(Fabric):
         super().__init__()
         self.trade = Trade(self.graph)
         self.late = self.trade.late
-        self.late.lease = 5.0
+        self.late.definition.lease = 5.0
 
     def nobody_holds_it(self) -> None:
         self.leases.disown("c")
@@ -30,20 +32,20 @@ def bench() -> Bench:
 def test_a_lease_begins_when_nobody_holds_the_channel(bench: Bench) -> None:
     bench.time = 10.0
     bench.nobody_holds_it()
-    assert bench.timers == {("lease", "x.Late"): 15.0} and bench.late.runs_out == 15.0
+    assert bench.timers == {("lease", "x.Late"): 15.0} and bench.late.orphaned == Orphaned(15.0)
     assert bench.leases.has_run_out(bench.late).endswith("nobody has taken it for 5 s.")
 
 
 def test_it_does_not_begin_while_somebody_does(bench: Bench) -> None:
     bench.leases.review()
-    assert bench.timers == {} and bench.late.runs_out is None
+    assert bench.timers == {} and bench.late.orphaned in (None, Orphaned())
 
 
 def test_it_does_not_begin_anew_with_each_change(bench: Bench) -> None:
     bench.nobody_holds_it()
     bench.time = 3.0
     bench.leases.review()
-    assert bench.late.runs_out == 5.0
+    assert bench.late.orphaned == Orphaned(5.0)
 
 
 @pytest.mark.parametrize("holder", ["owner", "subscription", "derived channel"])
@@ -51,7 +53,7 @@ def test_one_holder_is_enough(bench: Bench, holder: str) -> None:
     bench.nobody_holds_it()
     match holder:
         case "owner":
-            bench.late.owned = True
+            bench.late.orphaned = None
         case "subscription":
             bench.trade.subscribe(902, "a", bench.late)
         case _:
@@ -63,11 +65,11 @@ def test_one_holder_is_enough(bench: Bench, holder: str) -> None:
 def test_what_is_derived_and_closed_holds_nothing(bench: Bench) -> None:
     bench.trade.derive("x.Late.Late", "b2", bench.late).closed = True
     bench.nobody_holds_it()
-    assert bench.late.runs_out == 5.0
+    assert bench.late.orphaned == Orphaned(5.0)
 
 
 def test_a_channel_without_a_lease_lives_until_it_is_closed(bench: Bench) -> None:
-    bench.late.lease = None
+    bench.late.definition.lease = None
     bench.nobody_holds_it()
     assert bench.timers == {}
 
@@ -81,4 +83,4 @@ def test_a_closed_channel_has_no_lease_any_more(bench: Bench) -> None:
 
 def test_only_the_owner_disowns(bench: Bench) -> None:
     bench.leases.disown("a")
-    assert bench.late.owned
+    assert not bench.late.orphaned

@@ -7,7 +7,7 @@ from outside_for_tests import Fabric
 from picture_for_tests import HIGH, Trade
 
 from activebroker.core.errors import PayloadRefused
-from activebroker.directory.model.channels import Next
+from activebroker.directory.model.derivation import Next
 from activebroker.directory.model.parts import SUPPLIER
 from activebroker.protocol.orders import (
     AbandonInlet,
@@ -85,7 +85,7 @@ def test_a_lost_filter_goes_on_at_another_broker(fabric: Fabric, trade: Trade) -
     lose(fabric, "b1")
     (stage,) = trade.late.stages.values()
     assert stage.node == trade.late.at == "b2"
-    assert trade.late.instead == "The process at 'b1', where it ran, is gone."
+    assert trade.late.placement.instead == "The process at 'b1', where it ran, is gone."
     assert kinds(fabric) == [
         ("c", ReleaseInlet),
         ("b2", ReportNode),
@@ -121,7 +121,7 @@ def test_a_filter_goes_on_if_what_it_had_left_elsewhere_is_lost(
     fabric: Fabric, trade: Trade
 ) -> None:
     trade.late.left[77] = trade.supplier("earlier place", "b2")
-    trade.late.checkpoint = Checkpoint({}, {}, {})
+    trade.late.recovery.start = Checkpoint({}, {}, {})
     old = trade.stage.id
     lose(fabric, "b2")
     (stage,) = trade.late.stages.values()
@@ -177,7 +177,7 @@ def test_whom_a_stopped_relay_served_end_when_it_is_lost(fabric: Fabric, trade: 
     trade.subscribe(902, "c", trade.x)
     trade.connect()
     relay = trade.offload("b2")
-    relay.stopped = True
+    relay.recovery.stopped = True
     lose(fabric, "b2")
     ended = [(node, body.inlet) for node, body in fabric.asked if isinstance(body, AbandonInlet)]
     assert ended == [("c", 901), ("c", 902)]

@@ -9,6 +9,7 @@ from picture_for_tests import Trade, envelope
 from activebroker.core.errors import DeadlineExceeded, NameTaken, UnknownPlace, Unreachable
 from activebroker.directory.engine.steps import Change
 from activebroker.directory.handlers.membership import AT_ONCE, SOON
+from activebroker.directory.model.derivation import Orphaned
 from activebroker.protocol.messages import MembersChanged
 from activebroker.protocol.orders import CloseFlow, ForgetSubscriber, ReportNode, StepDown
 from activebroker.protocol.requests import (
@@ -135,7 +136,7 @@ def test_another_process_may_bear_the_name_that_is_asked_for(
 def test_what_nobody_owns_has_no_bearer(
     fabric: Fabric, trade: Trade, owned: bool, closed: bool
 ) -> None:
-    trade.late.owned, trade.late.closed = owned, closed
+    trade.late.orphaned, trade.late.closed = None if owned else Orphaned(), closed
     assert fabric.membership.bearer(Derive("x", "x.Late", envelope(), "b1", "a")) is None
 
 
@@ -222,7 +223,7 @@ def test_who_is_lost_holds_nothing_at_once_and_is_taken_out_in_its_turn(
     fabric.queue.submit(under_way(), Ending().set)
     out = trade.out
     fabric.membership.lost("c")
-    assert "c" not in fabric.members and not trade.late.owned
+    assert "c" not in fabric.members and trade.late.orphaned
     assert fabric.asked[1:] == [("b1", ForgetSubscriber(trade.stage.id, "inlet 901"))]
     assert list(trade.late.inlets) == [901]
     fabric.go_on()

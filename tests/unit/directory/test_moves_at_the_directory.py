@@ -78,7 +78,7 @@ def test_a_closed_channel_does_not_move(fabric: Fabric, trade: Trade) -> None:
 
 
 def test_one_instance_for_all_suppliers_cannot_be_at_each(fabric: Fabric, trade: Trade) -> None:
-    trade.late.envelope = envelope(shared=True)
+    trade.late.definition.envelope = envelope(shared=True)
     with pytest.raises(InvalidFilter, match=r"is shared"):
         ask(fabric, move(SUPPLIER))
 
@@ -132,9 +132,9 @@ def test_a_move_to_where_it_is_asks_only_whether_that_answers(fabric: Fabric, tr
 
 
 def test_a_place_may_have_another_name(fabric: Fabric, trade: Trade) -> None:
-    trade.late.owner = "b1"
+    trade.late.definition.owner = "b1"
     ask(fabric, move("consumer", node="b1"))
-    assert (fabric.told, trade.late.at, trade.late.asked) == ([], "consumer", "consumer")
+    assert (fabric.told, trade.late.at, trade.late.placement.asked) == ([], "consumer", "consumer")
 
 
 def test_an_offload_to_the_supplier_itself_asks_nobody(fabric: Fabric, trade: Trade) -> None:

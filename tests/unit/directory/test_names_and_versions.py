@@ -17,7 +17,7 @@ from activebroker.core.errors import (
     UnknownPlace,
 )
 from activebroker.core.limits import MAX_TYPE_VERSIONS
-from activebroker.directory.handlers.stream_joins import junction_for
+from activebroker.directory.handlers.derivations import junction_for
 from activebroker.directory.model import names
 from activebroker.directory.model.channels import Root
 from activebroker.directory.model.type_versions import add_version

@@ -20,7 +20,7 @@ class Bench(Fabric):
         super().__init__()
         self.trade = Trade(self.graph)
         self.beside = self.trade.derive("x.Beside", SUPPLIER)
-        self.beside.owner = "b2"
+        self.beside.definition.owner = "b2"
         self.trade.subscribe(902, "c", self.beside)
 
     def connect(self) -> None:
@@ -119,7 +119,10 @@ def test_it_begins_where_it_was_derived(bench: Bench) -> None:
     bench.connect()
     assert bench.asked_for(Deploy) == ["a", "b2"]
     assert (bench.beside.at, bench.places()) == ("consumer", ["b2"])
-    assert (bench.beside.asked, bench.beside.instead) == (SUPPLIER, "no numpy at a")
+    assert (bench.beside.placement.asked, bench.beside.placement.instead) == (
+        SUPPLIER,
+        "no numpy at a",
+    )
     (into,) = [flow for id in bench.beside.stages for flow in bench.graph.into(id)]
     assert (into.outlet.node, into.inlet.interest) == ("a", bench.beside.interest)
 
@@ -184,4 +187,7 @@ def test_where_it_runs_already_it_moves_with_its_state(bench: Bench) -> None:
     bench.go_on()
     assert ending.done and ending.error is None
     assert bench.places() == ["b2"]
-    assert (bench.beside.asked, bench.beside.instead) == (SUPPLIER, "no numpy at c")
+    assert (bench.beside.placement.asked, bench.beside.placement.instead) == (
+        SUPPLIER,
+        "no numpy at c",
+    )

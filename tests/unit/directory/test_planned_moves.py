@@ -6,14 +6,10 @@ import pytest
 from outside_for_tests import Ending, Fabric
 from picture_for_tests import Trade, envelope
 
-from activebroker.core.errors import (
-    MoveFailed,
-    MoveInterrupted,
-    MovePending,
-    MoveRolledBack,
-)
+from activebroker.core.errors import MoveFailed, MoveInterrupted, MovePending, MoveRolledBack
 from activebroker.directory.engine.move_plan import PlannedMove
 from activebroker.directory.engine.request_queue import MoveEnded
+from activebroker.directory.model.derivation import NoCheckpoint
 from activebroker.directory.model.parts import SUPPLIER
 from activebroker.protocol.messages import ExpectFlow, Greet, PrepareMove, SwapFlows
 from activebroker.protocol.orders import Deploy, ReportNode, Undeploy
@@ -130,7 +126,7 @@ def test_who_cannot_be_dialled_dials_those_it_will_have_to_do_with(bench: Bench)
 
 
 def test_one_instance_for_all_suppliers_moves_to_a_broker(bench: Bench) -> None:
-    bench.late.envelope = envelope(shared=True)
+    bench.late.definition.envelope = envelope(shared=True)
     assert bench.move("b2").error is None and bench.planned.plan.destinations == ("b2",)
 
 
@@ -203,7 +199,7 @@ def test_what_fails_after_the_swaps_goes_on_from_its_checkpoint(bench: Bench) ->
 
 
 def test_what_fails_after_the_swaps_and_cannot_go_on_is_nowhere(bench: Bench) -> None:
-    old, bench.late.fresh = bench.trade.stage.id, False
+    old, bench.late.recovery.start = bench.trade.stage.id, NoCheckpoint.MISSING
     ending = bench.move("b2")
     bench.prepared()
     bench.input(bench.refused("b2"))

@@ -8,8 +8,9 @@ import pytest
 from outside_for_tests import Fabric
 from picture_for_tests import ANY_TYPE, Trade
 
-from activebroker.directory.model.channels import Derived, JoinBranch, Junction
+from activebroker.directory.model.channels import Derived, Junction
 from activebroker.directory.model.output_progress import unrepeated
+from activebroker.directory.model.roles import JoinBranch
 from activebroker.directory.recovery.restart import Refusals, Restart
 from activebroker.protocol.orders import AbandonInlet, CloseInlet, ReleaseInlet
 from activebroker.protocol.specs import Checkpoint, Offset, SavedOutput
@@ -33,9 +34,9 @@ class Chain(Fabric):
         trade.put(self.last, "b1")
         trade.subscribe(902, "a", self.last)
         trade.connect()
-        self.top.checkpoint = saved(9, 7)
-        self.middle.checkpoint = saved(7, 5)
-        self.last.checkpoint = saved(5, 3)
+        self.top.recovery.start = saved(9, 7)
+        self.middle.recovery.start = saved(7, 5)
+        self.last.recovery.start = saved(5, 3)
 
     def recover(self, *channels: Derived) -> None:
         for each in channels:
@@ -85,7 +86,7 @@ def test_a_filter_that_was_never_lost_is_told_nothing(chain: Chain) -> None:
 def test_what_a_checkpoint_below_covers_needs_no_further_input(
     chain: Chain, checkpoint: Checkpoint
 ) -> None:
-    chain.last.delivered, chain.last.checkpoint = {"A": (1, 4)}, checkpoint
+    chain.last.recovery.delivered, chain.last.recovery.start = {"A": (1, 4)}, checkpoint
     assert unrepeated(chain.graph, chain.top) == {}
 
 
@@ -93,6 +94,6 @@ def test_a_branch_answers_for_its_own_streams(chain: Chain) -> None:
     branch = chain.trade.derive(chain.middle.name, "b1", chain.top, JoinBranch)
     assert isinstance(branch, JoinBranch)
     Junction("x.Late+y", ANY_TYPE).add(branch)
-    branch.checkpoint = chain.middle.checkpoint
-    branch.delivered = {branch.prefix + "A": (1, 8), "y/A": (1, 1)}
+    branch.recovery.start = chain.middle.checkpoint
+    branch.recovery.delivered = {branch.prefix + "A": (1, 8), "y/A": (1, 1)}
     assert unrepeated(chain.graph, chain.top) == {"A": (1, 8)}

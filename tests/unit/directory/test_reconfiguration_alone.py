@@ -53,7 +53,7 @@ class Bench(Fabric):
     def changes_with_a_checkpoint(self) -> bool:
         """The node has sent one, and the directory has taken it."""
         assert self.late.next is not None
-        self.late.envelope, self.late.next = self.late.next.envelope, None
+        self.late.definition.envelope, self.late.next = self.late.next.envelope, None
         return True
 
     def wants(self) -> list[Interest]:

@@ -9,6 +9,7 @@ from picture_for_tests import Trade
 from activebroker.core.errors import DeadlineExceeded, PayloadRefused
 from activebroker.directory.model.channels import Derived, Relay
 from activebroker.directory.model.parts import SUPPLIER, Outlet
+from activebroker.directory.model.stage_specs import stage_spec
 from activebroker.directory.recovery.restart import Refusals, Restart
 from activebroker.protocol.messages import CallBody, ExpectFlow, Greet
 from activebroker.protocol.orders import Deploy, OpenFlow, ReleaseInlet, ReportNode, Undeploy
@@ -43,12 +44,12 @@ def bench() -> Bench:
 
 
 def test_subscribers_are_connected_before_the_filter_is_fed_again(bench: Bench) -> None:
-    bench.late.checkpoint = SAVED
+    bench.late.recovery.start = SAVED
     old = bench.trade.stage.id
     bench.replies["c", ReleaseInlet] = HAD
     assert bench.recover("b2") == "b2"
     (stage,) = bench.late.stages.values()
-    spec = bench.late.stage_spec(stage, True, SAVED)
+    spec = stage_spec(bench.late, stage, True, SAVED)
     out, into = bench.trade.out, bench.graph.into(stage.id)[0]
     assert bench.asked == [
         ("b1", Undeploy(old, discard=True)),
@@ -118,7 +119,7 @@ def test_where_it_is_lost_while_it_begins_it_is_lost_as_others_are(bench: Bench)
 
 def test_what_was_stopped_by_its_last_events_does_not_begin(bench: Bench) -> None:
     def tells_why() -> None:
-        bench.late.stopped = True
+        bench.late.recovery.stopped = True
 
     bench.replies["b1", Undeploy] = tells_why
     assert bench.recover("b2") is None
@@ -130,13 +131,15 @@ def test_what_is_beside_a_filter_stays_where_it_is(bench: Bench) -> None:
     bench.trade.put(below, "b1")
     bench.recover("b2")
     assert below.at == "b1"
-    assert below.instead == ("Channel 'x.Late', whose filter was beside it, continues at 'b2'.")
+    assert below.placement.instead == (
+        "Channel 'x.Late', whose filter was beside it, continues at 'b2'."
+    )
 
 
 def test_what_was_on_its_way_to_its_suppliers_is_not_any_more(bench: Bench) -> None:
-    bench.late.returning = True
+    bench.late.placement.returning = True
     bench.recover("b2")
-    assert not bench.late.returning and bench.late.at == "b2"
+    assert not bench.late.placement.returning and bench.late.at == "b2"
 
 
 def test_who_cannot_be_dialled_dials_its_new_place(bench: Bench) -> None:
@@ -164,7 +167,7 @@ def test_what_a_lost_filter_is_for_is_fed_from_the_checkpoint_of_that(bench: Ben
     below = bench.trade.derive("x.Late.Late", "b2", bench.late)
     bench.trade.put(below, "b2")
     bench.trade.connect()
-    below.checkpoint = SAVED
+    below.recovery.start = SAVED
     bench.gone("b2")
     bench.recover("hub")
     down = [body.spec for node, body in bench.asked if type(body) is OpenFlow and node == "hub"]

@@ -7,13 +7,13 @@ from picture_for_tests import ANY_TYPE, HIGH, LOW, envelope, offload
 
 from activebroker.directory.engine.move_plan import plan_move
 from activebroker.directory.model.channels import Derived, Inlet, Relay, Root
+from activebroker.directory.model.derivation import Definition, Placement
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.parts import Outlet
+from activebroker.directory.model.stage_specs import stage_spec
 from activebroker.matching import union
 from activebroker.protocol.requests import Move
-from activebroker.protocol.roles import (
-    RelayRole,
-)
+from activebroker.protocol.roles import RelayRole
 from activebroker.protocol.stage_spec import StageSpec
 
 
@@ -30,10 +30,8 @@ class Picture:
             "x.Late",
             ANY_TYPE,
             parent=self.x,
-            envelope=envelope(HIGH),
-            at="dallas",
-            asked="dallas",
-            owner="west",
+            definition=Definition(envelope(HIGH), "west"),
+            placement=Placement("dallas", "dallas"),
         )
         self.stage = self.graph.place(self.late, "dallas")
         for inlet in (self.west, self.home):
@@ -120,7 +118,7 @@ def test_a_relay_is_placed_as_a_stage_without_a_filter(picture: Picture) -> None
     relay = picture.offload("atlanta")
     (stage,) = relay.stages.values()
     spec = StageSpec(stage.id, "x", "python", None, "east", True, None, RelayRole(relay.name))
-    assert relay.stage_spec(stage, True) == spec
+    assert stage_spec(relay, stage, True) == spec
     assert spec.makes == relay.name
     inlet, outlet = picture.x.inlets[stage.id], relay.outlets[stage.id]
     assert (inlet.subscriber, inlet.recovers, inlet.makes) == (relay.name, True, relay)

@@ -85,7 +85,7 @@ def test_a_trial_ends_early_only_after_all_that_was_under_way(
     other = two_suspects(bench)
     bench.scheduler._records["x.Other"].sent = {"A": (1, 10)}
     bench.recover(other)
-    other.checkpoint = Checkpoint({}, {"A": (1, come_to)}, {})
+    other.recovery.start = Checkpoint({}, {"A": (1, come_to)}, {})
     bench.recover()
     assert bench.scheduler.waits(NAME) == waits
 
@@ -123,11 +123,11 @@ def test_a_filter_of_one_death_that_came_later_is_the_cause_until_it_is_cleared(
     records = bench.scheduler._records
     records["x.Other"] = Record({"A": (1, 0)}, count=1, sent={"A": (1, 10)})
     records[NAME].excused = excused
-    other.checkpoint = Checkpoint({}, {"A": (1, 0)}, {})
+    other.recovery.start = Checkpoint({}, {"A": (1, 0)}, {})
     bench.recover()
     bench.time += TRIAL
     bench.recover(other)
-    other.checkpoint = Checkpoint({}, {"A": (1, come_to)}, {})
+    other.recovery.start = Checkpoint({}, {"A": (1, come_to)}, {})
     bench.dies("b1")
     assert records[NAME].count == deaths
 
@@ -141,7 +141,7 @@ def test_the_events_of_a_closed_supplier_may_be_the_cause(bench: Deaths) -> None
 
 def test_what_had_nothing_to_do_is_not_blamed(bench: Deaths) -> None:
     idle = two_filters(bench)
-    idle.checkpoint = Checkpoint({}, {"A": (1, 100)}, {})
+    idle.recovery.start = Checkpoint({}, {"A": (1, 100)}, {})
     bench.dies("b1", back=False)
     bench.recover(idle)
     bench.dies("b2")

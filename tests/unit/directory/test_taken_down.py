@@ -7,6 +7,7 @@ from outside_for_tests import Fabric
 from picture_for_tests import Trade
 
 from activebroker.core.errors import PayloadRefused, Unreachable
+from activebroker.directory.model.stage_specs import stage_spec
 from activebroker.protocol.messages import Greet
 from activebroker.protocol.orders import CloseFlow, Deploy, ForgetSubscriber, ReportNode, Undeploy
 from activebroker.protocol.specs import Offsets
@@ -71,7 +72,7 @@ def test_a_place_can_report_failures_to_who_derived_it(fabric: Fabric, trade: Tr
     fabric.carry_out(fabric.wiring.deploy(new, ["b2"], "python"))
     (stage,) = new.stages.values()
     assert fabric.told == [("c", Greet("b2"))]
-    assert fabric.asked == [("b2", Deploy(new.stage_spec(stage, recovers=True)))]
+    assert fabric.asked == [("b2", Deploy(stage_spec(new, stage, recovers=True)))]
 
 
 def test_a_filter_is_taken_away_with_what_feeds_it(fabric: Fabric, trade: Trade) -> None:

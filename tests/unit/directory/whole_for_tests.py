@@ -61,7 +61,7 @@ class Whole(Fabric):
         self.graph.begin_change(self.late, envelope(LOW))
 
     def is_returning(self) -> None:
-        self.late.returning = True
+        self.late.placement.returning = True
 
     def is_returning_above_another(self) -> None:
         self.is_returning()

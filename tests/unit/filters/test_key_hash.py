@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from activebroker.core.errors import InvalidFilter
-from activebroker.directory.model.partitioned import reassigned
+from activebroker.directory.placement.rescaling import reassigned
 from activebroker.filters.partitioned.key_hash import group_of
 
 NOON = datetime(2024, 1, 1, 12, tzinfo=UTC)

@@ -15,6 +15,7 @@ import pytest
 
 from activebroker.directory.model.channels import Derived, Inlet, Root
 from activebroker.directory.model.demand import demand, hindrance
+from activebroker.directory.model.derivation import Definition, Placement
 from activebroker.events import EventType, describe, encode
 from activebroker.filters import FIFOFilter, FilterSpec, analyse, make_runner, pack, unpack
 from activebroker.matching import Chunk, Interest, select
@@ -64,7 +65,11 @@ def derived(body: str, wanted: str, more: str = "") -> Derived:
     envelope = pack(spec, ROW, analyse(spec, ROW), key=b"key")
     root = Root("rows", describe(ROW))
     made = Derived(
-        "made", envelope.output, parent=root, envelope=envelope, at="", owner="", asked=""
+        "made",
+        envelope.output,
+        parent=root,
+        definition=Definition(envelope, ""),
+        placement=Placement("", ""),
     )
     made.inlets[1] = Inlet(1, "west", Interest(Predicate.parse(wanted).to_json()))
     return made

@@ -1,0 +1,233 @@
+"""Requests to derive: each finds its channel again, or is checked, planned and deployed."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+
+from msgspec.structs import replace
+
+from activebroker.core.errors import (
+    Cause,
+    InvalidFilter,
+    InvalidOption,
+    InvalidSubscription,
+    NameTaken,
+    UnknownChannel,
+    UnknownPlace,
+    suggestion,
+)
+from activebroker.core.limits import MAX_KEY_GROUPS
+from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.steps import AwaitStored, Change
+from activebroker.directory.engine.wiring import Wiring
+from activebroker.directory.logs.replays import plan_replays, remind_later, start_replays
+from activebroker.directory.logs.required_logs import log_notices
+from activebroker.directory.model.channels import Channel, Derived, Junction, Root
+from activebroker.directory.model.names import (
+    broker_named,
+    brokers,
+    channel_named,
+    check_place,
+    log_since,
+    place_named,
+    source_named,
+    with_events,
+)
+from activebroker.directory.model.parts import FIXED_PLACES, SUPPLIER
+from activebroker.directory.model.redeployment import (
+    beside_twin,
+    check_sink,
+    found_again,
+    name_of_twin,
+    remedy,
+)
+from activebroker.directory.model.rights import check_right, right_of
+from activebroker.directory.model.roles import Log, Sink
+from activebroker.directory.persistence.format import CHANNEL
+from activebroker.directory.placement.at_supplier import SupplierPlacement
+from activebroker.directory.placement.leases import Leases
+from activebroker.directory.plans.deployment import deploy
+from activebroker.directory.plans.planner import Input, default_name, plan_for
+from activebroker.directory.recovery.teardown import Teardown
+from activebroker.events import ANY, describe
+from activebroker.filters.runners.join_runner import branch_prefix
+from activebroker.protocol.requests import Derive
+from activebroker.protocol.specs import CAUSAL, UNPLACED, ChannelInfo, ConnectorSpec, Partitioning
+
+log = logging.getLogger(__name__)
+
+
+class Derivations:
+    """`derive` and `end_unheld` are changes (see `engine/request_queue.py`)."""
+
+    def __init__(
+        self,
+        context: Context,
+        wiring: Wiring,
+        teardown: Teardown,
+        placement: SupplierPlacement,
+        leases: Leases,
+    ) -> None:
+        self._context = context
+        self._graph = context.graph
+        self._members = context.members
+        self._wiring = wiring
+        self._teardown = teardown
+        self._placement = placement
+        self._leases = leases
+
+    def derive(
+        self, body: Derive, is_parked: Callable[[Derived], bool] = lambda _: False
+    ) -> Change[ChannelInfo]:
+        """Derive a channel, or find the one that an equal request has derived."""
+        right = right_of(self._context.invited, body.node, body.envelope.author)
+        find = partial(found_again, body=body, is_parked=is_parked, right=right)
+        if body.again and self._context.records.durable:
+            stored = self._graph.channels.get(body.name or "")
+            if stored and not stored.closed and (info := find(stored)):
+                return info  # whether or not its broker is back
+        logs = self._logs_for(body)
+        graph, parents = self._graph, list(dict(body.branches)) or [body.channel]
+        sources = {e: logs.get(e) or with_events(source_named(graph, e)) for e in parents}
+        for source in sources.values():
+            check_right(right, source)
+        if logs and body.at == SUPPLIER:
+            body = replace(body, at=next(iter(logs.values())).home)
+        parent = junction_for(self._context, body) if body.branches else sources[body.channel]
+        is_away = body.again and body.log is not None and body.at not in self._members
+        if not is_away:
+            self._check_place(body, parent)
+        above = body.channel if logs and not body.branches else parent.known_as
+        name = body.name or name_of_twin(graph, body, right) or default_name(graph, body, above)
+        known = self._graph.channels.get(name)
+        if known is not None and not known.closed:
+            if (info := find(known)) is not None:
+                if body.log is not None:
+                    yield from start_replays(self._context, self._wiring, parent)
+                if body.sink is not None and isinstance(known, Sink):
+                    yield from self._renew(known, body.sink)
+                return info
+            yield from self._close_orphan(known, body, right)
+        check_sink(self._graph, parent, body)
+        replays = yield from plan_replays(logs, body.since, not body.started)
+        inputs = {each: Input(source, replays.get(each)) for each, source in sources.items()}
+        plan = plan_for(graph, body, name, inputs, right, self._context.records.durable)
+        child = yield from deploy(self._context, self._wiring, self._placement, plan)
+        if isinstance(child, Sink):
+            child.is_new = False
+        if isinstance(child, Log):
+            yield from self._require(child)
+        if is_away:
+            yield from self._teardown.recover(child, f"{body.at!r} is away")
+        if isinstance(child, Log | Sink):
+            yield from start_replays(self._context, self._wiring, parent)
+        remind_later(self._context, child)
+        return replace(child.info, warning=beside_twin(self._graph, child))
+
+    def _check_place(self, body: Derive, parent: Channel) -> None:
+        """Raise unless the places of a request exist, and its filter can run there."""
+        place_named(self._members, parent, body.at, body.node)
+        if body.log is not None and body.at in FIXED_PLACES:
+            raise UnknownPlace(
+                f"A log is on the disk of a broker, and {body.at!r} is none: name one, "
+                f"channel.log(path, at=...).{suggestion('', brokers(self._members))}"
+            )
+        check_place(body.envelope, parent, body.at)
+        if body.partial is not None:
+            check_place(body.partial, parent, SUPPLIER)
+        if body.partitioning is not None:
+            _check_partitioning(self._context, parent, body.partitioning)
+
+    def _close_orphan(self, known: Channel, body: Derive, right: str) -> Change[None]:
+        """Free the name of a channel without owner and consumers. Raises NameTaken for others."""
+        if isinstance(known, Root) or not known.orphaned or known.definition.lease is None:
+            raise NameTaken(
+                f"A channel {known.name!r} exists already: {remedy(known, body, right)}"
+            )
+        if self._leases.taken(known):
+            raise NameTaken(
+                f"A channel {known.name!r} exists already and is still taken, though "
+                f"{known.owner!r}, which derived it, is gone: open it by its name, or choose "
+                "another name."
+            )
+        yield from self._teardown.close(known)
+
+    def _require(self, log: Log) -> Change[None]:
+        """Store a new log, and then let its suppliers' acknowledgements require it."""
+        log.is_new = False
+        # First: no restart may find a replay without it, nor suppliers that require it in vain.
+        self._context.recorder.declare(log.name)
+        if log.recovery.durable:
+            yield AwaitStored()
+            if not self._context.records.is_stored(CHANNEL, log.name, ""):
+                log.unstored = True
+                self._context.records.after_storing(partial(self._announce, log))
+        yield from self._wiring.tidy(log_notices([log]))
+
+    def _renew(self, channel: Sink, sink: ConnectorSpec) -> Change[None]:
+        """A sink is added again: let it continue with these options, if they are others."""
+        old, channel.spec = channel.spec, replace(sink, id=channel.spec.id)
+        places = [each.node for each in channel.stages.values() if each.node != UNPLACED]
+        if sink.settings != old.settings and places:
+            why = f"Sink {channel.name!r} has other options"
+            yield from self._teardown.recover(channel, why, prefers=places[0])
+
+    def _logs_for(self, body: Derive) -> dict[str, Log]:
+        """By parent, the logs from which a new filter is fed."""
+        sources = {name: source_named(self._graph, name) for name in body.since}
+        try:
+            return {
+                name: log_since(self._graph, each, body.since[name])
+                for name, each in sources.items()
+            }
+        except InvalidSubscription as error:
+            if body.again:  # the program that restores the log may be later: this is asked again
+                raise UnknownChannel(str(error)) from error
+            raise
+
+    def _announce(self, log: Log) -> None:
+        """A log that could not be stored at first is stored now."""
+        log.unstored = False
+        for node, notice in () if log.closed else log_notices([log]):
+            self._context.ask(node, notice)
+
+    def end_unheld(self, name: str) -> Change[None]:
+        """End a channel whose lease has run out, unless somebody holds it again by now."""
+        channel = self._graph.channels.get(name)
+        if isinstance(channel, Derived) and (why := self._leases.has_run_out(channel)):
+            log.info("channel %r ends:%s", name, why)
+            channel.ended, channel.cause = why, Cause.LEASE_EXPIRED
+            yield from self._teardown.close(channel)
+
+
+def junction_for(context: Context, body: Derive) -> Junction:
+    """The parent for a filter with several; it has no branches yet. Raises UnknownChannel, Closed,
+    and InvalidFilter if the parents' streams could not be told apart."""
+    names = [channel_named(context.graph, name).name for name, _ in body.branches]
+    for index, name in enumerate(names):
+        for other in (*names[:index], *names[index + 1 :]):
+            if branch_prefix(other).startswith(branch_prefix(name)):
+                raise InvalidFilter(
+                    f"The parents {name!r} and {other!r} cannot be told apart: a parent is named "
+                    "once, and no name extends another with '/'. Derive a channel of another "
+                    "name from one of them."
+                )
+    return Junction("+".join(names), describe(ANY))
+
+
+def _check_partitioning(context: Context, parent: Channel, wanted: Partitioning) -> None:
+    """Raise unless a filter below this parent can be partitioned so."""
+    for name in wanted.brokers:
+        broker_named(context.members, name)
+    if not 0 < len(wanted.brokers) <= wanted.groups <= MAX_KEY_GROUPS:
+        raise InvalidOption(
+            f"groups is at least the number of brokers, {len(wanted.brokers)}, and at most "
+            f"{MAX_KEY_GROUPS}; got {wanted.groups}."
+        )
+    if parent.root.order == CAUSAL:
+        raise InvalidFilter(
+            f"Channel {parent.root.name!r} has causal order, which key groups do not keep: name "
+            "one broker."
+        )

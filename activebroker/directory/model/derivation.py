@@ -1,0 +1,105 @@
+"""What the directory knows of a derived channel: what it is, where it runs, how it restarts."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from enum import Enum, auto
+
+from activebroker.directory.model.parts import Stage
+from activebroker.filters import Envelope
+from activebroker.protocol.specs import Checkpoint, Had, Horizon, Offsets, Replay
+
+
+@dataclass(slots=True)
+class Definition:
+    """What was asked for, and by whom. Neither a move nor a recovery changes it."""
+
+    envelope: Envelope
+    owner: str  # the process that derived the channel
+    lease: float | None = None  # seconds that it lives without owner and consumer; None: for ever
+    right: str = ""  # of the member that has derived it: see `rights.py`
+    replay: Replay | None = None  # it starts in the past: its parent is a log
+    gated: bool = False  # its filter is to begin at the marks of a switch
+    restored: bool = False  # it begins anew, in place of a filter that was lost with its fabric
+
+
+@dataclass(slots=True)
+class Placement:
+    """Where a filter or relay runs."""
+
+    at: str
+    asked: str  # the place where it was asked to run
+    instead: str = ""  # why it is not there
+    # The filter is at its suppliers again, but what it made at an earlier place may still be lost:
+    # until then it can restart elsewhere.
+    returning: bool = False
+    stages: dict[int, Stage] = field(default_factory=dict)
+
+
+class NoCheckpoint(Enum):
+    FRESH = auto()  # all its input is still retained, so it can begin anew
+    MISSING = auto()  # it cannot restart
+
+
+@dataclass(slots=True)
+class Recovery:
+    """What a filter or relay needs to restart when its node is lost."""
+
+    start: Checkpoint | NoCheckpoint = NoCheckpoint.FRESH
+    durable: bool = False  # its fabric has data directories
+    stopped: bool = False  # by an error, so that it does not continue anywhere
+    trouble: str = ""  # why it keeps no events, as reported to suppliers: see `broken_promises.py`
+    born: int = 0  # stages up to this id were of earlier channels
+    fenced: int = 0  # stages up to this id have been replaced: nothing of them counts any more
+    # (node, stage): a filter's earlier places that were lost during a move; or the relays that were
+    # below a lost one.
+    fallen: tuple[tuple[str, int], ...] = ()
+    horizon: Horizon = field(default_factory=Horizon)  # of a filter with intercept hooks
+    repeats: bool = False  # its filter is aligned, was recovered, and has not been reviewed since
+    delivered: Offsets = field(default_factory=dict)  # the most that a subscriber has said it has
+    awaits: bool = False  # a stage keeps events for subscribers that are to join the fabric again
+    # By inlet, the subscriptions that were lost with their processes: where each had begun.
+    away: dict[int, Had] = field(default_factory=dict)
+
+
+@dataclass(slots=True)
+class Orphaned:
+    """The owner of a channel has left the fabric."""
+
+    runs_out: float | None = None  # when the lease is over; None while the channel has consumers
+
+
+@dataclass(slots=True)
+class Next:
+    """A change of a filter to another envelope, while it is under way."""
+
+    id: int  # tells this change from others
+    envelope: Envelope
+    late: bool = False  # it is still under way after its request was answered
+    apart: int = 0  # the stage that makes the new state of a filter that runs nowhere
+    node: str = ""  # of that stage
+
+
+class Staged:
+    """What filters and relays have in common."""
+
+    __slots__ = ()
+    placement: Placement
+    recovery: Recovery
+
+    @property
+    def at(self) -> str:
+        return self.placement.at
+
+    @property
+    def stages(self) -> dict[int, Stage]:
+        return self.placement.stages
+
+    @property
+    def stopped(self) -> bool:
+        return self.recovery.stopped
+
+    @property
+    def checkpoint(self) -> Checkpoint | None:
+        start = self.recovery.start
+        return None if isinstance(start, NoCheckpoint) else start

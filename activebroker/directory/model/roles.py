@@ -1,0 +1,172 @@
+"""The roles that a step of a plan can have beside that of a plain filter, which is `Derived`.
+
+All are placed, moved, recovered and stored as a filter is. Each class says how it differs.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import lru_cache
+
+from activebroker.directory.model.channels import Derived
+from activebroker.filters import Envelope
+from activebroker.filters.partitioned.parcels import group_prefix
+from activebroker.filters.partitioned.part import Part
+from activebroker.filters.runners.join_runner import branch_prefix
+from activebroker.matching import EVERYTHING, Interest
+from activebroker.protocol.roles import BranchRole, LogRole, PartRole, Role, SequencerRole, SinkRole
+from activebroker.protocol.specs import LOG, SINK, ConnectorSpec, LogSpec
+from predicate_extract import Predicate
+
+
+@dataclass(slots=True, eq=False, kw_only=True)
+class Log(Derived):
+    """Keeps its parent's events on the disk of one broker."""
+
+    harmless = True
+    engine = LOG
+    needs_all = "a log keeps all events"
+    spec: LogSpec
+    home: str  # the broker with that disk
+    is_new: bool = True  # it has never been opened
+    number: int = 0  # see `LogNotice`
+    unstored: bool = False  # a restart would undo it: suppliers must not require it yet
+
+    @property
+    def pinned(self) -> str:
+        return self.home
+
+    @property
+    def sequenced(self) -> bool:
+        return False
+
+    @property
+    def role(self) -> Role:
+        return LogRole(self.spec, self.is_new)
+
+
+@dataclass(slots=True, eq=False, kw_only=True)
+class Sink(Derived):
+    """Writes its parent's events to an external system, and has no events itself."""
+
+    harmless = True
+    engine = SINK
+    needs_all = "a sink writes all events"
+    spec: ConnectorSpec
+    is_new: bool = False  # it is being added
+
+    @property
+    def pinned(self) -> str:
+        return "" if self.spec.portable else self.node
+
+    @property
+    def role(self) -> Role:
+        return SinkRole(self.spec, self.is_new)
+
+
+@dataclass(slots=True, eq=False)
+class Sequencer(Derived):
+    """Puts the events of its parent in causal order."""
+
+    harmless = True
+    needs_all = "a sequencer puts all events in order"
+
+    @property
+    def known_as(self) -> str:
+        return self.parent.name
+
+    @property
+    def role(self) -> Role:
+        return SequencerRole()
+
+
+@dataclass(slots=True, eq=False)
+class JoinBranch(Derived):
+    """Feeds a filter that has several parents with the events of one of them, and runs beside it.
+    It renames the streams, since two parents may have the same suppliers."""
+
+    harmless = True
+    hidden = "a branch of a filter with several parents"
+    needs_all = "a filter with several parents wants these of this one"
+
+    @property
+    def prefix(self) -> str:
+        return branch_prefix(self.parent_name)
+
+    @property
+    def role(self) -> Role:
+        return BranchRole(self.prefix)
+
+    def interest_of(self, envelope: Envelope, onward: Interest) -> Interest:
+        """One that counts its events cannot pass on progress, and so needs them all."""
+        if envelope.tracking is not None and (not self.sequenced or self.leaves_step):
+            return EVERYTHING
+        return Derived.interest_of(self, envelope, onward)
+
+
+@dataclass(slots=True, eq=False)
+class PartialAggregator(Derived):
+    """Aggregates the events of each supplier, for the step that merges these results."""
+
+    def belongs_to(self, consumer: Derived) -> bool:
+        # Others may derive from it, too: the dead letters of two authors must not mix.
+        authors = {(each.envelope.author, each.definition.right) for each in (self, consumer)}
+        return self.outer is None and consumer.aligns and len(authors) == 1
+
+
+@dataclass(slots=True, eq=False, kw_only=True)
+class Partitioned(Derived):
+    """A step of a filter on several brokers. Each has the filter's envelope."""
+
+    needs_all = "its filter runs on several brokers"
+    part: Part
+
+    @property
+    def role(self) -> Role:
+        return PartRole(self.part)
+
+
+@dataclass(slots=True, eq=False)
+class Partitioner(Partitioned):
+    """Gets what the filter's predicate selects, and makes a parcel of it for each key group."""
+
+    hidden = "a partitioner of a filter on several brokers"
+
+
+@dataclass(slots=True, eq=False)
+class KeyGroup(Partitioned):
+    """Runs the filter for some of its keys."""
+
+    hidden = "a key group of a filter on several brokers"
+
+    @property
+    def aligns(self) -> bool:
+        return False
+
+    @property
+    def prefix(self) -> str:
+        return group_prefix(self.part.number)
+
+    def interest_of(self, envelope: Envelope, onward: Interest) -> Interest:
+        return _parcels_of(self.part.number)
+
+
+@dataclass(slots=True, eq=False)
+class Merger(Partitioned):
+    """Makes one channel of the output of the key groups, which are its `branches`."""
+
+    @property
+    def aligns(self) -> bool:
+        return False
+
+    @property
+    def entry(self) -> Derived:
+        return next(each for each in self.inner if isinstance(each, Partitioner))
+
+    def interest_of(self, envelope: Envelope, onward: Interest) -> Interest:
+        return EVERYTHING
+
+
+@lru_cache(maxsize=256)
+def _parcels_of(group: int) -> Interest:
+    return Interest(Predicate.parse(f'"group" = {group}').to_json())

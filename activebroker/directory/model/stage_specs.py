@@ -1,0 +1,48 @@
+"""What a node is told in order to run a stage."""
+
+from __future__ import annotations
+
+from activebroker.directory.model.channels import Channel, Derived, Made, Relay, Root
+from activebroker.directory.model.parts import Stage
+from activebroker.directory.model.roles import Log
+from activebroker.directory.model.streams import announced_to, reads_log
+from activebroker.protocol.roles import RelayRole
+from activebroker.protocol.specs import Checkpoint
+from activebroker.protocol.stage_spec import InputSpec, StageSpec
+
+
+def stage_spec(
+    made: Made, stage: Stage, recovers: bool, checkpoint: Checkpoint | None = None
+) -> StageSpec:
+    how = made.owner, recovers, checkpoint
+    if isinstance(made, Relay):
+        return StageSpec(stage.id, made.parent.name, stage.engine, None, *how, RelayRole(made.name))
+    return StageSpec(
+        stage.id,
+        made.name,
+        stage.engine,
+        made.envelope,
+        *how,
+        made.role,
+        InputSpec(
+            sequenced=_began_sequenced(made.parent),
+            derived=isinstance(made.parent, Derived),
+            gated=made.definition.gated,
+            suppliers=announced_to(made) if made.aligns else {},
+            repeats=made.recovery.repeats,
+            logged=made.aligns and reads_log(made),
+        ),
+        stream=stage.stream,
+        sequenced=_began_sequenced(made),
+        horizon=made.recovery.horizon,
+        restored=made.definition.restored,
+        durable=made.recovery.durable,
+    )
+
+
+def _began_sequenced(channel: Channel) -> bool:
+    """Whether a channel was `sequenced` before any upgrade, of its own filter or of one above."""
+    if isinstance(channel, Root | Log):
+        return channel.sequenced
+    began = channel.envelope.in_step or channel.envelope.lineage.began_in_step
+    return began and _began_sequenced(channel.parent)

@@ -1,0 +1,57 @@
+"""The streams that lead to a filter, through all channels above it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from activebroker.directory.model.channels import Channel, Derived, Root
+from activebroker.directory.model.parts import Outlet
+from activebroker.directory.model.roles import JoinBranch
+from activebroker.directory.persistence.format import SOURCE
+from activebroker.filters.event_time.placeholders import PARENT, stands_for
+
+
+def streams_into(made: Derived) -> Iterator[tuple[str, Outlet | None]]:
+    """The streams that are open and lead to a filter, by their names there, each with its
+    supplier's outlet if it has one."""
+    for source in made.sources:
+        if isinstance(source, Root):
+            yield from ((each.supplier, each) for each in source.outlets.values() if each.supplier)
+        elif source.own_stream:
+            yield source.own_stream, None
+        else:
+            above = streams_into(source.entry)
+            yield from ((source.prefix + n, each) for n, each in above if source.passes_on(n))
+
+
+def awaited_by(made: Derived) -> Iterator[str]:
+    """The placeholders that lead to a filter. An aligned filter above it waits for its own."""
+    if isinstance(made, JoinBranch):
+        yield PARENT
+    for source in made.sources:
+        if isinstance(source, Root):
+            unread = (name + SOURCE for name, holds in source.sources.items() if holds)
+            opened = [each.supplier or "" for each in source.outlets.values() if each.source]
+            yield from (e for e in unread if not any(stands_for(e, name) for name in opened))
+        elif not (first := source.entry).aligns:
+            yield from (
+                source.prefix + each for each in awaited_by(first) if source.passes_on(each)
+            )
+
+
+def suppliers_of(made: Derived) -> dict[str, int]:
+    """The streams into a filter that are open, with their numbers."""
+    return {name: 0 if each is None else each.stream for name, each in streams_into(made)}
+
+
+def announced_to(made: Derived) -> dict[str, int]:
+    """The open streams into a filter, and the placeholders for those that are to come."""
+    return suppliers_of(made) | dict.fromkeys(awaited_by(made), 0)
+
+
+def reads_log(channel: Channel) -> bool:
+    """Whether a channel's filter, or one above it, starts in the past."""
+    return isinstance(channel, Derived) and any(
+        head.definition.replay is not None or any(map(reads_log, head.sources))
+        for head in channel.heads
+    )

@@ -1,0 +1,49 @@
+"""Which steps of a filter on several brokers move when it gets another list of brokers."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+
+from activebroker.core.errors import Cause, MoveRefused
+from activebroker.directory.model.channels import Derived
+from activebroker.directory.model.parts import FIXED_PLACES
+from activebroker.directory.model.roles import Merger, Partitioned
+
+
+def rescaled(channel: Partitioned, brokers: Sequence[str]) -> dict[Derived, str]:
+    """The steps to move, in order, each with its broker. `channel` is the merger, for the whole
+    filter, or a single other step. Raises MoveRefused."""
+    groups = channel.branches if isinstance(channel, Merger) else ()
+    if brokers[0] in FIXED_PLACES or len(brokers) > max(1, len(groups)):
+        raise MoveRefused(
+            f"Channel {channel.name!r} has {len(groups)} key groups, which run at "
+            "brokers: name that many brokers at most, or derive a new channel.",
+            cause=Cause.KEY_GROUPS,
+            channel=channel.name,
+        )
+    owners, entry = {each.name: each.at for each in groups}, channel.entry
+    moves: dict[Derived, str] = {} if channel.at in brokers else {channel: brokers[0]}
+    if entry.at in owners.values() and entry.at not in brokers and not entry.definition.replay:
+        moves[entry] = brokers[0]
+    if (beside := moves.get(entry, entry.at)) in brokers:
+        moves |= {each: beside for each in entry.branches if each.at != beside}
+    leaving = reassigned(owners, brokers)
+    return moves | {each: leaving[each.name] for each in groups if each.name in leaving}
+
+
+def reassigned(owners: Mapping[str, str], brokers: Sequence[str]) -> dict[str, str]:
+    """The fewest key groups to move so that brokers have equal shares, each with its new broker.
+    `owners` are the present brokers, by key group."""
+    have = Counter(owners.values())
+    share, extra = divmod(len(owners), len(brokers))
+    fullest = sorted(brokers, key=lambda each: -have[each])
+    room = {broker: share + (rank < extra) for rank, broker in enumerate(fullest)}
+    leaving = []
+    for group, owner in owners.items():
+        if room.get(owner):
+            room[owner] -= 1
+        else:
+            leaving.append(group)
+    free = (broker for broker in brokers for _ in range(room[broker]))
+    return dict(zip(leaving, free, strict=True))

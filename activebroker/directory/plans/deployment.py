@@ -1,0 +1,73 @@
+"""Starts the steps of a plan, or none of them."""
+
+from __future__ import annotations
+
+from itertools import groupby
+
+from activebroker.core.errors import ActiveBrokerError, Cause, PayloadRefused, Unreachable
+from activebroker.directory.engine.announcements import announce_first
+from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.steps import Change
+from activebroker.directory.engine.wiring import Wiring
+from activebroker.directory.model.channels import Derived
+from activebroker.directory.model.demand import demand
+from activebroker.directory.model.parts import SPARK, SUPPLIER
+from activebroker.directory.model.roles import Log
+from activebroker.directory.model.type_versions import share_versions
+from activebroker.directory.placement.at_supplier import SupplierPlacement
+from activebroker.directory.plans.plan import Plan, Step, install
+from activebroker.protocol.specs import LOG, UNPLACED
+
+
+def deploy(
+    context: Context, wiring: Wiring, placement: SupplierPlacement, plan: Plan
+) -> Change[Derived]:
+    """Start and connect all steps from the consumers upwards, so that none misses an event.
+    Returns the last one. If anything fails, all are taken down again."""
+    graph = context.graph
+    steps = [_add(context, step) for step in plan][::-1]
+    whole = steps[0]
+    for step in whole.inner:  # the status lists them after their channel
+        graph.channels[step.name] = graph.channels.pop(step.name)
+    try:
+        for step in steps:
+            yield from _start(context, wiring, step)
+        for head in whole.heads:
+            yield from announce_first(context, head)
+        for step in steps:
+            yield from placement.place(step)
+        for parent, fed in groupby(steps, lambda step: step.parent):
+            yield from wiring.connect(parent, [e for one in fed for e in graph.feeding_inlets(one)])
+        if whole.closed and (why := max(step.placement.instead for step in steps)):
+            raise PayloadRefused(why, cause=Cause.NO_PLACE, channel=whole.name)
+        if whole.closed:  # together with a parent
+            raise Unreachable(whole.ended.strip(), cause=whole.cause, channel=whole.name)
+    except ActiveBrokerError:
+        for step in steps:
+            yield from wiring.remove_stages(step)
+            graph.channels.pop(step.name, None)
+        for head in whole.heads:
+            yield from wiring.pushdown.update(head.parent)
+        raise
+    return whole
+
+
+def _add(context: Context, step: Step) -> Derived:
+    channel = install(context, step)
+    if step.definition.right:  # one of this name that failed to start may have left dead letters
+        context.records.drop(step.name)
+    if isinstance(channel, Log):
+        channel.number = context.graph.stream(context.graph.new_id())
+    if not channel.hidden:
+        share_versions(channel, channel.parent)
+    channel.onward = demand(channel)
+    channel.parent.forget_filter(step.name)
+    return channel
+
+
+def _start(context: Context, wiring: Wiring, step: Derived) -> Change[None]:
+    if isinstance(step, Log) and not step.is_new and step.home not in context.members:
+        context.graph.place(step, UNPLACED, LOG)  # it waits for its broker, as a lost one does
+    elif step.at != SUPPLIER:
+        engine = step.engine or (SPARK if step.at == SPARK else "python")
+        yield from wiring.deploy(step, [step.node], engine)

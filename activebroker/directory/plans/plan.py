@@ -1,0 +1,103 @@
+"""The steps of a plan, and how each becomes a channel: when it is derived, or after a restart."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import copy
+from dataclasses import dataclass
+from functools import partial
+
+from activebroker.directory.engine.context import Context
+from activebroker.directory.model.channels import Channel, Derived, Junction, Root
+from activebroker.directory.model.derivation import Definition, Placement, Recovery
+from activebroker.directory.model.roles import (
+    JoinBranch,
+    KeyGroup,
+    Log,
+    Merger,
+    PartialAggregator,
+    Partitioner,
+    Sequencer,
+    Sink,
+)
+from activebroker.directory.model.shared_objects import Home
+from activebroker.events import ANY, TypeDescription, describe
+from activebroker.filters.partitioned.part import KEY_GROUP, MERGER, PARTITIONER
+from activebroker.protocol.roles import (
+    BranchRole,
+    FilterRole,
+    LogRole,
+    PartRole,
+    Role,
+    SequencerRole,
+    SinkRole,
+)
+from activebroker.protocol.specs import CAUSAL
+
+
+@dataclass(frozen=True, slots=True)
+class PartialRole:
+    """The first half of partial aggregation. To nodes it is an ordinary filter."""
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    name: str
+    role: Role | PartialRole
+    inputs: tuple[str, ...]  # channels, or earlier steps
+    at: str
+    type: TypeDescription  # of its output
+    definition: Definition
+
+
+Plan = list[Step]  # inputs first; the last step is the channel that users hold
+_PARTS = {PARTITIONER: Partitioner, KEY_GROUP: KeyGroup, MERGER: Merger}
+
+
+def role_below(parent: Channel) -> Role:
+    """The role of a step for which nothing else was asked."""
+    return SequencerRole() if isinstance(parent, Root) and parent.order == CAUSAL else FilterRole()
+
+
+def install(context: Context, step: Step) -> Derived:
+    """Put a step into the topology, without stages. Its inputs are there already."""
+    graph = context.graph
+    sources = [graph.channels[name] for name in step.inputs]
+    parent = sources[0]
+    if branches := [each for each in sources if isinstance(each, Derived) and each.prefix]:
+        parent = Junction("+".join({each.parent_name: None for each in branches}), describe(ANY))
+        for branch in branches:
+            parent.add(branch)
+    channel = _class_of(step)(
+        step.name,
+        step.type,
+        parent=parent,
+        definition=copy(step.definition),
+        placement=Placement(step.at, step.at),
+        recovery=Recovery(durable=context.records.durable, born=graph.last_id),
+    )
+    own = (each for each in sources if isinstance(each, Derived) and each.belongs_to(channel))
+    channel.inner = tuple({above: None for each in own for above in each.steps})
+    for above in channel.inner:
+        above.outer = channel
+    if channel.envelope.shares:
+        channel.shared = Home(context.tell)
+    graph.channels[step.name] = channel
+    return channel
+
+
+def _class_of(step: Step) -> Callable[..., Derived]:
+    match step.role:
+        case LogRole(spec, is_new):
+            return partial(Log, spec=spec, home=step.at, is_new=is_new)
+        case SinkRole(sink, is_new):
+            return partial(Sink, spec=sink, is_new=is_new)
+        case PartRole(part):
+            return partial(_PARTS[part.role], part=part)
+        case BranchRole():
+            return JoinBranch
+        case SequencerRole():
+            return Sequencer
+        case PartialRole():
+            return PartialAggregator
+    return Derived

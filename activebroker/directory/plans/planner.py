@@ -1,0 +1,129 @@
+"""Makes the plan for a request to derive. It reads the topology, and changes nothing.
+
+A plan begins as one step. Each composite replaces the first step by several, and so they nest:
+
+    key groups            partitioner -> key groups -> merger
+    partial aggregation   aggregator at the suppliers -> step
+    join                  a branch for each parent -> step
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from itertools import cycle
+from typing import NamedTuple
+
+from msgspec import structs
+
+from activebroker.core.names import PARTIAL, is_partial
+from activebroker.directory.model.channels import Channel
+from activebroker.directory.model.derivation import Definition
+from activebroker.directory.model.graph import Graph
+from activebroker.directory.model.names import free_name
+from activebroker.directory.model.parts import SUPPLIER
+from activebroker.directory.model.roles import Log
+from activebroker.directory.plans.plan import PartialRole, Plan, Step, role_below
+from activebroker.events import describe
+from activebroker.filters import Envelope
+from activebroker.filters.partitioned.parcels import PARCEL
+from activebroker.filters.partitioned.part import KEY_GROUP, MERGER, PARTITIONER, Part
+from activebroker.filters.runners.join_runner import branch_prefix
+from activebroker.protocol.requests import Derive
+from activebroker.protocol.roles import BranchRole, LogRole, PartRole, SinkRole
+from activebroker.protocol.specs import Partitioning, Replay
+
+Namer = Callable[[str], str]  # gives a name that no channel and no other step has
+
+
+class Input(NamedTuple):
+    """What feeds a plan with the events of one parent."""
+
+    channel: Channel
+    replay: Replay | None = None
+
+
+def plan_for(
+    graph: Graph, body: Derive, name: str, inputs: Mapping[str, Input], right: str, durable: bool
+) -> Plan:
+    """The plan of the new channel `name`. `inputs` are by parent."""
+    taken = {name}
+
+    def named(wanted: str) -> str:
+        taken.add(free := free_name(graph, wanted, taken))
+        return free
+
+    parent, replay = next(iter(inputs.values()))
+    role, restored = role_below(parent), body.again
+    if body.log is not None:
+        role, restored = LogRole(body.log, is_new=not body.again), False
+    elif body.sink is not None:
+        role = SinkRole(body.sink, is_new=True)
+    definition = Definition(
+        body.envelope, body.node, body.lease, right, replay, body.gated, restored
+    )
+    plan = [Step(name, role, (parent.name,), body.at, body.envelope.output, definition)]
+    if body.partitioning is not None:
+        at = _place_of_partitioner(body, parent, durable)
+        plan[:1] = _on_key_groups(plan[0], body.partitioning, at, named)
+    if body.partial is not None:
+        stem = name.removesuffix(f".{body.envelope.name}")  # see `default_name`
+        first = named(stem if stem != name and is_partial(stem) else f"{name}.{PARTIAL}")
+        at = parent.home if replay and isinstance(parent, Log) else SUPPLIER
+        plan[:1] = _in_halves(plan[0], body.partial, first, at)
+    if body.branches:
+        plan[:1] = _joined(plan[0], body.branches, inputs, lambda each: named(f"{name}/{each}"))
+    return plan
+
+
+def default_name(graph: Graph, body: Derive, parent: str) -> str:
+    """A channel without a name is named after its parent and its filter."""
+    above = parent if body.partial is None else free_name(graph, f"{parent}.{PARTIAL}")
+    return free_name(graph, f"{above}.{body.envelope.name}")
+
+
+def _on_key_groups(step: Step, wanted: Partitioning, at: str, named: Namer) -> Plan:
+    part = Part(MERGER, step.name, wanted.groups, wanted.ordered)
+
+    def hidden(name: str, part: Part, at: str) -> Step:
+        name = named(f"{step.name}/{name}")
+        return replace(step, name=name, role=PartRole(part), at=at, type=describe(PARCEL))
+
+    first = hidden(PARTITIONER, structs.replace(part, role=PARTITIONER), at)
+    groups = [
+        _fed_by([first], hidden(str(n), structs.replace(part, role=KEY_GROUP, number=n), broker))
+        for n, broker in zip(range(wanted.groups), cycle(wanted.brokers))
+    ]
+    return [first, *groups, _fed_by(groups, replace(step, role=PartRole(part)))]
+
+
+def _place_of_partitioner(body: Derive, parent: Channel, durable: bool) -> str:
+    """Where the events are; but a restart would lose the parcels of one at the suppliers."""
+    if body.branches or body.partial:
+        return body.at
+    if isinstance(parent, Log):
+        return parent.home
+    is_one = body.envelope.shared or body.envelope.alignment is not None
+    return body.at if is_one or (durable and not parent.recovers) else SUPPLIER
+
+
+def _in_halves(step: Step, envelope: Envelope, name: str, at: str) -> Plan:
+    definition = replace(step.definition, envelope=envelope)
+    first = Step(name, PartialRole(), step.inputs, at, envelope.output, definition)
+    return [first, _fed_by([first], step)]
+
+
+def _joined(
+    step: Step, envelopes: Sequence[tuple[str, Envelope]], inputs: Mapping[str, Input], named: Namer
+) -> Plan:
+    branches = []
+    for parent, envelope in envelopes:
+        (source, replay), role = inputs[parent], BranchRole(branch_prefix(parent))
+        definition = replace(step.definition, envelope=envelope, replay=replay)
+        branches.append(Step(named(parent), role, (source.name,), step.at, source.type, definition))
+    return [*branches, _fed_by(branches, step)]
+
+
+def _fed_by(above: Plan, step: Step) -> Step:
+    inputs = tuple(each.name for each in above)
+    return replace(step, inputs=inputs, definition=replace(step.definition, replay=None))
