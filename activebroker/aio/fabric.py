@@ -83,11 +83,13 @@ class Fabric(CloseableWrapper[blocking.Fabric]):
         parents: Sequence[Channel],
         filter: object,
         *,
-        at: str | SparkPlace | None = None,
+        at: str | SparkPlace | Sequence[str] | None = None,
         name: str | None = None,
         keep: bool = False,
         lease: float | None = None,
         since: Since | Mapping[str, Since | None] | None = None,
+        groups: int | None = None,
+        ordered: bool = True,
     ) -> Channel:
         """Derive a channel from several parents, as `activebroker.Fabric.derive` does."""
         given: Any = parents
@@ -95,7 +97,15 @@ class Fabric(CloseableWrapper[blocking.Fabric]):
             given = [each.sync if isinstance(each, Channel) else each for each in parents]
         made = await self._calls.run(
             lambda: self.sync.derive(
-                given, filter, at=at, name=name, keep=keep, lease=lease, since=since
+                given,
+                filter,
+                at=at,
+                name=name,
+                keep=keep,
+                lease=lease,
+                since=since,
+                groups=groups,
+                ordered=ordered,
             ),
             blocking.Channel._take_back,
         )

@@ -3,20 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
-from functools import partial
 from os import PathLike, fspath
 from typing import Any, Generic, Unpack, overload
 
 from msgspec import structs
 
-from activebroker.core import deprecated
-from activebroker.core.errors import (
-    ActiveBrokerError,
-    InvalidArgument,
-    InvalidOption,
-    InvalidSubscription,
-)
+from activebroker.core.errors import InvalidArgument, InvalidOption, InvalidSubscription
 from activebroker.core.generics import T
 from activebroker.core.names import fitted
 from activebroker.core.timeouts import PUBLISH_TIMEOUT, REQUEST_TIMEOUT
@@ -25,30 +17,23 @@ from activebroker.events.match import Match, match_type
 from activebroker.fabric.callbacks.signature import check_callback
 from activebroker.fabric.connectors import SinkHandle, SourceHandle, add_sink, add_source
 from activebroker.fabric.dead_letters import DeadLetters
+from activebroker.fabric.filter_handle import FilterHandle
 from activebroker.fabric.notebook import channel_html
-from activebroker.fabric.requests import consumer_groups, parameters
-from activebroker.fabric.requests.halves import first_half, halves_of, name_above, successors
-from activebroker.fabric.requests.long_events import outlasting
-from activebroker.fabric.requests.partitioning import brokers_in, partitioning_of
+from activebroker.fabric.requests import consumer_groups
+from activebroker.fabric.requests.derivation import Packed, Wanted, pack_steps, request_channel
+from activebroker.fabric.requests.partitioning import partitioning_of
 from activebroker.fabric.requests.publish_once import NumberedBatch
-from activebroker.fabric.requests.since import Since, place, starts, wanted
+from activebroker.fabric.requests.since import Since, place, wanted
 from activebroker.fabric.requests.upgrade import Upgrades
 from activebroker.fabric.session.membership import Described, Membership
 from activebroker.fabric.session.process_bound import Bound
 from activebroker.fabric.subscription import NamedSubscription, Subscription
 from activebroker.fabric.supplier import Supplier, check_keep
-from activebroker.fabric.type_hints import (
-    Placement,
-    Record,
-    Selector,
-    Transformer,
-)
+from activebroker.fabric.type_hints import Placement, Record, Selector, Transformer
 from activebroker.filters import FilterSpec, analyse, pack
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.filter import Everything
-from activebroker.filters.shipping.analysis import analyse_next
-from activebroker.filters.shipping.each import Each, pack_each
-from activebroker.filters.shipping.next_version import Migrate
+from activebroker.filters.shipping.each import pack_each
 from activebroker.io import Sink, Source
 from activebroker.matching import EVERYTHING
 from activebroker.node.group_member import EVERY, Options
@@ -56,17 +41,16 @@ from activebroker.protocol.requests import (
     CloseChannel,
     Derive,
     OpenSupplier,
-    StartReplay,
     Subscribe,
     Unsubscribe,
 )
-from activebroker.protocol.specs import CAUSAL, LogSpec, Ordering, Partitioning
+from activebroker.protocol.specs import CAUSAL, LogSpec, Ordering
 from activebroker.runtime import EventQueue, Gap, PublishBuffer, SlowPolicy, WhenSlow
 from activebroker.spark import SparkPlace
 from predicate_extract import Extraction, Predicate
 
 
-class Channel(Bound, Generic[T]):
+class Channel(FilterHandle, Bound, Generic[T]):
     """A named stream of events; `Channel[T]` has contents of type `T`.
 
     Get it from `fabric.channel(name, type)` or `channel.derive(filter)`.
@@ -86,24 +70,19 @@ class Channel(Bound, Generic[T]):
         order: Ordering,
         extraction: Extraction | None = None,
     ) -> None:
-        self.name = name
-        self.type = type
+        super().__init__(membership, name, type, extraction)
         self.parent = parent
         self.routing = routing
         self.order = order
-        self.extraction = extraction
-        self._membership = membership
-        self._derived: tuple[FilterSpec, EventType] | None = None  # set by `derive`
-        self._upgrades = Upgrades(membership, name, None)
-        self._partial: Channel | None = None  # the parent, if `derive` has made it, too
 
     @classmethod
     def _of(
         cls, membership: Membership, known: Described, extraction: Extraction | None = None
     ) -> Channel:
-        name, type, parent, routing, order, later, _ = known
+        name, type, parent, routing, order, later, _, half = known
         channel = cls(membership, name, type, parent, routing, order, None if later else extraction)
         channel._upgrades = Upgrades(membership, name, later)
+        channel._partial = None if half is None else cls._of(membership, half)
         return channel
 
     @property
@@ -114,7 +93,7 @@ class Channel(Bound, Generic[T]):
         sources.
         """
         letters = self._membership.failures(self.name)
-        letters.own |= self._derived is not None or self.parent is None
+        letters.own |= self._input is not None or self.parent is None
         return letters
 
     def supplier(self, name: str | None = None, *, keep: bool = False) -> Supplier[T]:
@@ -374,28 +353,7 @@ class Channel(Bound, Generic[T]):
         """
         seconds = None if keep else self._membership.lease if lease is None else lease
         place, partitioning = partitioning_of(at, groups, ordered)
-        if (halves := halves_of(filter, self.type)) is None:
-            return self._derive(filter, place, name, seconds, False, since, partitioning)
-        if keep and not name:  # each place has a channel of its own, and so needs its own parent
-            vars(halves[0])["merged_at"] = str(place)
-        first = self._derive(halves[0], "supplier", name_above(name), seconds, since=since)
-        try:
-            channel = first._derive(halves[1], place, name, seconds, partitioning=partitioning)
-        except BaseException:
-            with suppress(ActiveBrokerError):
-                first._take_back()
-            raise
-        channel._partial = first
-        return channel
-
-    def start_replay(self) -> None:
-        """Start a pending replay into this channel's filter, although it has no consumer.
-
-        Filters upstream start too; see `since` of `derive`. Does nothing if no replay is pending.
-
-        Raises Closed.
-        """
-        self._membership.request(StartReplay(self.name))
+        return self._derive(filter, Wanted(place, name, seconds, {self.name: since}, partitioning))
 
     def derive_each(
         self,
@@ -424,62 +382,19 @@ class Channel(Bound, Generic[T]):
         envelope, together, input_type = pack_each(
             filters, self.type, key=membership.signing_key, named=bool(name) or keep
         )
-        membership.register(match_type(input_type))
-        start = starts({self.name: since})
+        packed = Packed(filters, envelope, input_type, match_type(input_type), together)
         seconds = None if keep else membership.lease if lease is None else lease
-        known = membership.at_place(
-            at,
-            lambda place: membership.derive_channel(
-                Derive(self.name, name, envelope, place, membership.node, seconds, since=start)
-            ),
-        )
-        channel = Channel._of(membership, known, together)
-        channel._derived = FilterSpec(Each), input_type
-        if known.needs_code:
-            channel.upgrade(filters)
-        return channel
+        return self._deploy(packed, Wanted(at, name, seconds, {self.name: since}))
 
-    def _derive(
-        self,
-        filter: object,
-        at: str | SparkPlace,
-        name: str | None,
-        lease: float | None,
-        gated: bool = False,
-        since: Since | None = None,
-        partitioning: Partitioning | None = None,
-    ) -> Channel:
-        membership, start = self._membership, starts({self.name: since})
-        if isinstance(filter, Operator) and filter.shared and at == "supplier" and not start:
-            at = "consumer"
-        spec = FilterSpec.of(filter)
-        spec = spec if partitioning is None else spec.partitioned()
-        input_type = spec.input_type(self.type)
-        extraction = analyse_next(spec, input_type)
-        named = bool(name) or lease is None
-        envelope = pack(spec, input_type, extraction, key=membership.signing_key, named=named)
-        # So that events come as instances of this class, wherever the filter runs.
-        membership.register(spec.output_type(input_type))
-        known = membership.at_place(
-            at,
-            lambda place: membership.derive_channel(
-                Derive(
-                    self.name,
-                    name,
-                    envelope,
-                    place,
-                    membership.node,
-                    lease,
-                    gated=gated,
-                    since=start,
-                    partitioning=partitioning,
-                )
-            ),
-        )
-        channel = Channel._of(membership, known, extraction)
-        channel._derived = spec.continuing(envelope), input_type
-        if known.needs_code:
-            channel._upgrade(filter)
+    def _derive(self, filter: object, wanted: Wanted, others: Sequence[Channel] = ()) -> Channel:
+        parents = [(each.name, each.type) for each in (self, *others)]
+        packed = pack_steps(filter, parents, wanted, self._membership.signing_key)
+        return self._deploy(packed, wanted)
+
+    def _deploy(self, packed: Packed, wanted: Wanted) -> Channel:
+        known = request_channel(self._membership, self.name, packed, wanted)
+        channel = Channel._of(self._membership, known, packed.extraction)
+        channel._adopt(packed, known.needs_code)
         return channel
 
     def log(
@@ -550,112 +465,10 @@ class Channel(Bound, Generic[T]):
         """
         consumer_groups.delete(self, name)
 
-    def reconfigure(self, *, timeout: float = 10.0, **values: object) -> None:
-        """Set parameters of this channel's filter while events flow.
-
-        `values` are attributes that the filter's class lists in `parameters`. Any process that can
-        load the filter may call this.
-
-        Returns when the filter has the new values. At each place the old values decide about the
-        events up to one point, and the new values about those after it. The predicate changes with
-        them, also upstream. The filter's state stays.
-
-        Raises InvalidFilter, FilterNotPicklable, PayloadRefused, and ReconfigurationFailed. With
-        the cause "under_way" the change is still in progress after `timeout` seconds, with
-        "partly_done" it was made at some suppliers only; otherwise the filter is unchanged.
-        """
-        self.extraction = parameters.reconfigure(self._membership, self.name, values, timeout)
-
-    def upgrade(
-        self, filter: object, *, migrate: Migrate | None = None, timeout: float | None = None
-    ) -> bool:
-        """Replace this channel's filter while events flow, and keep its state. From any process.
-
-        `filter` is as for `derive`, or for `derive_each` if that made the channel. For each
-        supplier, the old code handles all events published before this call, and the new code all
-        published after it has returned, with one point between them. The predicate changes with it.
-
-        Attributes carry over, and new ones get their initial values. Those that only `__init__`
-        sets, and that have not changed since, are settings, and come from the new code. `migrate`
-        is called with a dict of each instance's attributes, and returns that of the new instance.
-
-        Returns False, and changes nothing, if the channel has this filter already; or had it, after
-        the one with which `derive` has found the channel.
-
-        `timeout` is as for `move`.
-
-        Raises as `derive` does, ChannelTypeConflict, and UpgradeFailed: then the old filter
-        continues with its state, unless the cause is "under_way".
-        """
-        if (first := first_half(self.parent)) is None:
-            return self._upgrade(filter, migrate, timeout)
-        above, below = successors(self._membership, first, filter)
-        own = self._partial._upgrades if self._partial else Upgrades(self._membership, first, None)
-        _, changed = outlasting(
-            self._membership,
-            first,
-            timeout,
-            lambda seconds: own.upgrade(above, None, None, seconds),
-        )
-        return self._upgrade(below, migrate, timeout) or changed
-
-    def _upgrade(
-        self, filter: object, migrate: Migrate | None = None, timeout: float | None = None
-    ) -> bool:
-        input_type = None if self._derived is None else self._derived[1]
-        attempt = partial(self._upgrades.upgrade, filter, migrate, input_type)
-        new, changed = outlasting(self._membership, self.name, timeout, attempt)
-        if new is not None:
-            self.type, self.extraction = new.output, new.extraction
-            self._derived = new.spec, new.input
-        return changed
-
     def _take_back(self) -> None:
         """Undo `derive`, whose caller was cancelled."""
         if not self._upgrades.found:
             self.close()
-
-    def modulate(self, *, timeout: float = 10.0, **values: object) -> None:
-        """Deprecated: use `reconfigure`."""
-        deprecated.warn("Channel.modulate", "Channel.reconfigure")
-        self.reconfigure(timeout=timeout, **values)
-
-    def shared(self, name: str) -> Any:
-        """Return the value of a `Shared` object of this channel's filter.
-
-        The value includes all updates that have reached the object's home. Any process that can
-        load the filter may call this, also after the channel was closed.
-
-        Raises InvalidFilter, PayloadRefused, and UnknownChannel if a hundred channels have been
-        closed since.
-        """
-        return parameters.read_shared(self._membership, self.name, name)
-
-    def move(self, to: str | SparkPlace | Sequence[str], *, timeout: float | None = None) -> None:
-        """Move this channel's filter, or its sequencer, to another place while events flow.
-
-        Returns when the filter runs at the new place. Consumers see every event once and in order.
-
-        A filter that was derived on a list of brokers takes another list, or one broker. Only the
-        key groups that change their broker move, one at a time; if one fails, the earlier ones
-        stay moved.
-
-        `timeout` is for each phase. By default it is 30 s, and the call also waits for the events
-        that the filter is slow at or loops in, up to ten of them, each up to its `event_seconds`.
-
-        Raises UnknownPlace, or a subclass of MoveFailed: MoveRefused or MoveRolledBack if the
-        filter stays where it was, MovePending if the move is still in progress after `timeout`
-        seconds, MoveInterrupted if a process failed during it.
-        """
-        outlasting(self._membership, self.name, timeout, partial(self._move, to))
-
-    def _move(self, to: str | SparkPlace | Sequence[str], timeout: float) -> None:
-        membership = self._membership
-        if isinstance(to, str | SparkPlace) or not isinstance(to, Sequence):
-            membership.at_place(to, lambda place: membership.move(self.name, place, timeout))
-        else:
-            first, *others = brokers_in(to)
-            membership.move(self.name, first, timeout, tuple(others))
 
     def close(self) -> None:
         """Close the channel and all channels derived from it, after the published events.
@@ -663,7 +476,7 @@ class Channel(Bound, Generic[T]):
         Events that are held up for more than 5 s in the filters above a derived channel do not
         reach it any more; the directory logs that.
         """
-        self._membership.close_channel(CloseChannel(first_half(self.parent) or self.name))
+        self._membership.close_channel(CloseChannel(self.name))
 
     @property
     def _address(self) -> str | None:

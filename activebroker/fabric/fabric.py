@@ -200,11 +200,13 @@ class Fabric(Closeable, Bound):
         parents: Sequence[Channel],
         filter: object,
         *,
-        at: str | SparkPlace | None = None,
+        at: str | SparkPlace | Sequence[str] | None = None,
         name: str | None = None,
         keep: bool = False,
         lease: float | None = None,
         since: Since | Mapping[str, Since | None] | None = None,
+        groups: int | None = None,
+        ordered: bool = True,
     ) -> Channel:
         """Create a channel from several parent channels with one filter.
 
@@ -218,11 +220,15 @@ class Fabric(Closeable, Bound):
         `{"limits": 0}`; parents that are not named begin now. By default the filter runs at
         "consumer", and with `since` at the broker of the first of those logs.
 
+        A KeyedFilter or an IntervalJoin also takes a list of brokers, which share its keys.
+
         The other arguments, and the errors, are those of `Channel.derive`; without `since`, `at` is
         not "supplier".
         """
         seconds = None if keep else self._membership.lease if lease is None else lease
-        return derive_from(self._membership, parents, filter, at, name, seconds, since)
+        return derive_from(
+            self._membership, parents, filter, at, name, seconds, since, groups, ordered
+        )
 
     def connector(self, name: str) -> SourceHandle | SinkHandle:
         """Return the source or sink with this name, from any process.

@@ -1,4 +1,4 @@
-"""Derives a channel from several parents: the filter is analysed once for each of them."""
+"""The arguments with which a user asks for a filter with several parents."""
 
 from __future__ import annotations
 
@@ -6,11 +6,10 @@ from collections.abc import Mapping, Sequence
 
 from activebroker.core.errors import InvalidArgument, InvalidSubscription, suggestion
 from activebroker.fabric.channel import Channel
+from activebroker.fabric.requests.derivation import Wanted
+from activebroker.fabric.requests.partitioning import partitioning_of
 from activebroker.fabric.requests.since import Since, starts
 from activebroker.fabric.session.membership import Membership
-from activebroker.filters import FilterSpec
-from activebroker.filters.shipping.join_branches import pack_join
-from activebroker.protocol.requests import Derive
 from activebroker.spark import SparkPlace
 
 
@@ -18,10 +17,12 @@ def derive_from(
     membership: Membership,
     parents: Sequence[Channel],
     filter: object,
-    at: str | SparkPlace | None,
+    at: str | SparkPlace | Sequence[str] | None,
     name: str | None,
     lease: float | None,
-    since: Since | Mapping[str, Since | None] | None = None,
+    since: Since | Mapping[str, Since | None] | None,
+    groups: int | None,
+    ordered: bool,
 ) -> Channel:
     """See `Fabric.derive`."""
     listed = isinstance(parents, list | tuple) and all(isinstance(p, Channel) for p in parents)
@@ -34,29 +35,11 @@ def derive_from(
         raise InvalidArgument(
             f"Channel {strange[0].name!r} was opened with another fabric: open it with this one."
         )
-    start = starts(_by_parent([each.name for each in parents], since))
+    start = _by_parent([each.name for each in parents], since)
     if at is None:
-        at = "supplier" if start else "consumer"  # the first: the broker of the first log
-    spec = FilterSpec.of(filter)
-    types = [(each.name, spec.input_type(each.type)) for each in parents]
-    envelope, output, branches = pack_join(
-        spec, types, key=membership.signing_key, named=bool(name) or lease is None
-    )
-    membership.register(output)
-    first = parents[0].name
-    known = membership.at_place(
-        at,
-        lambda place: membership.derive_channel(
-            Derive(
-                first, name, envelope, place, membership.node, lease, branches=branches, since=start
-            )
-        ),
-    )
-    channel = Channel._of(membership, known)
-    channel._derived = spec.continuing(envelope), types[0][1]
-    if known.needs_code:
-        channel.upgrade(filter)
-    return channel
+        at = "supplier" if starts(start) else "consumer"  # the first: the broker of the first log
+    place, partitioning = partitioning_of(at, groups, ordered)
+    return parents[0]._derive(filter, Wanted(place, name, lease, start, partitioning), parents[1:])
 
 
 def _by_parent(

@@ -113,6 +113,7 @@ class Program(Generic[S, P]):
         self._found: dict[str, OpenChannel] = {}  # creates a channel that was opened by name
         self._derived: dict[str, Derive] = {}  # parents before children
         self._parents: dict[str, str | None] = {}  # the first of several
+        self._wholes: dict[str, str] = {}  # by channel of partial results, the one that merges
         self._sources: dict[str, AddSource] = {}  # that run in this process
         self._trees: dict[tuple[str, str], Distribute] = {}  # by channel and supplier
 
@@ -123,7 +124,9 @@ class Program(Generic[S, P]):
         if error is not None:
             return
         if isinstance(result, ChannelInfo):
-            self._parents[result.name] = result.parent
+            self._parents[result.name] = (result.partial or result).parent
+            if result.partial is not None:
+                self._wholes[result.partial.name] = result.name
         match body:
             case Attach():
                 self._router = result
@@ -148,6 +151,9 @@ class Program(Generic[S, P]):
             case Reconfigure(channel, envelope) if channel in self._derived:
                 now = replace(self._derived[channel], envelope=envelope)
                 self._derived[channel] = replace(now, branches=body.branches or now.branches)
+            case Reconfigure(half, envelope) if self._wholes.get(half) in self._derived:
+                whole = self._wholes[half]
+                self._derived[whole] = replace(self._derived[whole], partial=envelope)
             case AddSource(at=None):
                 self._sources[body.spec.name] = replace(body, again=True)
             case ChangeSource(_, name) if body.removed or body.place == "":
@@ -157,6 +163,7 @@ class Program(Generic[S, P]):
             case Distribute(channel, supplier):
                 self._trees[channel, supplier] = replace(body, again=True)
             case CloseChannel(name):
+                name = self._wholes.pop(name, name)
                 for known in (self._opened, self._found, self._derived):
                     for each in [each for each in known if name in self.above(each)]:
                         del known[each]

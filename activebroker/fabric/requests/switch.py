@@ -17,6 +17,7 @@ from activebroker.core.errors import (
     UnknownChannel,
 )
 from activebroker.events import EventType
+from activebroker.fabric.requests.derivation import Wanted
 from activebroker.fabric.session.membership import Membership
 from activebroker.matching import EVERYTHING
 from activebroker.protocol.requests import SwitchChannel
@@ -34,9 +35,7 @@ class Source(Protocol):
     type: EventType
     _membership: Membership
 
-    def _derive(
-        self, filter: object, at: str | SparkPlace, name: str | None, lease: float, gated: bool
-    ) -> Source: ...
+    def _derive(self, filter: object, wanted: Wanted) -> Source: ...
 
 
 class SwitchRequest:
@@ -95,7 +94,8 @@ class SwitchRequest:
                 f"Expected a channel or a filter, got a name: switch(fabric.channel({to!r}))."
             )
         if not isinstance(to, type(self._source)):
-            return self._source._derive(to, at or "supplier", name, self._membership.lease, True)
+            wanted = Wanted(at or "supplier", name, self._membership.lease, gated=True)
+            return self._source._derive(to, wanted)
         if at is not None or name is not None:
             raise InvalidSubscription(
                 f"at and name are for a filter, and {to.name!r} is a channel. To change where its "

@@ -20,8 +20,7 @@ def check_request(body: CallBody) -> None:
             if field == "at" and isinstance(value, list | tuple):
                 raise InvalidName(
                     f"at: expected a non-empty string, one place; got {value!r}. Only "
-                    f"channel.derive(filter) "
-                    "takes a list of brokers."
+                    "derive takes a list of brokers."
                 )
             check_text(value, field)
         elif field == "consumers":

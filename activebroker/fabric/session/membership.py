@@ -40,12 +40,7 @@ from activebroker.fabric.session.arguments import check_request
 from activebroker.fabric.session.open_objects import OpenObjects, quietly
 from activebroker.fabric.session.reconnect import Reconnector
 from activebroker.fabric.session.stall_detection import Stalls
-from activebroker.fabric.shutdown import (
-    Closeable,
-    deadline,
-    time_left,
-    within,
-)
+from activebroker.fabric.shutdown import Closeable, deadline, time_left, within
 from activebroker.filters.shipping.lineage import Version
 from activebroker.filters.shipping.next_version import placed
 from activebroker.filters.shipping.system_envelopes import pack_sequencer
@@ -88,6 +83,7 @@ class Described(NamedTuple):
     order: Ordering
     later: tuple[Version, ...] | None
     needs_code: bool
+    partial: Described | None
 
 
 class Membership:
@@ -245,8 +241,16 @@ class Membership:
 
     def _described(self, info: ChannelInfo) -> Described:
         type_ = self.type_of(info)
+        half = None if info.partial is None else self._described(info.partial)
         return Described(
-            info.name, type_, info.parent, info.routing, info.order, info.later, info.needs_code
+            info.name,
+            type_,
+            info.parent,
+            info.routing,
+            info.order,
+            info.later,
+            info.needs_code,
+            half,
         )
 
     def type_of(self, info: ChannelInfo) -> EventType:

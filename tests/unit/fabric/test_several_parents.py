@@ -169,8 +169,8 @@ def test_with_asyncio() -> None:
         (lambda f, p: f.derive(p, Both).reconfigure(a=1), errors.InvalidFilter, "no parameter"),
         (
             lambda f, p: f.derive(p, Both, at=["atlanta"]),
-            errors.InvalidName,
-            "at: expected a non-empty string",
+            errors.InvalidFilter,
+            "cannot run on several brokers",
         ),
         (lambda f, p: f.derive(p, Both, at="atlanto"), errors.UnknownPlace, "atlanta"),
         (

@@ -1,0 +1,158 @@
+"""What the holder of a derived channel can do with its filter: change, read and move it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+from activebroker.core import deprecated
+from activebroker.core.errors import InvalidFilter
+from activebroker.events import EventType
+from activebroker.fabric.requests import parameters
+from activebroker.fabric.requests.derivation import Packed, halves_of
+from activebroker.fabric.requests.long_events import outlasting
+from activebroker.fabric.requests.partitioning import brokers_in
+from activebroker.fabric.requests.upgrade import Upgrades
+from activebroker.fabric.session.membership import Membership
+from activebroker.filters.shipping.next_version import Migrate
+from activebroker.protocol.requests import StartReplay
+from activebroker.spark import SparkPlace
+from predicate_extract import Extraction
+
+
+class FilterHandle:
+    """The base class of `Channel`. It stands for one step of a plan."""
+
+    def __init__(
+        self, membership: Membership, name: str, type: EventType, extraction: Extraction | None
+    ) -> None:
+        self.name = name
+        self.type = type
+        self.extraction = extraction
+        self._membership = membership
+        self._input: EventType | None = None  # of its filter, if this process has shipped that
+        self._upgrades = Upgrades(membership, name, None)
+        self._partial: FilterHandle | None = None  # the step that aggregates at the suppliers
+
+    def _adopt(self, packed: Packed, needs_code: bool) -> None:
+        """This process has derived the channel, or found it again."""
+        if self._partial is not None and packed.partial is not None:
+            self._partial._adopt(packed.partial, needs_code)
+        self._input = packed.input
+        if needs_code:
+            self._upgrade(packed.filter)
+        elif self._upgrades.found:
+            self.type = self._upgrades.output_of(packed.filter, self._input) or self.type
+
+    def start_replay(self) -> None:
+        """Start a pending replay into this channel's filter, although it has no consumer.
+
+        Filters upstream start too; see `since` of `derive`. Does nothing if no replay is pending.
+
+        Raises Closed.
+        """
+        self._membership.request(StartReplay(self.name))
+
+    def reconfigure(self, *, timeout: float = 10.0, **values: object) -> None:
+        """Set parameters of this channel's filter while events flow.
+
+        `values` are attributes that the filter's class lists in `parameters`. Any process that can
+        load the filter may call this.
+
+        Returns when the filter has the new values. At each place the old values decide about the
+        events up to one point, and the new values about those after it. The predicate changes with
+        them, also upstream. The filter's state stays.
+
+        Raises InvalidFilter, FilterNotPicklable, PayloadRefused, and ReconfigurationFailed. With
+        the cause "under_way" the change is still in progress after `timeout` seconds, with
+        "partly_done" it was made at some suppliers only; otherwise the filter is unchanged.
+        """
+        self.extraction = parameters.reconfigure(self._membership, self.name, values, timeout)
+
+    def upgrade(
+        self, filter: object, *, migrate: Migrate | None = None, timeout: float | None = None
+    ) -> bool:
+        """Replace this channel's filter while events flow, and keep its state. From any process.
+
+        `filter` is as for `derive`, or for `derive_each` if that made the channel. For each
+        supplier, the old code handles all events published before this call, and the new code all
+        published after it has returned, with one point between them. The predicate changes with it.
+
+        Attributes carry over, and new ones get their initial values. Those that only `__init__`
+        sets, and that have not changed since, are settings, and come from the new code. `migrate`
+        is called with a dict of each instance's attributes, and returns that of the new instance.
+
+        Returns False, and changes nothing, if the channel has this filter already; or had it, after
+        the one with which `derive` has found the channel.
+
+        `timeout` is as for `move`.
+
+        Raises as `derive` does, ChannelTypeConflict, and UpgradeFailed: then the old filter
+        continues with its state, unless the cause is "under_way".
+        """
+        if (first := self._partial) is None:
+            return self._upgrade(filter, migrate, timeout)
+        parent = self._membership.describe_filter(first.name).parents[0]
+        if (halves := halves_of(filter, self._membership.type_of(parent))) is None:
+            raise InvalidFilter(
+                "This channel merges partial results, so its next version must be an Aggregate "
+                "with partial=True, and the same window, key and time. For another filter, "
+                "derive a new channel."
+            )
+        changed = first._upgrade(halves[0], None, timeout)
+        return self._upgrade(halves[1], migrate, timeout) or changed
+
+    def _upgrade(
+        self, filter: object, migrate: Migrate | None = None, timeout: float | None = None
+    ) -> bool:
+        attempt = partial(self._upgrades.upgrade, filter, migrate, self._input)
+        new, changed = outlasting(self._membership, self.name, timeout, attempt)
+        if new is not None:
+            self.type, self.extraction = new.output, new.extraction
+            self._input = new.input
+        else:
+            self.type = self._upgrades.output_of(filter, self._input) or self.type
+        return changed
+
+    def modulate(self, *, timeout: float = 10.0, **values: object) -> None:
+        """Deprecated: use `reconfigure`."""
+        deprecated.warn("Channel.modulate", "Channel.reconfigure")
+        self.reconfigure(timeout=timeout, **values)
+
+    def shared(self, name: str) -> Any:
+        """Return the value of a `Shared` object of this channel's filter.
+
+        The value includes all updates that have reached the object's home. Any process that can
+        load the filter may call this, also after the channel was closed.
+
+        Raises InvalidFilter, PayloadRefused, and UnknownChannel if a hundred channels have been
+        closed since.
+        """
+        return parameters.read_shared(self._membership, self.name, name)
+
+    def move(self, to: str | SparkPlace | Sequence[str], *, timeout: float | None = None) -> None:
+        """Move this channel's filter, or its sequencer, to another place while events flow.
+
+        Returns when the filter runs at the new place. Consumers see every event once and in order.
+
+        A filter that was derived on a list of brokers takes another list, or one broker. Only the
+        key groups that change their broker move, one at a time; if one fails, the earlier ones
+        stay moved.
+
+        `timeout` is for each phase. By default it is 30 s, and the call also waits for the events
+        that the filter is slow at or loops in, up to ten of them, each up to its `event_seconds`.
+
+        Raises UnknownPlace, or a subclass of MoveFailed: MoveRefused or MoveRolledBack if the
+        filter stays where it was, MovePending if the move is still in progress after `timeout`
+        seconds, MoveInterrupted if a process failed during it.
+        """
+        outlasting(self._membership, self.name, timeout, partial(self._move, to))
+
+    def _move(self, to: str | SparkPlace | Sequence[str], timeout: float) -> None:
+        membership = self._membership
+        if isinstance(to, str | SparkPlace) or not isinstance(to, Sequence):
+            membership.at_place(to, lambda place: membership.move(self.name, place, timeout))
+        else:
+            first, *others = brokers_in(to)
+            membership.move(self.name, first, timeout, tuple(others))

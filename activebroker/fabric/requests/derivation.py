@@ -1,0 +1,105 @@
+"""Packs a filter, and asks the directory to derive a channel with it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from activebroker.directory.model.parts import CONSUMER, SUPPLIER
+from activebroker.events import EventType
+from activebroker.fabric.requests.since import Since, starts
+from activebroker.fabric.session.membership import Described, Membership
+from activebroker.filters import Envelope, FilterSpec, pack
+from activebroker.filters.event_time.operator import Operator
+from activebroker.filters.shipping.analysis import analyse_next
+from activebroker.filters.shipping.join_branches import Branches, pack_join
+from activebroker.protocol.requests import Derive
+from activebroker.protocol.specs import Partitioning
+from activebroker.spark import SparkPlace
+from predicate_extract import Extraction
+
+
+class Wanted(NamedTuple):
+    """The arguments of `derive` beside the filter."""
+
+    at: str | SparkPlace
+    name: str | None
+    lease: float | None
+    since: Mapping[str, Since | None] = {}  # by parent
+    partitioning: Partitioning | None = None
+    gated: bool = False
+
+    @property
+    def named(self) -> bool:
+        return bool(self.name) or self.lease is None
+
+
+class Packed(NamedTuple):
+    """A filter with the envelopes of all steps that it needs."""
+
+    filter: object
+    envelope: Envelope
+    input: EventType
+    output: EventType
+    extraction: Extraction | None = None
+    branches: Branches = ()
+    partial: Packed | None = None
+
+
+def pack_steps(
+    filter: object, parents: Sequence[tuple[str, EventType]], wanted: Wanted, key: bytes
+) -> Packed:
+    """Raises as `pack` does."""
+    (first, events), *others = parents
+    if not others and not wanted.gated and (halves := halves_of(filter, events)):
+        if wanted.lease is None and not wanted.name:  # stored channels are found by this, too
+            vars(halves[0])["merged_at"] = str(wanted.at)
+        above = pack_steps(halves[0], parents, wanted._replace(partitioning=None), key)
+        return pack_steps(halves[1], [(first, above.output)], wanted, key)._replace(partial=above)
+    spec = FilterSpec.of(filter)
+    spec = spec if wanted.partitioning is None else spec.partitioned()
+    input = spec.input_type(events)
+    if others:
+        types = [(name, spec.input_type(each)) for name, each in parents]
+        envelope, output, branches = pack_join(spec, types, key=key, named=wanted.named)
+        return Packed(filter, envelope, input, output, branches=branches)
+    extraction = analyse_next(spec, input)
+    envelope = pack(spec, input, extraction, key=key, named=wanted.named)
+    return Packed(filter, envelope, input, spec.output_type(input), extraction)
+
+
+def halves_of(filter: object, events: EventType) -> tuple[Operator, Operator] | None:
+    """The two filters of partial aggregation, if this one asks for that."""
+    if not isinstance(filter, Operator):
+        return None
+    return filter.halves(FilterSpec.of(filter).input_type(events))
+
+
+def request_channel(
+    membership: Membership, parent: str, packed: Packed, wanted: Wanted
+) -> Described:
+    """Derive a channel from `parent`, and from the other parents that have `branches`."""
+    at, since, half = wanted.at, starts(wanted.since), packed.partial
+    needs_all = isinstance(packed.filter, Operator) and packed.filter.shared and not packed.branches
+    if needs_all and at == SUPPLIER and (half or not since):
+        at = CONSUMER
+    for each in filter(None, (half, packed)):
+        membership.register(each.output)  # so that events come as instances of this class
+    return membership.at_place(
+        at,
+        lambda place: membership.derive_channel(
+            Derive(
+                parent,
+                wanted.name,
+                packed.envelope,
+                place,
+                membership.node,
+                wanted.lease,
+                gated=wanted.gated,
+                branches=packed.branches,
+                since=since,
+                partitioning=wanted.partitioning,
+                partial=None if half is None else half.envelope,
+            )
+        ),
+    )
