@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from operator import length_hint
+from typing import Any
 
 import pytest
 
@@ -13,10 +14,11 @@ from activebroker.events.slices import PIECE
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.effects import Deliver, DrainSupplier, EndSupplier, Reply, SwitchSubscription
 from activebroker.node.inputs import BatchPublished, SupplierDrained
+from activebroker.protocol.requests import ReportStatus
 from activebroker.runtime import EventQueue, PublishBuffer, SlowPolicy
 from activebroker.runtime.consume.subscriptions import Subscriptions
 from activebroker.runtime.publish.supplies import Supplies
-from activebroker.runtime.replies import Replies
+from activebroker.runtime.requests import Requests
 from activebroker.runtime.timers import Timers
 
 
@@ -29,15 +31,14 @@ TICK = EventType.of(Tick)
 
 
 def test_each_request_gets_its_own_reply_and_the_rest_an_error_each() -> None:
-    replies = Replies()
-    (first, answered), (second, forgotten), (_, left), (_, also) = (
-        replies.expect() for _ in range(4)
-    )
-    replies.forget(second)
-    for request in (first, first, second, replies.new_id()):
-        replies.give(Reply(request, "yes"))
-    replies.fail(lambda: Closed("closed"))
-    assert answered.result(0) == "yes" and not forgotten.done()
+    posted: list[Any] = []
+    requests = Requests("west", posted.append, lambda: None)
+    answered, left, also = (requests.ask(ReportStatus(), 1.0) for _ in range(3))
+    requests.tell(ReportStatus())
+    for each in (posted[0], posted[0], posted[-1]):
+        requests.answer(Reply(each.request, "yes"))
+    requests.fail(lambda: Closed("closed"))
+    assert answered.result(0) == "yes"
     assert isinstance(left.exception(0), Closed) and left.exception(0) is not also.exception(0)
 
 
