@@ -341,7 +341,7 @@ class Moves:
         for effect in at.machine.handle(input, self._context.now):
             match effect:
                 case protocol.RestoreState(state):
-                    self._stages.keeping.restore(at.stage, state)
+                    self._stages.holds.restore(at.stage, state)
                 case protocol.MergeBuffer(got):
                     at.stage.handover.take_over(got.inputs, got.outputs)
                     at.stage.checkpointer.urge()

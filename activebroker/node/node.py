@@ -9,22 +9,20 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, assert_never
-
-from msgspec.structs import replace
+from typing import Any, assert_never
 
 from activebroker.core.errors import (
     ActiveBrokerError,
-    Cause,
     ProtocolError,
-    Unreachable,
 )
 from activebroker.core.names import member_of
 from activebroker.directory.engine.context import Done, Outside
 from activebroker.directory.recovery.quarantine import Budget
 from activebroker.events import EventType, TypeRegistry, describe
 from activebroker.matching import Chunk
-from activebroker.node import records_copy
+from activebroker.node import peer_loss, records_copy
+from activebroker.node.announcements import Announcement, take_announcement
+from activebroker.node.components import Components
 from activebroker.node.context import Context
 from activebroker.node.dataplane.inlets import Inlets
 from activebroker.node.dataplane.outlets import Outlets
@@ -44,13 +42,13 @@ from activebroker.node.departure import Departure
 from activebroker.node.effects import (
     CancelTimer,
     Effect,
-    ForgetPeer,
     GiveHelp,
     Legacy,
-    Reply,
     SetTimer,
     ShowFailures,
 )
+from activebroker.node.execution.executor import Answer as DriverAnswer
+from activebroker.node.frame_admission import admits
 from activebroker.node.guard import Guard
 from activebroker.node.inputs import (
     BacklogTaken,
@@ -65,9 +63,6 @@ from activebroker.node.inputs import (
     InletClosed,
     InletOpened,
     Input,
-    LogAppended,
-    LogOpened,
-    LogRead,
     PeerAbsent,
     PeerEnded,
     PeerHeard,
@@ -75,13 +70,8 @@ from activebroker.node.inputs import (
     RecordsRead,
     RequestMade,
     SourceDriven,
-    StageChanged,
-    StageLoaded,
     StageMeasured,
-    StateFailed,
     StateRead,
-    StateRestored,
-    StateSnapshotted,
     SupplierDrained,
     SyncAsked,
     TimerFired,
@@ -92,10 +82,10 @@ from activebroker.node.links.detector import FailureDetector
 from activebroker.node.links.peers import Peers
 from activebroker.node.moves import Moves
 from activebroker.node.orders import Orders
+from activebroker.node.own_requests import make_request
 from activebroker.node.routers import Routers
-from activebroker.node.totals import totals
 from activebroker.protocol.blocks import Block, BlocksHeld, FetchBlock, HoldBlocks
-from activebroker.protocol.copies import OpenCopy, Stored, WriteCopy
+from activebroker.protocol.copies import Stored
 from activebroker.protocol.flows import (
     Acknowledged,
     AcknowledgementWanted,
@@ -110,44 +100,25 @@ from activebroker.protocol.flows import (
     Upstream,
 )
 from activebroker.protocol.frame import Buffers, Frame, decode
-from activebroker.protocol.members import FlowPermitted, InvitedChanged
 from activebroker.protocol.messages import (
     Answer,
     Body,
     Call,
     CheckpointStored,
-    ExpectFlow,
-    Expelled,
     FailuresReported,
-    Greet,
     Heard,
-    MembersChanged,
     ToDirectory,
 )
 from activebroker.protocol.orders import Order
 from activebroker.protocol.portions import Help
-from activebroker.protocol.requests import ChangeRequest, Join, Leave, Question
-from activebroker.protocol.routing import ClientsChanged, ToRouter
+from activebroker.protocol.requests import ChangeRequest, Question
+from activebroker.protocol.routing import ToRouter
 from activebroker.protocol.sharing import FromHome
 from activebroker.protocol.specs import UNPLACED, Member
 from activebroker.protocol.timers import Timer
-from activebroker.protocol.totals import ReportTotals
 from derivation.protocol import Prepared, Refused, Started
 
-if TYPE_CHECKING:
-    from activebroker.directory.directory import Directory
-
 log = logging.getLogger(__name__)
-FromDirectory = (
-    MembersChanged
-    | InvitedChanged
-    | FlowPermitted
-    | ExpectFlow
-    | Greet
-    | ClientsChanged
-    | OpenCopy
-    | WriteCopy
-)
 TICK = 0.1  # seconds between looks at the links
 # What comes all the time while events flow. It ends only the bypasses of stages that it reaches.
 DATA_INPUTS = (
@@ -162,7 +133,7 @@ DATA_INPUTS = (
 DATA_MESSAGES = (Events, Acknowledged, CreditReturned, Heard)
 
 
-class Node:
+class Node(Components):
     """A process's part of the fabric.
 
     `directory` is the name of the node with the directory: this one, with a `budget` for recovery
@@ -187,7 +158,7 @@ class Node:
         self.name = me.name
         self.registry = registry
         self.peers = Peers(me)
-        self._context = context = Context(me.name, directory, registry, self._send, self._announce)
+        self.context = context = Context(me.name, directory, registry, self._send, self._announce)
         self._local: deque[tuple[Body, Buffers]] = deque()
         self.calls = Calls(context, self.peers)
         self.detector = FailureDetector(context, self.peers)
@@ -200,18 +171,18 @@ class Node:
         self.orders = Orders(
             self.plane, self.outlets, self.inlets, self.stages, self.moves, self.peers
         )
-        self.departing = Departure(
+        self.departure = Departure(
             self.plane, self.outlets, self.inlets, self.stages, self.peers, before
         )
         self.routers = Routers(context, self.peers)
         self.guard = Guard(self.plane, self.peers, self.calls, self.moves, self._receive)
-        self.directory: Directory | None = None
+        self.directory = None
         if directory == me.name:
             from activebroker.directory.directory import Directory  # clients never need it
 
             outside = Outside(
                 call=self.calls.call,
-                tell=self._tell,
+                tell=self._send,
                 expel=self._lose,
                 incarnation=self.peers.incarnation,
                 set_timer=self._set_timer,
@@ -227,7 +198,7 @@ class Node:
         Raises ProtocolError for a frame that cannot be decoded, and for a message that its sender
         may not send; that message has changed nothing.
         """
-        self._context.now = now
+        self.context.now = now
         if self.plane.bypasses and not isinstance(input, DATA_INPUTS):
             self.plane.end_bypasses()
         match input:
@@ -235,6 +206,10 @@ class Node:
                 self._frame_arrived(decode(input.head), input.buffers, input.source)
             case BatchPublished():
                 self.outlets.publish(input.outlet, Chunk(input.batch))
+            case BatchConsumed(inlet, flow, nbytes):
+                self.inlets.consumed(inlet, flow, nbytes)
+            case _ if isinstance(input, DriverAnswer):
+                self.orders.driver_answered(input)
             case RecordsRead(outlet, batch, seq):
                 self.outlets.read(outlet, None if batch is None else Chunk(batch), seq)
             case SourceDriven() | ConnectorReported():
@@ -250,22 +225,16 @@ class Node:
             case PeerAbsent(peer):
                 if self.directory is not None and self.peers.is_quiet(peer, now):
                     self.directory.ended(peer)
-            case BatchConsumed(inlet, flow, nbytes):
-                self.inlets.consumed(inlet, flow, nbytes)
-            case StageLoaded() | WorkDone() | LogOpened() | LogAppended() | LogRead():
-                self.orders.driver_answered(input)
-            case StateSnapshotted() | StateRestored() | StateFailed() | StageChanged():
-                self.orders.driver_answered(input)
             case StageMeasured():
                 self.stages.measured(input)
             case BlockStored() | BlockRead():
                 self.plane.blocks.driver_answered(input)
             case StateRead():
-                self.stages.keeping.read(input)
+                self.stages.holds.read(input)
             case DataStored(answer):
                 records_copy.answer(self.plane, answer)
             case RequestMade():
-                self._request(input)
+                make_request(self, input)
             case HelpGiven(asked, result, error):
                 self.calls.answer(asked.caller, asked.incarnation, asked.call, result, error)
             case SyncAsked(id, outlet):
@@ -279,7 +248,7 @@ class Node:
             case SupplierDrained(outlet, finished, keep):
                 self.outlets.close(outlet, finished, keep)
             case TimerFired(key, cpu_seconds):
-                self._context.cpu_seconds = cpu_seconds
+                self.context.cpu_seconds = cpu_seconds
                 self._timer_fired(key)
             case _:
                 assert_never(input)
@@ -287,8 +256,8 @@ class Node:
         if self.guard.holds_back:
             self.guard.release(self._settle)
             self._settle()
-        effects = [*self._context.effects, *self.peers.flush(now)]
-        self._context.effects.clear()
+        effects = [*self.context.effects, *self.peers.flush(now)]
+        self.context.effects.clear()
         if not self._ticking and (self.peers.links or self.active):
             self._ticking = True
             effects.append(SetTimer("tick", TICK))
@@ -299,29 +268,11 @@ class Node:
     def _frame_arrived(self, frame: Frame, buffers: Sequence[Any], source: str) -> None:
         if frame.sender != source:
             raise ProtocolError(f"{source!r} sent a frame in the name of {frame.sender!r}.")
-        receive = self._receive
-        if member := member_of(source):
-            if not self._admits_invited(member, frame):
-                return
-            receive = self.guard.receive
-        if isinstance(frame.body, Expelled):
-            if self.peers.is_gone(frame) and self.peers.incarnation(source) != frame.incarnation:
-                return  # a predecessor has got a frame for the present process of its name
-            if (peer := self.detector.expelled(frame)) is not None:
-                self._lose(peer)
+        if not admits(self, frame):
             return
-        if self.orphaned and (
-            not self.departing.under_way or frame.sender == self._context.directory
-        ):
-            # A node that has lost its fabric says this only to the directory's node: others have to
-            # hear it from there.
-            if frame.sender == self._context.directory:
-                self._context.effects.append(self.peers.answer(frame, Expelled()))
-            return
-        if not self.peers.is_known(frame) and not self._admits(frame):
-            return
+        receive = self.guard.receive if member_of(source) else self._receive
         wrong: ProtocolError | None = None
-        bodies = self.peers.receive(frame, buffers, self._context.now)
+        bodies = self.peers.receive(frame, buffers, self.context.now)
         for number, (body, its_buffers) in enumerate(bodies):
             if number:  # the consequences of a message come before the next one
                 self._settle()
@@ -336,45 +287,6 @@ class Node:
                     wrong = wrong or ProtocolError(f"{what} could not be carried out: {error!r}")
         if wrong is not None:
             raise wrong
-
-    def _admits_invited(self, member: str, frame: Frame) -> bool:
-        """Whether to listen to an invited member. If the directory has yet to announce it, its link
-        sends the frame again."""
-        if (invited := self.guard.invited.get(member)) is None:
-            return False
-        if isinstance(frame.body, Expelled):  # it may give up itself, and no other
-            return self.directory is not None
-        if invited.ended:
-            self._context.effects.append(self.peers.answer(frame, Expelled(invited.ended)))
-        return not invited.ended
-
-    def _admits(self, frame: Frame) -> bool:
-        """Whether to listen to a frame that comes from another process than the one we have a link
-        with, or is for another process than this one."""
-        if self.peers.is_gone(frame):
-            self._context.effects.append(self.peers.answer(frame, Expelled()))
-            return False
-        if self.peers.is_stale(frame):
-            # The sender may be outdated, too: its frame does not prove that it is the present
-            # process of its name. The answer tells it our incarnation.
-            self._context.effects.append(self.peers.answer(frame, Heard()))
-            return False
-        if self.peers.is_late(frame, self._context.now):
-            return False
-        if self.peers.restarted(frame):
-            if self._may_be_orphan(frame.sender):
-                # The sender may be in a new fabric already. Until that is known, keep what was sent
-                # to its predecessor: the next node here would publish it again.
-                return False
-            self._lose(frame.sender)
-            self.peers.drop(frame.sender)  # with the messages for its predecessor
-        return not self.peers.is_greeting(frame)
-
-    def _may_be_orphan(self, sender: str) -> bool:
-        """Whether a program's node has not heard the directory lately, and does not depart yet."""
-        directory = self._context.directory
-        quiet = sender != directory and self.peers.is_quiet(directory, self._context.now)
-        return quiet and self.departing.departs and not self.orphaned
 
     def _receive(self, source: str, body: Body, buffers: Sequence[Any]) -> None:
         if self.plane.bypasses and not isinstance(body, DATA_MESSAGES):
@@ -395,13 +307,13 @@ class Node:
             case FetchBlock() | Block():
                 self.plane.blocks.receive(source, body, buffers)
             case HoldBlocks():
-                self.stages.keeping.hold_for(source, body)
+                self.stages.holds.hold_for(source, body)
             case BlocksHeld():
-                self.stages.keeping.confirmed(body)
+                self.stages.holds.confirmed(body)
             case Call(call_id, request):
                 if isinstance(request, Help):
                     caller = self.peers.incarnation(source)
-                    self._context.effects.append(GiveHelp(source, caller, call_id, request))
+                    self.context.effects.append(GiveHelp(source, caller, call_id, request))
                     return
                 answer = self.calls.answerer(source, call_id)
                 try:
@@ -417,28 +329,12 @@ class Node:
             case Prepared() | Refused() | Started():
                 if self.directory is not None:
                     self.directory.answered(body, source)
-            case _ if isinstance(body, FromDirectory) and source != self._context.directory:
-                raise ProtocolError(f"{source!r} sent {body!r}, which only the directory says.")
-            case OpenCopy() | WriteCopy():
-                records_copy.receive(self.plane, body)
-            case MembersChanged(members, ranks):
-                self._members_changed(members)
-                self.routers.members_changed(ranks)
-            case InvitedChanged(invited):
-                self.guard.invited = {each.name: each for each in invited}
-            case FlowPermitted():
-                self.guard.permit(body)
-            case ClientsChanged():
-                self.routers.clients_changed(body)
+            case _ if isinstance(body, Announcement):
+                take_announcement(self, source, body)
             case ToRouter():
                 self.routers.receive(source, body)
-            case ExpectFlow(spec, recovers):
-                self.inlets.expect(spec, recovers)
-                self.peers.greet(spec.source, self._context.now)
-            case Greet(peer):
-                self.peers.greet(peer, self._context.now)
             case FailuresReported():
-                self._context.effects.append(ShowFailures(body))
+                self.context.effects.append(ShowFailures(body))
             case _ if isinstance(body, ToDirectory):
                 if self.directory is not None:
                     self.directory.told(source, body)
@@ -498,46 +394,22 @@ class Node:
             self._local.append((body, buffers))
         elif to == UNPLACED:
             return  # for a filter without a place: it is retained, and sent when there is one
-        elif self.orphaned and to == self._context.directory:
+        elif self.orphaned and to == self.context.directory:
             return
         else:
             self.outlets.send_events()
-            self.peers.send(to, body, self._context.now, buffers)
-
-    def _tell(self, to: str, body: Body) -> None:
-        self._send(to, body)
+            self.peers.send(to, body, self.context.now, buffers)
 
     def _announce(self, to: str, type: EventType) -> None:
         if to == UNPLACED:
             return
-        link = self.peers.link(to, self._context.now)
+        link = self.peers.link(to, self.context.now)
         if type.fingerprint not in link.announced:
             link.announced.add(type.fingerprint)
-            self.departing.types[type.fingerprint] = type
+            self.departure.types[type.fingerprint] = type
             link.send(TypeAnnounced(describe(type)))
 
     # --- calls --------------------------------------------------------------------------------
-
-    def _request(self, request: RequestMade) -> None:
-        def done(result: Any, error: ActiveBrokerError | None) -> None:
-            if isinstance(request.body, Join) and error is None:
-                self.peers.members = {member.name: member for member in result}
-            if isinstance(request.body, Leave) and self.orphaned:
-                error = None  # it is in no fabric, as it asked; the last broker hears no more
-            self._context.effects.append(Reply(request.id, result, error))
-
-        body = request.body
-        if isinstance(body, Leave) and body.name == self.name:
-            body = replace(body, totals=totals(self.plane, self.outlets))
-        if isinstance(body, ReportTotals):
-            self.orders.carry_out(body, done)
-        elif self.orphaned:
-            done(None, Unreachable(self.orphaned, cause=Cause.FABRIC_LOST))
-        elif request.helper and not self.peers.is_there(request.helper):
-            done(None, Unreachable(f"{request.helper!r} is not in the fabric."))
-        else:
-            to = request.helper or self._context.directory
-            self.calls.call(to, body, request.patience, done)
 
     def _serve(self, caller: str, body: Question | ChangeRequest | Order, done: Done) -> None:
         """Carry out a call: an order here, other calls at the directory."""
@@ -549,14 +421,14 @@ class Node:
             what = type(body).__name__
             error = ProtocolError(
                 f"{self.name!r} does not keep the directory and cannot answer {what}; it is at "
-                f"{self._context.directory!r}."
+                f"{self.context.directory!r}."
             )
             done(None, error)
 
     # --- time and loss ------------------------------------------------------------------------
 
     def _timer_fired(self, key: Timer) -> None:
-        if key != "tick" or self.departing.under_way:
+        if key != "tick" or self.departure.under_way:
             self.plane.end_bypasses()
         match key:
             case "tick":
@@ -576,11 +448,11 @@ class Node:
             case "blocks":
                 self.plane.blocks.sweep(() if self.directory is None else self.directory.blocks())
             case "ahead", str(channel):
-                self.stages.keeping.drop_ahead(channel)
+                self.stages.holds.drop_ahead(channel)
             case "awaited":
                 self.outlets.await_no_more()
             case "departure":
-                self.departing.end()
+                self.departure.end()
             case tuple() if self.directory is not None:
                 self.directory.timer_fired(key)
 
@@ -589,87 +461,32 @@ class Node:
             self._lose(peer)
             self._settle()  # first handle the loss of one peer, then that of the next
         self.detector.knock()
-        self.peers.tick(self._context.now)
+        self.peers.tick(self.context.now)
         self.stages.tick(self.peers.links)
         self.inlets.tick()
         if self.directory is not None:
             self.directory.tick()
-        if self.departing.under_way:
-            self.departing.end_if_done()
-        self._ticking = bool(self.peers.links) or self.active or self.departing.under_way
+        if self.departure.under_way:
+            self.departure.end_if_done()
+        self._ticking = bool(self.peers.links) or self.active or self.departure.under_way
         if self._ticking:
-            self._context.effects.append(SetTimer("tick", TICK))
+            self.context.effects.append(SetTimer("tick", TICK))
 
-    def _members_changed(self, members: tuple[Member, ...]) -> None:
-        """Take the new members. A process that is no longer one is gone for everybody."""
-        before, self.peers.members = self.peers.members, {each.name: each for each in members}
-        self.departing.is_durable |= any(each.data for each in (*before.values(), *members))
-        gone = [member for name, member in before.items() if name not in self.peers.members]
-        if self.directory is not None:
-            # It has freed what was for the lost. It keeps its links to those that leave, to answer.
-            for member in gone:
-                if self.peers.incarnation(member.name) == member.incarnation:
-                    self._free(member.name)
-            return
-        for member in gone:
-            self.peers.see_off(member.name, member.incarnation)
-            if self.peers.is_succeeded(member):
-                self.inlets.lost(member.name, unopened=True)
-            else:
-                self._lose(member.name)
-        for member in members:
-            if self.peers.is_successor(member):
-                self._lose(member.name)
+    def members_changed(self, members: tuple[Member, ...]) -> None:
+        peer_loss.members_changed(self, members)
 
     def _lose(self, peer: str) -> None:
-        """A peer is gone: free everything here that was for it or from it."""
-        self.plane.end_bypasses()
-        acknowledged = self.acknowledged() if peer == self._context.directory else {}
-        left = self.departing.left("")  # now, with the subscribers at that peer
-        if self.departing.departs and (self.orphaned or peer == self._context.directory):
-            self.departing.note_lost(peer)
-        self.peers.drop(peer)
-        self._context.effects.append(ForgetPeer(peer))
-        self._free(peer)
-        # Before calls to the peer fail, and those that wait for them continue:
-        if self.directory is not None:
-            self.directory.lost(peer)
-        elif peer == self._context.directory:
-            self._lose_fabric(acknowledged, left)
-        self.calls.lost(peer)
-
-    def _free(self, peer: str) -> None:
-        """End the flows to and from a peer, and its part in moves and switches."""
-        self.guard.lost(peer)
-        self.orders.switches.lost(peer)
-        self.outlets.lost(peer)
-        self.inlets.lost(peer)
-        self.stages.keeping.lost(peer)
-        self.moves.lost(peer)
-
-    def _lose_fabric(self, acknowledged: dict[int, int], left: Legacy) -> None:
-        self.detector.orphan()
-        self.moves.abandon()
-        if self.departing.departs:
-            is_final = self.detector.barred is not None
-            self.departing.begin(replace(left, reason=self.orphaned, is_final=is_final))
-        else:
-            self.departing.abandon(self.orphaned, acknowledged)
-
-    @property
-    def orphaned(self) -> str:
-        """Why this node is in no fabric any more; empty while it is."""
-        return self.detector.orphaned
+        peer_loss.lose(self, peer)
 
     def departed(self, reason: str) -> Legacy:
         """What this node leaves behind if it ends now."""
         self.plane.end_bypasses()
-        return self.departing.departed(reason)
+        return self.departure.departed(reason)
 
     def acknowledged(self) -> dict[int, int]:
         """By supplier's outlet: all events before this number were taken over by all their
         subscribers."""
-        return self.departing.acknowledged()
+        return self.departure.acknowledged()
 
     @property
     def leads(self) -> bool:
@@ -682,7 +499,7 @@ class Node:
         return self.inlets.active or self.stages.active
 
     def _time(self) -> float:
-        return self._context.now
+        return self.context.now
 
     def _set_timer(self, key: Timer, after: float | None) -> None:
-        self._context.effects.append(CancelTimer(key) if after is None else SetTimer(key, after))
+        self.context.effects.append(CancelTimer(key) if after is None else SetTimer(key, after))

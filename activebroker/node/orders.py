@@ -134,7 +134,7 @@ class Orders:
             case Deploy(spec, unconnected):
                 self._deploy(spec, unconnected, done)
             case CopyAhead():
-                self._stages.keeping.copy_ahead(order, lambda: done(None, None))
+                self._stages.holds.copy_ahead(order, lambda: done(None, None))
             case ChangeStage():
                 self._change(order, done)
             case FeedLetters():
@@ -180,13 +180,13 @@ class Orders:
                     self._report(stage, told, len(result.failures) + result.late)
                     stage.done(result, cpu_seconds, seconds)
             case StateRestored(stage_id):
-                self._stages.keeping.restored(stage_id)
+                self._stages.holds.restored(stage_id)
             case StateSnapshotted(stage_id, state, blocks, divisible, cpu_seconds):
                 self._plane.blocks.put(blocks)
                 if stage is not None and stage.state is StageState.SNAPSHOTTING:
                     stage.snapshot_taken(state)
                     stage.checkpointer.pace(cpu_seconds, divisible)
-                    self._stages.keeping.taken(stage)
+                    self._stages.holds.taken(stage)
                 else:
                     self._moves.captured(stage_id, state)
             case StateFailed(stage_id, failures, refused=True) if stage is not None:
@@ -311,7 +311,7 @@ class Orders:
         if spec.checkpoint is not None and spec.checkpoint.saved:
             stage.replay.resume(spec.checkpoint.saved, self._context.registry)
         if spec.checkpoint is not None and spec.checkpoint.state:
-            self._stages.keeping.recover(stage, spec.checkpoint.state, lambda: self._start(spec.id))
+            self._stages.holds.recover(stage, spec.checkpoint.state, lambda: self._start(spec.id))
 
     def _start(self, stage_id: int) -> None:
         """Start a stage once its filter is loaded, the blocks of its state are here, and the

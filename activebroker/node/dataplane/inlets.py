@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import math
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import takewhile
 from typing import Any
@@ -22,6 +21,7 @@ from activebroker.events import Batch, load
 from activebroker.events.positioned import as_array
 from activebroker.events.slices import SEVERAL, Rows
 from activebroker.matching import Chunk, received
+from activebroker.node.dataplane import credit
 from activebroker.node.dataplane.flow.inlet import InFlow, Inlet, Item, offsets_after
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.shared_batch import (
@@ -32,7 +32,6 @@ from activebroker.node.dataplane.flow.shared_batch import (
     shares_of,
     take_parts,
 )
-from activebroker.node.dataplane.flow.window import STEP_SECONDS
 from activebroker.node.dataplane.plane import (
     Arrival,
     InputBegan,
@@ -42,13 +41,11 @@ from activebroker.node.dataplane.plane import (
     SwitchAdvanced,
 )
 from activebroker.node.dataplane.stage.dead_letter_replay import as_published
-from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.effects import Advance, Deliver, EndSubscription
 from activebroker.node.inputs import InletOpened
 from activebroker.protocol.flows import (
     Acknowledged,
     AcknowledgementWanted,
-    CreditReturned,
     Events,
     FlowDropped,
     FlowEnded,
@@ -152,8 +149,8 @@ class Inlets:
         if (flow := inlet.flows.get(flow_id)) is not None:
             nbytes = min(nbytes, flow.unpaid)  # a switch gives credit in advance
             flow.consume(nbytes)
-            self._give_back(flow)
-        self._advance(inlet, nbytes)
+            credit.give_back(self._plane, flow)
+        credit.advance(self._plane, inlet, nbytes)
 
     def lost(self, peer: str, unopened: bool = False) -> None:
         """A node is gone: end its flows. `unopened`: it has a successor already, so end only those
@@ -241,35 +238,7 @@ class Inlets:
         """Let a flow begin once more."""
         self._plane.tell(flow.source, FlowRewound(flow.id, flow.outlet, dict(since)))
 
-    def return_credit(self, stage: Stage) -> None:
-        """Give credit back for what a stage has taken."""
-        if stage.inbox.unpaid:
-            stage.inbox.pay(self._context.now)
-        flows, nbytes = stage.inbox.take_consumed()
-        for flow in flows:
-            self._give_back(flow, stage.window if flow.elastic else math.inf)
-        if nbytes:
-            self._advance(stage.inlet, nbytes)
-
     # --- inside -------------------------------------------------------------------------------
-
-    def _give_back(self, flow: InFlow, window: float = math.inf) -> None:
-        if (due := flow.take_credit(self._context.now, window)) is not None:
-            self._plane.tell(flow.source, CreditReturned(flow.id, flow.outlet, *due))
-
-    def _advance(self, inlet: Inlet, nbytes: int) -> None:
-        """So many bytes were consumed at an inlet. Flows whose events wait behind those of other
-        flows, or of a hand-over, continue at a part of that pace."""
-        now, inlet.consumed = self._context.now, inlet.consumed + nbytes
-        if now - inlet.advanced_at < STEP_SECONDS:
-            return
-        nbytes, inlet.consumed, inlet.advanced_at = inlet.consumed, 0, now
-        for flow in inlet.flows.values():
-            if credit := flow.advance(now, nbytes, len(inlet.flows)):
-                batch_bytes = 0 if flow.elastic else max(1, nbytes // (2 * len(inlet.flows)))
-                self._plane.tell(
-                    flow.source, CreditReturned(flow.id, flow.outlet, credit, batch_bytes)
-                )
 
     def _events_arrived(self, source: str, head: Events, buffers: Sequence[Any]) -> None:
         inlets = self._plane.inlets
@@ -415,7 +384,7 @@ class Inlets:
         dropped = inlet.take_dropped() if inlet.dropped else ()
         for flow, nbytes in dropped:
             flow.consumed += nbytes
-            self._give_back(flow, flow.window)
+            credit.give_back(self._plane, flow, flow.window)
         stage = self._plane.stages.get(inlet.id)
         if stage is not None:
             if dropped and inlet.error is None:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from activebroker.core.errors import ProtocolError
 from activebroker.core.timeouts import CLOSE_TIMEOUT
 from activebroker.matching import COUNTED, Chunk
+from activebroker.node.dataplane.credit import return_credit
 from activebroker.node.dataplane.flow.inlet import Inlet, supplier_of
 from activebroker.node.dataplane.flow.log_outlet import LogOutlet
 from activebroker.node.dataplane.flow.outlet import Outlet
@@ -56,7 +57,7 @@ class Stages:
         self._context = plane.context
         self._outlets = outlets
         self._inlets = inlets
-        self.keeping = BlockHolds(plane)
+        self.holds = BlockHolds(plane)
         self._ends: dict[int, list[Callable[[str], None]]] = {}  # by stage: who waits for its end
         self.cpu_seconds = 0.0  # used by filters, also by those that are gone
         self.filtered: Mapping[str, Offsets] = {}  # how far filters had come at the node before
@@ -100,7 +101,7 @@ class Stages:
         shared = stage.replica is not None
         if not stage.changed(state, error):
             return
-        self.keeping.taken(stage)
+        self.holds.taken(stage)
         self._set_idle_timer(stage)
         if stage.replica is not None and not shared:
             self._tell_home(JoinHome(stage.spec.id, stage.spec.channel))
@@ -153,8 +154,8 @@ class Stages:
         self._tell_end(id, TAKEN_DOWN)
         if stage.replica is not None:
             self._tell_home(stage.replica.farewell(saves=stage.checkpointer.in_use))
-        self.keeping.forget(id)
-        self.keeping.restored(id)
+        self.holds.forget(id)
+        self.holds.restored(id)
         if stage.changer.is_under_way:
             self._plane.facts.append(FilterChanged(id, False))
         # A filter that was stopped continues elsewhere if this node is lost before the directory
@@ -193,7 +194,7 @@ class Stages:
     def forget_saved(self, stage: Stage) -> None:
         """Let a filter beside its sources be lost with them again."""
         stage.checkpointer.recover_no_more()
-        self.keeping.forget(stage.spec.id)
+        self.holds.forget(stage.spec.id)
         for outlet, (node, subscriber) in stage.inlet.sources.items():
             if node == self._context.here:
                 self._outlets.forget_subscriber(outlet, subscriber)
@@ -206,7 +207,7 @@ class Stages:
         if (stage := self._plane.stages.get(stage_id)) is not None:
             waited = stage.checkpointer.wanted
             if stage.checkpointer.state is CheckpointState.SENT:
-                self.keeping.stored(stage_id)
+                self.holds.stored(stage_id)
                 stage.counters.totals.checkpoints += 1
                 stage.counters.unsaved_since = None
             self._acknowledge(stage.checkpointer.kept())
@@ -297,7 +298,7 @@ class Stages:
         if (work := stage.pump(beside)) is not None:
             self._ask_driver(work)
             stage.validate()
-        self._inlets.return_credit(stage)
+        return_credit(self._plane, stage)
         if stage.checkpointer.take_haste():
             stage.outlet.hurry()
         self._post(stage, gone=stage.outlet.ended)

@@ -210,7 +210,7 @@ class ReplicatedNode(Node):
         if (news.term, news.index) > (self.known.term, self.known.index):
             moved = news.leader != self.known.leader
             self.known = FromRegistrar(news.term, news.leader, news.voters, news.index)
-            self._context.voters = news.voters
+            self.context.voters = news.voters
             if moved and REGISTRAR in self.peers.links:  # what was sent meanwhile may be lost
                 self.peers.greet(REGISTRAR, self._now)
                 self._take([*self.peers.flush(self._now)])
@@ -252,11 +252,11 @@ class ReplicatedNode(Node):
             if self.replica.differs and not differed:
                 self._send(REGISTRAR, CopyDiffered())  # it leaves with the next tick
 
-    def _members_changed(self, members: tuple[Member, ...]) -> None:
+    def members_changed(self, members: tuple[Member, ...]) -> None:
         # The news may be older than the leader, and of an earlier process of its name.
         leader = self.known.leader
         has_left = self.peers.members.get(leader.name) == leader and leader not in members
-        super()._members_changed(members)
+        super().members_changed(members)
         if has_left and self.known.voters == (leader.name,):
             self._lose(REGISTRAR)  # the last broker with a copy has left
 

@@ -216,7 +216,7 @@ def leftovers(node: Node) -> dict[str, object]:
         "deploying": node.orders.deploying,
         "blocks": plane.blocks.here,
         "holds on blocks": plane.blocks.holds,
-        "copying": node.stages.keeping.copying,
+        "copying": node.stages.holds.copying,
         "routes": {} if node.orphaned else node.routers.routes,
     }
     if isinstance(node, ReplicatedNode) and node.replica.led is not None and not node.orphaned:

@@ -278,7 +278,7 @@ def test_the_directory_takes_no_state_from_a_members_broker():
 
 def test_a_state_that_a_members_broker_hands_over_is_dropped(monkeypatch):
     scene = WithBroker()
-    moves, keeping = scene.host(ALICE).node.moves, scene.host("atlanta").node.stages.keeping
+    moves, keeping = scene.host(ALICE).node.moves, scene.host("atlanta").node.stages.holds
     tell, restore, restored = moves._tell, keeping.restore, []
 
     def with_state(to, body):

@@ -153,7 +153,7 @@ def test_news_of_the_end_of_the_only_voter_ends_the_fabric_unless_it_is_old(is_o
     others = tuple(each for each in node.peers.members.values() if each.name != "hub")
     if is_old:
         node.peers.members["hub"] = replace(node.peers.members["hub"], incarnation=0)
-    node._members_changed(others)
+    node.members_changed(others)
     assert scene.net.hubs == ["hub"] and bool(node.orphaned) is not is_old
 
 

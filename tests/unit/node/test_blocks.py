@@ -104,12 +104,12 @@ def test_a_block_stays_while_anything_holds_it(bench: Bench) -> None:
 
 def test_only_the_directory_s_node_holds_blocks_for_others(bench: Bench) -> None:
     with pytest.raises(ProtocolError, match="without the directory"):
-        bench.stages.keeping.hold_for("peer", HoldBlocks(1, ("a",), 1))
+        bench.stages.holds.hold_for("peer", HoldBlocks(1, ("a",), 1))
 
 
 def test_a_filter_whose_blocks_are_gone_is_stopped_and_does_not_begin_anew(bench: Bench) -> None:
     stage, checkpoint = bench.stage(), Checkpoint({"A": InBlocks(b"", ("a",), ())}, {}, {})
-    bench.stages.keeping.recover(stage, checkpoint.state, lambda: None)
+    bench.stages.holds.recover(stage, checkpoint.state, lambda: None)
     bench.comes("hub", "a")
     error: Any = stage.outlet.error
     assert error[0] == "FilterStopped" and "could not be recovered" in error[1]

@@ -112,5 +112,5 @@ def test_what_two_in_succession_have_left(laid: bool) -> None:
 def test_a_node_that_is_ended_while_it_departs_still_knows_whom_it_served() -> None:
     """As when a request that restores the program fails with the fabric."""
     program = Program(Legacy(""), 1)
-    program.node.departing.begin(program.node.departing.left("the fabric is lost"))
+    program.node.departure.begin(program.node.departure.left("the fabric is lost"))
     assert program.node.departed("no answer").subscribers["x"] == {"x.Even": {"A": (1, 0)}}

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 from msgspec import structs
 
@@ -41,8 +41,8 @@ from activebroker.matching import (
 )
 from activebroker.matching.rights import allowed
 from activebroker.matching.thinning import thinned
-from activebroker.node.dataplane.flow.back_pressure import Carry, FlowControl
-from activebroker.node.dataplane.flow.inlet import supplier_of
+from activebroker.node.dataplane.flow.back_pressure import Carry
+from activebroker.node.dataplane.flow.retention import Retention
 from activebroker.node.dataplane.flow.subscribers import (
     OutFlow,
     Subscriber,
@@ -50,7 +50,7 @@ from activebroker.node.dataplane.flow.subscribers import (
     Tally,
 )
 from activebroker.node.dataplane.flow.window import STEPS
-from activebroker.protocol.flows import AcknowledgementWanted, FlowEnded, Mark, StreamEnded
+from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
 from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets, later
 from activebroker.protocol.totals import Counts
@@ -59,7 +59,7 @@ from derivation.protocol import Error
 Narrow = Callable[["Outlet", Chunk, list[Wanted]], list[Wanted]]
 
 
-class Outlet(FlowControl):
+class Outlet(Retention):
     """Selects from each batch what each subscriber wants, and hands it to `carry` as credit
     allows."""
 
@@ -81,14 +81,12 @@ class Outlet(FlowControl):
         self.begins: Offset | None = None
         self.before: dict[str, Offset] = {}
         self.channel = channel
-        self.offsets: Offsets = {}
         self.advanced: dict[str, None] = {}  # suppliers, since its stage's last checkpoint
         self.emitted = Tally()
         self.totals = Counts()  # of its channel at this node
         self.is_filter = False  # what it emits is new in its channel, and not published
         self.spread = 0, 0  # of the last batch: how many got some of it, and the most rows of one
         self.begun = True  # False at a move's destination while the origin serves the subscribers
-        self.ended = False
         self.has_end = False  # its supplier's stream has ended
         self.error: Error | None = None  # why it ended, if its filter was stopped
         # Whether offsets are counted here, from the begin of each supplier's stream, as at a
@@ -99,7 +97,6 @@ class Outlet(FlowControl):
         self.left_step = False  # and is no longer
         self.tracks = supplier is None  # a stage acknowledges its inputs after its subscribers do
         self.spared: dict[int, None] = {}  # flows whose inlets went before they were opened
-        self.beside: dict[str, Outlet] = {}  # by subscriber, the outlets of stages at this node
         self.has_retained = False  # it has had a subscriber for which events are retained
         # Of a source, which commits what is acknowledged: so all subscribers acknowledge.
         self.is_source = False
@@ -118,26 +115,6 @@ class Outlet(FlowControl):
             if suppliers is None or supplier in suppliers
             if at[1] >= COUNTED or not self.left_step
         )
-
-    @property
-    def drained(self) -> bool:
-        """Whether nothing more will leave."""
-        return self.ended and not self.flows and not self.unacknowledged
-
-    @property
-    def acknowledged(self) -> int:
-        """At a supplier: all events before this number have left, and are acknowledged."""
-        waiting = [item for flow in self.flows.values() for item in flow.waiting]
-        retained = [
-            item for subscriber in self.subscribers.values() for _, _, item in subscriber.retained
-        ]
-        firsts = [each.batch.first_seq for each in waiting + retained if isinstance(each, Chunk)]
-        return min(firsts, default=self.offsets.get(self.supplier or "", NOWHERE)[1])
-
-    @property
-    def unacknowledged(self) -> bool:
-        """Whether a subscriber has not acknowledged all that it was given."""
-        return any(subscriber.unacknowledged for subscriber in self.subscribers.values())
 
     def open(self, spec: FlowSpec, retains: bool = False, beside: bool = False) -> None:
         """Serve a subscriber by this flow from now on. A flow that resumes begins with what is
@@ -214,53 +191,6 @@ class Outlet(FlowControl):
             return None
         subscriber = self.subscribers.get(flow.spec.subscriber)
         return flow.spec.subscriber if subscriber is not None and subscriber.flow is flow else None
-
-    def retain(self, subscriber: str, backlog: Iterable[Chunk | StreamEnded] = ()) -> Offsets:
-        """Retain from now on what a subscriber has not acknowledged, beginning with the `backlog`
-        that it was sent last. Returns how far it was given events that are not retained, apart from
-        those before its backlog."""
-        known = self.subscribers.get(subscriber)
-        if known is not None and known.flow is not None and not self.ended:
-            waiting = [each for each in known.flow.waiting if isinstance(each, Chunk | StreamEnded)]
-            for item in () if known.retains else (*backlog, *waiting):
-                self._retain(known, supplier_of(item), item)
-            known.retains = True
-            return {}
-        if known is not None:
-            known.retains = known.retains or not known.closed
-        if self.ended:
-            return self.offsets  # every subscriber was given all of them, as far as it wants them
-        return {} if known is None else known.sent
-
-    def acknowledge(self, subscriber: str, upto: Offsets, ended: bool = False) -> None:
-        if (acknowledging := self.subscribers.get(subscriber)) is not None:
-            acknowledging.acknowledge(upto)
-            acknowledging.left = acknowledging.closed and (acknowledging.left or ended)
-            self._leave(acknowledging)
-
-    def hurry(self) -> None:
-        """Ask the subscribers that owe an acknowledgement to send it soon. A log always does."""
-        for each in self.subscribers.values():
-            if (flow := each.flow) and flow.unasked and not each.stores and each.unacknowledged:
-                flow.unasked = False
-                self._queue(flow, AcknowledgementWanted(flow.spec.id, flow.spec.inlet))
-
-    def all_acknowledged(self, upto: Offsets) -> bool:
-        """Whether every subscriber has acknowledged what it was given up to these offsets."""
-        return all(subscriber.has_acknowledged(upto) for subscriber in self.subscribers.values())
-
-    def is_past(self, supplier: str, upto: Offset) -> bool:
-        """Whether nothing of a supplier up to an offset is retained."""
-        retaining = (each for each in self.subscribers.values() if each.retains)
-        return all(each.has_acknowledged({supplier: upto}) for each in retaining)
-
-    def is_stored(self, upto: Offsets, by_all: bool = False) -> bool:
-        """Whether the logs among the subscribers, or all these, have the events up to `upto`."""
-        logs = [each for each in self.subscribers.values() if by_all or each.stores]
-        return not logs or (
-            all(self.offsets.get(name, NOWHERE) >= at for name, at in upto.items())
-            and all(each.has_acknowledged(upto) for each in logs)
-        )
 
     def emit(self, chunk: Chunk) -> None:
         """Send a batch to every subscriber that wants some of it."""
@@ -448,25 +378,6 @@ class Outlet(FlowControl):
         for subscriber in self.subscribers.served_last_by(flow_id):
             self.drop(subscriber.name)
 
-    def forget(self, subscriber: str) -> None:
-        """Retain nothing any more for a subscriber: it gets what its flow brings, and will not
-        resume."""
-        if subscriber in self.beside and self.beside[subscriber].ended:
-            del self.beside[subscriber]
-        if (known := self.subscribers.get(subscriber)) is None:
-            return
-        known.retains = known.tracks = False
-        known.retained.clear()
-        known.retained_bytes = 0
-        if known.flow is None:
-            del self.subscribers[subscriber]
-
-    def let_go(self) -> None:
-        """The channel is being closed: no subscriber will resume any more, so retain nothing."""
-        self.beside.clear()
-        for name in list(self.subscribers):
-            self.forget(name)
-
     def abandon(self) -> None:
         """End at once: no subscriber takes anything any more."""
         self.ended = True
@@ -498,10 +409,6 @@ class Outlet(FlowControl):
             if all(self.offsets.get(name, NOWHERE) >= at for name, at in after.items()):
                 del self._finishing[flow_id]
                 self.end_flow(flow_id, finished=True)
-
-    def _leave(self, subscriber: Subscriber) -> None:
-        if subscriber.closed and not subscriber.unacknowledged:
-            del self.subscribers[subscriber.name]
 
     def _tally(self) -> Tally:
         """What counts the events that a new flow is offered."""

@@ -1,0 +1,50 @@
+"""What only the directory may say to a node, apart from orders."""
+
+from __future__ import annotations
+
+from activebroker.core.errors import (
+    ProtocolError,
+)
+from activebroker.node import records_copy
+from activebroker.node.components import Components
+from activebroker.protocol.copies import OpenCopy, WriteCopy
+from activebroker.protocol.members import FlowPermitted, InvitedChanged
+from activebroker.protocol.messages import (
+    ExpectFlow,
+    Greet,
+    MembersChanged,
+)
+from activebroker.protocol.routing import ClientsChanged
+
+Announcement = (
+    MembersChanged
+    | InvitedChanged
+    | FlowPermitted
+    | ExpectFlow
+    | Greet
+    | ClientsChanged
+    | OpenCopy
+    | WriteCopy
+)
+
+
+def take_announcement(node: Components, source: str, body: Announcement) -> None:
+    if source != node.context.directory:
+        raise ProtocolError(f"{source!r} sent {body!r}, which only the directory says.")
+    match body:
+        case OpenCopy() | WriteCopy():
+            records_copy.receive(node.plane, body)
+        case MembersChanged(members, ranks):
+            node.members_changed(members)
+            node.routers.members_changed(ranks)
+        case InvitedChanged(invited):
+            node.guard.invited = {each.name: each for each in invited}
+        case FlowPermitted():
+            node.guard.permit(body)
+        case ClientsChanged():
+            node.routers.clients_changed(body)
+        case ExpectFlow(spec, recovers):
+            node.inlets.expect(spec, recovers)
+            node.peers.greet(spec.source, node.context.now)
+        case Greet(peer):
+            node.peers.greet(peer, node.context.now)

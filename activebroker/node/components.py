@@ -1,0 +1,53 @@
+"""What a node consists of, for the functions that act on several of its components."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from activebroker.events import TypeRegistry
+from activebroker.node.context import Context
+from activebroker.node.dataplane.inlets import Inlets
+from activebroker.node.dataplane.outlets import Outlets
+from activebroker.node.dataplane.plane import (
+    Plane,
+)
+from activebroker.node.dataplane.stages import Stages
+from activebroker.node.departure import Departure
+from activebroker.node.guard import Guard
+from activebroker.node.links.calls import Calls
+from activebroker.node.links.detector import FailureDetector
+from activebroker.node.links.peers import Peers
+from activebroker.node.moves import Moves
+from activebroker.node.orders import Orders
+from activebroker.node.routers import Routers
+from activebroker.protocol.specs import Member
+
+if TYPE_CHECKING:
+    from activebroker.directory.directory import Directory
+
+
+class Components:
+    name: str
+    context: Context
+    registry: TypeRegistry
+    peers: Peers
+    calls: Calls
+    detector: FailureDetector
+    plane: Plane
+    outlets: Outlets
+    inlets: Inlets
+    stages: Stages
+    moves: Moves
+    orders: Orders
+    departure: Departure
+    routers: Routers
+    guard: Guard
+    directory: Directory | None  # at the node that has it
+
+    def members_changed(self, members: tuple[Member, ...]) -> None:
+        raise NotImplementedError
+
+    @property
+    def orphaned(self) -> str:
+        """Why this node is in no fabric any more; empty while it is."""
+        return self.detector.orphaned

@@ -1,0 +1,117 @@
+"""What an outlet retains for subscribers that may be recovered, until they acknowledge it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Self
+
+from activebroker.matching import (
+    Chunk,
+)
+from activebroker.node.dataplane.flow.back_pressure import Carry, FlowControl
+from activebroker.node.dataplane.flow.inlet import supplier_of
+from activebroker.node.dataplane.flow.subscribers import (
+    Subscriber,
+)
+from activebroker.protocol.flows import AcknowledgementWanted, StreamEnded
+from activebroker.protocol.specs import NOWHERE, Offset, Offsets
+
+
+class Retention(FlowControl):
+    """The part of an outlet that knows what its subscribers have acknowledged."""
+
+    def __init__(self, carry: Carry, supplier: str | None, by_seq: bool) -> None:
+        super().__init__(carry, supplier, by_seq)
+        self.offsets: Offsets = {}  # how far the outlet has come
+        self.ended = False
+        self.beside: dict[str, Self] = {}  # by subscriber, the outlets of stages at this node
+
+    @property
+    def drained(self) -> bool:
+        """Whether nothing more will leave."""
+        return self.ended and not self.flows and not self.unacknowledged
+
+    @property
+    def acknowledged(self) -> int:
+        """At a supplier: all events before this number have left, and are acknowledged."""
+        waiting = [item for flow in self.flows.values() for item in flow.waiting]
+        retained = [
+            item for subscriber in self.subscribers.values() for _, _, item in subscriber.retained
+        ]
+        firsts = [each.batch.first_seq for each in waiting + retained if isinstance(each, Chunk)]
+        return min(firsts, default=self.offsets.get(self.supplier or "", NOWHERE)[1])
+
+    @property
+    def unacknowledged(self) -> bool:
+        """Whether a subscriber has not acknowledged all that it was given."""
+        return any(subscriber.unacknowledged for subscriber in self.subscribers.values())
+
+    def retain(self, subscriber: str, backlog: Iterable[Chunk | StreamEnded] = ()) -> Offsets:
+        """Retain from now on what a subscriber has not acknowledged, beginning with the `backlog`
+        that it was sent last. Returns how far it was given events that are not retained, apart from
+        those before its backlog."""
+        known = self.subscribers.get(subscriber)
+        if known is not None and known.flow is not None and not self.ended:
+            waiting = [each for each in known.flow.waiting if isinstance(each, Chunk | StreamEnded)]
+            for item in () if known.retains else (*backlog, *waiting):
+                self._retain(known, supplier_of(item), item)
+            known.retains = True
+            return {}
+        if known is not None:
+            known.retains = known.retains or not known.closed
+        if self.ended:
+            return self.offsets  # every subscriber was given all of them, as far as it wants them
+        return {} if known is None else known.sent
+
+    def acknowledge(self, subscriber: str, upto: Offsets, ended: bool = False) -> None:
+        if (acknowledging := self.subscribers.get(subscriber)) is not None:
+            acknowledging.acknowledge(upto)
+            acknowledging.left = acknowledging.closed and (acknowledging.left or ended)
+            self._leave(acknowledging)
+
+    def hurry(self) -> None:
+        """Ask the subscribers that owe an acknowledgement to send it soon. A log always does."""
+        for each in self.subscribers.values():
+            if (flow := each.flow) and flow.unasked and not each.stores and each.unacknowledged:
+                flow.unasked = False
+                self._queue(flow, AcknowledgementWanted(flow.spec.id, flow.spec.inlet))
+
+    def all_acknowledged(self, upto: Offsets) -> bool:
+        """Whether every subscriber has acknowledged what it was given up to these offsets."""
+        return all(subscriber.has_acknowledged(upto) for subscriber in self.subscribers.values())
+
+    def is_past(self, supplier: str, upto: Offset) -> bool:
+        """Whether nothing of a supplier up to an offset is retained."""
+        retaining = (each for each in self.subscribers.values() if each.retains)
+        return all(each.has_acknowledged({supplier: upto}) for each in retaining)
+
+    def is_stored(self, upto: Offsets, by_all: bool = False) -> bool:
+        """Whether the logs among the subscribers, or all these, have the events up to `upto`."""
+        logs = [each for each in self.subscribers.values() if by_all or each.stores]
+        return not logs or (
+            all(self.offsets.get(name, NOWHERE) >= at for name, at in upto.items())
+            and all(each.has_acknowledged(upto) for each in logs)
+        )
+
+    def _leave(self, subscriber: Subscriber) -> None:
+        if subscriber.closed and not subscriber.unacknowledged:
+            del self.subscribers[subscriber.name]
+
+    def forget(self, subscriber: str) -> None:
+        """Retain nothing any more for a subscriber: it gets what its flow brings, and will not
+        resume."""
+        if subscriber in self.beside and self.beside[subscriber].ended:
+            del self.beside[subscriber]
+        if (known := self.subscribers.get(subscriber)) is None:
+            return
+        known.retains = known.tracks = False
+        known.retained.clear()
+        known.retained_bytes = 0
+        if known.flow is None:
+            del self.subscribers[subscriber]
+
+    def let_go(self) -> None:
+        """The channel is being closed: no subscriber will resume any more, so retain nothing."""
+        self.beside.clear()
+        for name in list(self.subscribers):
+            self.forget(name)

@@ -1,0 +1,74 @@
+"""Which frames a node listens to: none from a process that is gone, outdated or not invited."""
+
+from __future__ import annotations
+
+from activebroker.core.names import member_of
+from activebroker.node.components import Components
+from activebroker.node.peer_loss import lose
+from activebroker.protocol.frame import Frame
+from activebroker.protocol.messages import (
+    Expelled,
+    Heard,
+)
+
+
+def admits(node: Components, frame: Frame) -> bool:
+    """A frame that is not admitted may get an answer, or show that a peer is gone."""
+    peers, sender = node.peers, frame.sender
+    if (member := member_of(sender)) and not _admits_invited(node, member, frame):
+        return False
+    if isinstance(frame.body, Expelled):
+        if peers.is_gone(frame) and peers.incarnation(sender) != frame.incarnation:
+            return False  # a predecessor has got a frame for the present process of its name
+        if (peer := node.detector.expelled(frame)) is not None:
+            lose(node, peer)
+        return False
+    if node.orphaned and (not node.departure.under_way or sender == node.context.directory):
+        # A node that has lost its fabric says this only to the directory's node: others have to
+        # hear it from there.
+        if sender == node.context.directory:
+            node.context.effects.append(peers.answer(frame, Expelled()))
+        return False
+    return peers.is_known(frame) or _admits_unknown(node, frame)
+
+
+def _admits_invited(node: Components, member: str, frame: Frame) -> bool:
+    """Whether to listen to an invited member. If the directory has yet to announce it, its link
+    sends the frame again."""
+    if (invited := node.guard.invited.get(member)) is None:
+        return False
+    if isinstance(frame.body, Expelled):  # it may give up itself, and no other
+        return node.directory is not None
+    if invited.ended:
+        node.context.effects.append(node.peers.answer(frame, Expelled(invited.ended)))
+    return not invited.ended
+
+
+def _admits_unknown(node: Components, frame: Frame) -> bool:
+    """Whether to listen to a frame that comes from another process than the one we have a link
+    with, or is for another process than this one."""
+    if node.peers.is_gone(frame):
+        node.context.effects.append(node.peers.answer(frame, Expelled()))
+        return False
+    if node.peers.is_stale(frame):
+        # The sender may be outdated, too: its frame does not prove that it is the present
+        # process of its name. The answer tells it our incarnation.
+        node.context.effects.append(node.peers.answer(frame, Heard()))
+        return False
+    if node.peers.is_late(frame, node.context.now):
+        return False
+    if node.peers.restarted(frame):
+        if _may_be_orphan(node, frame.sender):
+            # The sender may be in a new fabric already. Until that is known, keep what was sent
+            # to its predecessor: the next node here would publish it again.
+            return False
+        lose(node, frame.sender)
+        node.peers.drop(frame.sender)  # with the messages for its predecessor
+    return not node.peers.is_greeting(frame)
+
+
+def _may_be_orphan(node: Components, sender: str) -> bool:
+    """Whether a program's node has not heard the directory lately, and does not depart yet."""
+    directory = node.context.directory
+    quiet = sender != directory and node.peers.is_quiet(directory, node.context.now)
+    return quiet and node.departure.departs and not node.orphaned
