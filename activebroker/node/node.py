@@ -12,11 +12,10 @@ from collections.abc import Sequence
 from typing import Any, assert_never
 
 from activebroker.core.errors import (
-    ActiveBrokerError,
     ProtocolError,
 )
 from activebroker.core.names import member_of
-from activebroker.directory.engine.context import Done, Outside
+from activebroker.directory.engine.context import Outside
 from activebroker.directory.recovery.quarantine import Budget
 from activebroker.events import EventType, TypeRegistry, describe
 from activebroker.matching import Chunk
@@ -42,7 +41,6 @@ from activebroker.node.departure import Departure
 from activebroker.node.effects import (
     CancelTimer,
     Effect,
-    GiveHelp,
     Legacy,
     SetTimer,
     ShowFailures,
@@ -82,7 +80,7 @@ from activebroker.node.links.detector import FailureDetector
 from activebroker.node.links.peers import Peers
 from activebroker.node.moves import Moves
 from activebroker.node.orders import Orders
-from activebroker.node.own_requests import make_request
+from activebroker.node.requests import make_request, serve_call
 from activebroker.node.routers import Routers
 from activebroker.protocol.blocks import Block, BlocksHeld, FetchBlock, HoldBlocks
 from activebroker.protocol.copies import Stored
@@ -109,9 +107,6 @@ from activebroker.protocol.messages import (
     Heard,
     ToDirectory,
 )
-from activebroker.protocol.orders import Order
-from activebroker.protocol.portions import Help
-from activebroker.protocol.requests import ChangeRequest, Question
 from activebroker.protocol.routing import ToRouter
 from activebroker.protocol.sharing import FromHome
 from activebroker.protocol.specs import UNPLACED, Member
@@ -310,20 +305,8 @@ class Node(Components):
                 self.stages.holds.hold_for(source, body)
             case BlocksHeld():
                 self.stages.holds.confirmed(body)
-            case Call(call_id, request):
-                if isinstance(request, Help):
-                    caller = self.peers.incarnation(source)
-                    self.context.effects.append(GiveHelp(source, caller, call_id, request))
-                    return
-                answer = self.calls.answerer(source, call_id)
-                try:
-                    self._serve(source, request, answer)
-                except Exception as failure:
-                    # A fault of ours, or a bad argument from this process, which no decoder has
-                    # checked: the caller gets an error and does not wait in vain.
-                    what = type(request).__name__
-                    log.exception("node %r could not carry out %s", self.name, what)
-                    answer(None, ActiveBrokerError(f"{self.name!r} failed at {what}: {failure!r}"))
+            case Call():
+                serve_call(self, source, body)
             case Answer(call_id, result, error):
                 self.calls.answered(source, call_id, result, error)
             case Prepared() | Refused() | Started():
@@ -408,22 +391,6 @@ class Node(Components):
             link.announced.add(type.fingerprint)
             self.departure.types[type.fingerprint] = type
             link.send(TypeAnnounced(describe(type)))
-
-    # --- calls --------------------------------------------------------------------------------
-
-    def _serve(self, caller: str, body: Question | ChangeRequest | Order, done: Done) -> None:
-        """Carry out a call: an order here, other calls at the directory."""
-        if isinstance(body, Order):
-            self.orders.carry_out(body, done)
-        elif self.directory is not None:
-            self.directory.request(body, done, caller)
-        else:
-            what = type(body).__name__
-            error = ProtocolError(
-                f"{self.name!r} does not keep the directory and cannot answer {what}; it is at "
-                f"{self.context.directory!r}."
-            )
-            done(None, error)
 
     # --- time and loss ------------------------------------------------------------------------
 

@@ -11,6 +11,8 @@ from enum import Enum
 from pathlib import Path
 from typing import get_args
 
+from activebroker.node.dataplane.stage.activity import Activity, Task
+from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.stage.states import NEXT, StageState
 from derivation.destination import Destination
 from derivation.initiator import Initiator
@@ -54,6 +56,21 @@ def picture_of_stage() -> str:
     return _picture(lines)
 
 
+def activities(base=Activity):
+    for kind in base.__subclasses__():
+        if kind.__module__.startswith(Stage.__module__.rpartition(".")[0]):
+            yield from (kind, *activities(kind))
+
+
+def table_of_activities() -> str:
+    rows = [("Activity", "While", "These tasks wait"), ("---",) * 3]
+    for kind in sorted(activities(), key=lambda kind: kind.__name__):
+        for each in kind.conditions().values():
+            tasks = ", ".join(task.value for task in Task if task in each.tasks)
+            rows.append((f"`{kind.__name__}`", " ".join(each.fget.__doc__.split())[:-1], tasks))
+    return "".join(f"| {' | '.join(row)} |\n" for row in rows)
+
+
 def table_of_machine(machine: type[Machine]) -> str:
     """State, input, next states, what it sends and asks for."""
     rows = (("state", "input", "next", "sends", "asks for"), ("---",) * 5, *_rows(machine))
@@ -91,7 +108,7 @@ def _code(types: Iterable[type]) -> str:
 
 # By page and heading, what stands there from the first picture to the next heading.
 MADE: dict[str, dict[str, str]] = {
-    "architecture.md": {"The states of a stage": picture_of_stage()},
+    "stages.md": {"States and activities": f"{picture_of_stage()}\n{table_of_activities()}"},
     "move-states.md": {
         each.__name__: f"{picture_of_machine(each)}\n{table_of_machine(each)}" for each in MACHINES
     },

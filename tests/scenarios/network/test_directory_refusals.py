@@ -25,6 +25,7 @@ from activebroker.core.errors import (
 from activebroker.events import EventType
 from activebroker.events.wire import describe
 from activebroker.matching import Interest
+from activebroker.node.requests import serve
 from activebroker.protocol.requests import (
     CloseSupplier,
     Join,
@@ -180,7 +181,7 @@ def test_only_the_directory_answers_what_concerns_the_fabric() -> None:
     scene = Scene()
     node = scene.host("east").node
     errors: list[ActiveBrokerError | None] = []
-    node._serve("west", Subscribe("x", "west", 1), lambda result, error: errors.append(error))
+    serve(node, "west", Subscribe("x", "west", 1), lambda result, error: errors.append(error))
     (error,) = errors
     assert isinstance(error, ProtocolError) and "it is at 'hub'" in str(error)
 

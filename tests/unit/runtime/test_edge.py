@@ -180,7 +180,7 @@ def test_a_fault_of_its_own_ends_the_node_and_everybody_hears_it(
 
 @pytest.mark.parametrize(
     ("owner", "step"),
-    [(Outlet, "emit"), (Subscribers, "wanting"), (Inlets, "arrived"), (Stage, "_pass_on")],
+    [(Outlet, "emit"), (Subscribers, "wanting"), (Inlets, "arrived"), (Stage, "_pass")],
 )
 def test_a_supplier_hears_that_the_node_has_failed_with_its_last_events(
     owner: type, step: str, fabric: ab.Fabric, monkeypatch: pytest.MonkeyPatch

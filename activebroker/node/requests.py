@@ -1,0 +1,88 @@
+"""Sends the requests of a node's own program, and serves the calls of its peers."""
+
+from __future__ import annotations
+
+import logging
+from typing import Any
+
+from msgspec.structs import replace
+
+from activebroker.core.errors import (
+    ActiveBrokerError,
+    Cause,
+    ProtocolError,
+    Unreachable,
+)
+from activebroker.directory.engine.context import Done
+from activebroker.node.components import Components
+from activebroker.node.effects import (
+    GiveHelp,
+    Reply,
+)
+from activebroker.node.inputs import (
+    RequestMade,
+)
+from activebroker.node.totals import totals
+from activebroker.protocol.messages import Call
+from activebroker.protocol.orders import Order
+from activebroker.protocol.portions import Help
+from activebroker.protocol.requests import ChangeRequest, Join, Leave, Question
+from activebroker.protocol.totals import ReportTotals
+
+log = logging.getLogger(__name__)
+
+
+def make_request(node: Components, request: RequestMade) -> None:
+    def done(result: Any, error: ActiveBrokerError | None) -> None:
+        if isinstance(request.body, Join) and error is None:
+            node.peers.members = {member.name: member for member in result}
+        if isinstance(request.body, Leave) and node.orphaned:
+            error = None  # it is in no fabric, as it asked; the last broker hears no more
+        node.context.effects.append(Reply(request.id, result, error))
+
+    body = request.body
+    if isinstance(body, Leave) and body.name == node.name:
+        body = replace(body, totals=totals(node.plane, node.outlets))
+    if isinstance(body, ReportTotals):
+        node.orders.carry_out(body, done)
+    elif node.orphaned:
+        done(None, Unreachable(node.orphaned, cause=Cause.FABRIC_LOST))
+    elif request.helper and not node.peers.is_there(request.helper):
+        done(None, Unreachable(f"{request.helper!r} is not in the fabric."))
+    else:
+        to = request.helper or node.context.directory
+        node.calls.call(to, body, request.patience, done)
+
+
+def serve_call(node: Components, source: str, call: Call) -> None:
+    request = call.body
+    if isinstance(request, Help):
+        caller = node.peers.incarnation(source)
+        node.context.effects.append(GiveHelp(source, caller, call.id, request))
+        return
+    answer = node.calls.answerer(source, call.id)
+    try:
+        serve(node, source, request, answer)
+    except Exception as failure:
+        # A fault of ours, or a bad argument from this process, which no decoder has
+        # checked: the caller gets an error and does not wait in vain.
+        what = type(request).__name__
+        log.exception("node %r could not carry out %s", node.name, what)
+        answer(None, ActiveBrokerError(f"{node.name!r} failed at {what}: {failure!r}"))
+
+
+def serve(
+    node: Components, caller: str, body: Question | ChangeRequest | Order, done: Done
+) -> None:
+    """Carry out a call: an order here, other calls at the directory."""
+    if isinstance(body, Order):
+        node.orders.carry_out(body, done)
+    elif node.directory is not None:
+        node.directory.request(body, done, caller)
+    else:
+        what = type(body).__name__
+        error = ProtocolError(
+            f"{node.name!r} does not keep the directory and cannot answer {what}; it is at "
+            f"{node.context.directory!r}."
+        )
+        done(None, error)
