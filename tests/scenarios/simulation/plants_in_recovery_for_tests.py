@@ -18,10 +18,11 @@ from activebroker.directory.recovery.scheduler import RecoveryScheduler
 from activebroker.node.dataplane.flow.inlet import Inlet
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.outlets import Outlets
+from activebroker.node.dataplane.stage.handover import Handover
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.stages import Stages
 from activebroker.node.effects import Legacy
-from activebroker.node.node import Node
+from activebroker.node.orders import Orders
 from activebroker.node.program import Program
 from activebroker.protocol.flows import Acknowledged
 from activebroker.protocol.orders import Deploy
@@ -95,18 +96,18 @@ def _(original: Original) -> Original:
     return release
 
 
-@PLANTS.add("the checkpoint's state is not restored", Node, "_serve")
+@PLANTS.add("the checkpoint's state is not restored", Orders, "carry_out")
 def _(original: Original) -> Original:
-    def serve(self: Node, body: Any, done: Any) -> None:
+    def serve(self: Orders, body: Any, done: Any) -> None:
         if isinstance(body, Deploy) and (checkpoint := body.stage.checkpoint) is not None:
             stage = replace(body.stage, checkpoint=replace(checkpoint, state={}))
-            body = Deploy(stage)
+            body = replace(body, stage=stage)
         original(self, body, done)
 
     return serve
 
 
-@PLANTS.add("the numbering of the output is not restored", Stage, "take_over")
+@PLANTS.add("the numbering of the output is not restored", Handover, "take_over")
 def _(original: Original) -> Original:
     return lambda self, inputs, outputs: original(self, inputs, {})
 
