@@ -36,7 +36,7 @@ def test_each_request_gets_its_own_reply_and_the_rest_an_error_each() -> None:
     answered, left, also = (requests.ask(ReportStatus(), 1.0) for _ in range(3))
     requests.tell(ReportStatus())
     for each in (posted[0], posted[0], posted[-1]):
-        requests.answer(Reply(each.request, "yes"))
+        requests.answer(Reply(each.id, "yes"))
     requests.fail(lambda: Closed("closed"))
     assert answered.result(0) == "yes"
     assert isinstance(left.exception(0), Closed) and left.exception(0) is not also.exception(0)
