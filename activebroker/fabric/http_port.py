@@ -1,19 +1,23 @@
-"""The options of the HTTP port, and how it is opened without importing its extra before."""
+"""The options of the HTTP port, and what a fabric needs of the server behind it."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from abc import abstractmethod
+from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
 from os import PathLike
-from typing import TYPE_CHECKING
+from typing import Any, Generic, TypeVar
 from urllib.parse import urlsplit
 
 from activebroker.core.errors import InvalidOption, MissingExtra, with_extra
 from activebroker.fabric.broker.fabric_key import find_key, is_loopback
+from activebroker.fabric.shutdown import Closeable
+from activebroker.runtime import Runtime
 from activebroker.transport.token import token_in
 
-if TYPE_CHECKING:
-    from activebroker.http.port import Port
+# An entry point: the server is built on the fabric's API, so this package must not import it.
+SERVERS = "activebroker.servers"
+F = TypeVar("F")  # the fabric
 
 
 @dataclass(frozen=True)
@@ -94,16 +98,39 @@ class Http:
         return f"tcp://{self.address.rpartition(':')[0]}:1"
 
 
+class Server(Closeable, Generic[F]):
+    """Until it `serves` a fabric, or `joins` one, it answers only health checks."""
+
+    url: str
+
+    @abstractmethod
+    def serves(self, fabric: F) -> None:
+        """Act for clients in this fabric, which its owner closes after the port."""
+
+    @abstractmethod
+    def watches(self, broker: Callable[[], Runtime]) -> None:
+        """Give the health and the metrics of the broker in this process, by its present node."""
+
+    @abstractmethod
+    def joins(self, connect: Callable[[], F], listens: bool) -> None:
+        """Act for clients in a process of the port's own. It is tried until it succeeds."""
+
+
 def options_of(http: Http | str | None) -> Http | None:
     """Raises InvalidOption."""
     return http if isinstance(http, Http | None) else Http(http)
 
 
-def open_port(options: Http, key: str | None) -> Port:
+def open_port(options: Http, key: str | None) -> Server[Any]:
     """Listen, for a fabric with this key; None is an embedded one. Raises MissingExtra,
     AccessDenied, InvalidOption and Unreachable."""
+    from importlib.metadata import entry_points  # slow to import
+
+    installed = entry_points(group=SERVERS)
+    if "http" not in installed.names:
+        raise MissingExtra("The HTTP port is not registered. Install activebroker again.")
     try:
-        from activebroker.http.port import Port
+        server: Callable[[Http, str], Server[Any]] = installed["http"].load()
     except ImportError as error:
         raise MissingExtra(f"The HTTP port needs {error.name}. {with_extra('http')}") from error
     if key is not None and options.key not in (None, key):
@@ -111,4 +138,4 @@ def open_port(options: Http, key: str | None) -> Port:
     key = key or find_key(options.key, address=options._tcp())
     if token_in(key) is not None:
         raise InvalidOption("An HTTP port needs the fabric's key; its clients may have tokens.")
-    return Port(options, key)
+    return server(options, key)

@@ -16,7 +16,7 @@ from activebroker.core.errors import (
 )
 from activebroker.core.generics import T_contra
 from activebroker.core.timeouts import CLOSE_TIMEOUT, PUBLISH_TIMEOUT
-from activebroker.fabric.requests.acknowledged_flush import flush_acknowledged
+from activebroker.fabric.session.acknowledged_flush import flush_acknowledged
 from activebroker.fabric.session.membership import Membership
 from activebroker.fabric.session.process_bound import Bound
 from activebroker.fabric.shutdown import Publisher, time_left

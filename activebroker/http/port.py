@@ -14,8 +14,7 @@ import uvicorn
 
 from activebroker.core.errors import ActiveBrokerError, InvalidOption
 from activebroker.fabric import Fabric
-from activebroker.fabric.http_port import Http
-from activebroker.fabric.shutdown import Closeable
+from activebroker.fabric.http_port import Http, Server
 from activebroker.http.app import application
 from activebroker.http.connections import BACKLOG, KEEP_ALIVE_SECONDS, Connection, listening
 from activebroker.http.sessions import IDLE, Sessions
@@ -26,9 +25,7 @@ GRACE = 1  # seconds for the requests that are under way at the end
 RETRY = 1.0  # seconds between attempts to join
 
 
-class Port(Closeable):
-    """Until it `serves` a fabric, or has `joined` one, it answers only health checks."""
-
+class Port(Server[Fabric]):
     def __init__(self, options: Http, key: str) -> None:
         self._sessions = Sessions(options, key)
         self._ending = asyncio.Event()
@@ -66,16 +63,12 @@ class Port(Closeable):
         return f"{self.url}/#ticket={self._sessions.new_ticket()}"
 
     def serves(self, fabric: Fabric) -> None:
-        """Act for clients in this fabric, which its owner closes after the port."""
         self._sessions.own.joined = fabric
 
     def watches(self, broker: Callable[[], Runtime]) -> None:
-        """Give the health and the metrics of the broker in this process, by its present node."""
         self._sessions.vitals.broker = broker
 
     def joins(self, connect: Callable[[], Fabric], listens: bool) -> None:
-        """Act for clients in a process of the port's own. It is tried until it succeeds."""
-
         def join() -> None:
             while self._sessions.own.joined is None and not self._closed.is_set():
                 try:
