@@ -79,6 +79,7 @@ class Feature(Enum):
     CLOSE_ON_IDLE = "`close_on_idle`"
     KEYED_MAX_JUMP = "`max_jump` in an unshared keyed filter"
     UNTYPED_PARTIAL = "`partial=True` on an untyped parent"
+    MIXED_ORDERS = "stateful rules that take events in different orders"
     FOREIGN_CODE = "the code of another author"
     # What the next version changes
     OTHER_KEY = "another `key` or `shared`"
@@ -224,6 +225,13 @@ REFUSALS = (
         (F.ON_IDLE, F.INTERCEPTS, F.SHARED_OBJECTS, F.STOP_ON_ERROR),
         "this acts on a whole stage, and all rules share one",
         "Derive a channel of its own from that filter",
+    ),
+    Refusal(
+        (F.EACH,),
+        (F.MIXED_ORDERS,),
+        "a keyed rule with `shared = True` and a `time` puts the events in time order for all",
+        "Give all rules with state a key and the same `shared`, `time`, `lateness` and "
+        "`watermark`, or derive two channels",
     ),
     Refusal(
         (F.MEMBER, F.HTTP),

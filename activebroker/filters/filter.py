@@ -199,8 +199,7 @@ def with_current_header(instance: FIFOFilter, content: Any) -> Event:
     if event is None:
         raise InvalidFilter(
             f"{type(instance).__qualname__} calls forward without a current event: call it in "
-            "enqueue, or in on_end or on_idle after an event. A filter in derive_each can only "
-            "select events, with super().enqueue(event)."
+            "enqueue, or in on_end or on_idle after an event."
         )
     return event.replace(content)
 

@@ -115,7 +115,7 @@ class KeyedStream:
 
     def run_timed(
         self,
-        events: Sequence[Event],
+        events: Iterable[Event],
         keys: Sequence[Hashable],
         times: Sequence[Any],
         newest: Sequence[Any],
@@ -127,7 +127,7 @@ class KeyedStream:
         heard, aligned = self._cls.on_late is not KeyedFilter.on_late, self.aligned
         marks = WATCH.get().events()
         bounded = not aligned and self._max_jump is not None
-        if self.newest is None and events:
+        if self.newest is None and keys:
             self._measure(newest[0])
         kept, so_far, watermark, back = (
             len(forwarded),

@@ -10,15 +10,17 @@ from __future__ import annotations
 import inspect
 from collections import deque
 from collections.abc import Mapping, Sequence
+from functools import cached_property
 from typing import Any
+
+from msgspec.structs import replace
 
 from activebroker.core.errors import InvalidFilter
 from activebroker.filters.attributes import note_start, state_of
 from activebroker.filters.filter import CURRENT, FIFOFilter
 from activebroker.filters.pickling import pickler
 from activebroker.filters.pickling.identity import is_equal
-from activebroker.filters.shipping.each import Each
-from activebroker.filters.shipping.lineage import Attributes
+from activebroker.filters.shipping.lineage import Attributes, Lineage
 from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.filters.state.format import dumps, loads
@@ -61,48 +63,8 @@ class Migration:
         if self._new.stateless:  # only its predicate runs here
             self.refuse_state(states, "cannot be loaded here")
             return [{} for _ in states]
-        if self._old.cls is Each:
-            return [{"instances": self._members(each["instances"])} for each in states]
-        fresh, new = self._old.make(), self._new.make()
-        return self._carried(states, fresh, self._attributes, new, self._after.lineage.attributes)
-
-    def copied(self, value: object) -> Any:
-        """A value of the old code, made of the classes of the new code."""
-        return self._unpack(self._pack(value))
-
-    @property
-    def _attributes(self) -> Attributes:
-        return self._before.lineage.attributes
-
-    def _members(self, instances: Mapping[int, FIFOFilter]) -> dict[int, FIFOFilter]:
-        """The instances of those filters of `derive_each` whose names have stayed."""
         old, new = self._old.make(), self._new.make()
-        assert isinstance(old, Each) and isinstance(new, Each)
-        if self._blind and instances and self._before.lineage.text != self._after.lineage.text:
-            raise InvalidFilter(
-                "Without their old code, the filters of derive_each cannot be told apart: deploy "
-                "the same ones first, and then upgrade them."
-            )
-        numbers = {each.name: number for number, each in enumerate(new.members)}
-        before, after = (dict(each.lineage.members) for each in (self._before, self._after))
-        made: dict[int, FIFOFilter] = {}
-        for number, instance in instances.items():
-            name, fresh = old.members[number].name, old.members[number].make()
-            if name in numbers:
-                made[numbers[name]] = its = new.members[numbers[name]].make()
-                known, assumed = (each.get(name, Attributes()) for each in (before, after))
-                begin(its, *self._carried([state_of(instance)], fresh, known, its, assumed))
-        return made
-
-    def _carried(
-        self,
-        states: Sequence[State],
-        old: FIFOFilter,
-        before: Attributes,
-        new: FIFOFilter,
-        after: Attributes,
-    ) -> list[State]:
-        fresh = state_of(old)
+        fresh, before, after = state_of(old), self._attributes, self._after.lineage.attributes
         settings = [self._settings(each, fresh, before) for each in states]
         shown = [
             {name: each for name, each in _own(state).items() if self._migrate or name not in its}
@@ -127,6 +89,31 @@ class Migration:
                         f"that sets or deletes state[{name!r}]."
                     )
         return copies
+
+    def copied(self, value: object) -> Any:
+        """A value of the old code, made of the classes of the new code."""
+        return self._unpack(self._pack(value))
+
+    def of_rule(self, name: str, old: Payload, new: Payload) -> Migration:
+        """For the rule of `derive_each` that has this name in both versions."""
+        if self._blind and self._before.lineage.text != self._after.lineage.text:
+            raise InvalidFilter(
+                "Without their old code, the filters of derive_each cannot be told apart: deploy "
+                "the same ones first, and then upgrade them."
+            )
+        before, after = (
+            replace(whole, name=name, lineage=Lineage(attributes=rules.get(name, Attributes())))
+            for whole, rules in self._rules
+        )
+        return Migration(old, before, new, after, self._blind)
+
+    @cached_property
+    def _rules(self) -> list[tuple[Envelope, dict[str, Attributes]]]:
+        return [(each, dict(each.lineage.members)) for each in (self._before, self._after)]
+
+    @property
+    def _attributes(self) -> Attributes:
+        return self._before.lineage.attributes
 
     def _settings(self, state: State, fresh: State, known: Attributes) -> set[str]:
         return {

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import groupby
 from typing import Any, Protocol, Self
@@ -150,6 +150,12 @@ class FilterRunner:
         if isinstance(instance, FunctionFilter):
             self._ask(instance.function, batch, events, result)
             return
+        self._enqueue(instance, events, batch.supplier, result)
+        self._collect(instance._take(), batch, events, result)
+
+    def _enqueue(
+        self, instance: FIFOFilter, events: Iterable[Event], supplier: str, result: RunResult
+    ) -> None:
         enqueue, forwarded = instance.enqueue, instance._forwarded
         kept, attributes = len(forwarded), vars(instance)
         for event, barred in zip(events, WATCH.get().events(), strict=False):
@@ -162,13 +168,12 @@ class FilterRunner:
             except BaseException as error:  # noqa: BLE001 - even SystemExit must not end a broker
                 # The event is lost whole: what it forwarded before it raised goes with it.
                 del forwarded[kept:]
-                self._fail(result, error, batch.supplier, event.seq, sketch(event.content))
+                self._fail(result, error, supplier, event.seq, sketch(event.content))
                 if result.stopped:
                     break
             kept = len(forwarded)
         if (last := attributes.pop(CURRENT, None)) is not None and self._keeps_header:
             attributes[CURRENT] = last.replace(None, tombstone=False)  # as part of the state
-        self._collect(instance._take(), batch, events, result)
 
     def _pass(self, instance: FIFOFilter, batch: Batch, rows: Rows, result: RunResult) -> None:
         """Forward the events, as they came, that the filter forwards."""

@@ -1,6 +1,6 @@
 """Any number of filters as one: they travel, move and are saved together.
 
-`matching/each_runner.py` runs them.
+`matching/each/` runs them.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from msgspec import structs
 
+from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import (
     ActiveBrokerError,
     FilterNotPicklable,
@@ -22,17 +23,19 @@ from activebroker.core.errors import (
 )
 from activebroker.core.limits import MAX_UNITED_PREDICATES
 from activebroker.events import Event, EventType
-from activebroker.filters.declarations import intercepts, is_deterministic
+from activebroker.filters.declarations import UNSET, declared, is_deterministic, is_stateless
+from activebroker.filters.event_time.alignment import Alignment
 from activebroker.filters.filter import FIFOFilter, FunctionFilter
-from activebroker.filters.keyed import KeyedFilter
+from activebroker.filters.key_selector import check_keyed
+from activebroker.filters.keyed import KeyedFilter, lateness_of, watermark_of
 from activebroker.filters.needs import needs_of, united
-from activebroker.filters.shared import shared_objects
 from activebroker.filters.shipping.analysis import Analyser
+from activebroker.filters.shipping.event_time import alignment_of, tracking_of
+from activebroker.filters.shipping.features import features_of
 from activebroker.filters.shipping.filter_spec import FilterSpec
 from activebroker.filters.shipping.lineage import Attributes, Lineage
 from activebroker.filters.shipping.packer import pack
 from activebroker.filters.shipping.signed_envelope import Envelope, signed
-from activebroker.filters.state.format import dumps, loads
 from predicate_extract import TRUE, Extraction, Predicate, PredicateTooLarge, union
 from predicate_extract.algebra.wire import to_limited_json
 
@@ -64,25 +67,20 @@ class Members(list[Member]):
 
 
 class Each(FIFOFilter):
-    """The state of the filters for one supplier's stream: an instance of each class that has been
-    given an event, by the number of the member."""
+    """What an envelope has in place of one filter."""
 
     output = object
 
     def __init__(self, members: Members) -> None:
         self.members = members
-        self.instances: dict[int, FIFOFilter] = {}
 
     def enqueue(self, event: Event) -> None:
         raise InvalidFilter("The filters of derive_each do not run as Spark jobs.")
 
-    def snapshot(self) -> bytes:
-        return dumps({number: each.snapshot() for number, each in self.instances.items()})
 
-    def restore(self, state: bytes) -> None:
-        for number, its in loads(state).items():
-            self.instances[number] = self.members[number].make()
-            self.instances[number].restore(its)
+def only_selects(cls: type[FIFOFilter]) -> bool:
+    """Whether a rule has to forward an event at once and as it is, or not at all."""
+    return cls.on_end is FIFOFilter.on_end and not issubclass(cls, KeyedFilter)
 
 
 def pack_each(
@@ -109,19 +107,29 @@ def pack_each(
     for name in specs.keys() & known.keys():
         specs[name] = replace(specs[name], lineage=Lineage(lineage.number, attributes=known[name]))
     members = Members(Member(name, *spec.code[:3]) for name, spec in specs.items())
+    classes = dict.fromkeys(spec.cls for spec in specs.values())
+    if not all(map(is_deterministic, classes)):
+        lineage = structs.replace(lineage, commits=True)
     whole = FilterSpec(Each, (members,), lineage=lineage)
     input_type = whole.input_type(channel)
     found, analyser = [], Analyser(input_type)
     for number, (name, spec) in enumerate(_shown(specs)):
-        found.append(its := _named(name, _analysed, spec, analyser))
+        found.append(its := _named(name, _analysed, spec, analyser, input_type))
+        selects = only_selects(spec.cls)
         members[number] = members[number]._replace(
             predicate=its.predicate.to_json(),
-            exact=its.exact and not input_type.untyped,
-            only_looks=its.raises or spec.cls is FunctionFilter,
+            exact=selects and its.exact and not input_type.untyped,
+            only_looks=(selects and its.raises) or spec.cls is FunctionFilter,
         )
+    keyed = [
+        e for e in zip(specs.values(), found, strict=True) if issubclass(e[0].cls, KeyedFilter)
+    ]
+    alignment = _alignment(specs, found, input_type)
+    # Where progress stands for events, which timers run together would depend on the batches.
+    tracks = not alignment and any(tracking_of(spec, "", its.predicate) for spec, its in keyed)
     together = Extraction(
         name=f"{len(found):,} filters",
-        predicate=_united(found),
+        predicate=TRUE if tracks else _united(found),
         exact=False,
         raises=False,
         stateful=any(each.stateful for each in found),
@@ -130,7 +138,7 @@ def pack_each(
         source=None,
         filename=None,
         first_line=0,
-        in_step=True,
+        in_step=all(map(only_selects, classes)),
     )
     try:
         envelope = pack(whole, input_type, together, key=key, named=named)
@@ -144,32 +152,46 @@ def pack_each(
         envelope.lineage, members=tuple(e for e in after if e[1] != Attributes())
     )
     needs = united([needs_of(spec.cls) for spec in specs.values()])
-    return signed(envelope, key, several=True, lineage=lineage, needs=needs), together, input_type
+    trackings = (tracking_of(spec, "", together.predicate) for spec, _ in keyed)
+    envelope = signed(
+        envelope,
+        key,
+        several=True,
+        lineage=lineage,
+        needs=needs,
+        shared=any(cls.shared for cls in classes),
+        alignment=alignment,
+        tracking=next(filter(None, trackings), None),
+        keys_apart=any(declared(spec.cls, "shared") is UNSET for spec, _ in keyed),
+    )
+    return envelope, together, input_type
 
 
-def _analysed(spec: FilterSpec, analyser: Analyser) -> Extraction:
+def _analysed(spec: FilterSpec, analyser: Analyser, input_type: EventType) -> Extraction:
     if spec.cls is not FunctionFilter:
-        _check_only_chooses(spec)
+        check(f"{spec.name} cannot be a rule", Feature.EACH, *features_of(spec.cls))
+        check_keyed(spec.cls, input_type)
+        alignment_of(spec, {"": input_type})
     return analyser.analyse(spec)
 
 
-def _check_only_chooses(spec: FilterSpec) -> None:
-    cls = spec.cls
-    hindrances = {
-        "an output of its own": cls.output is not None,
-        "keys": issubclass(cls, KeyedFilter),
-        "on_end or on_idle": cls.on_end is not FIFOFilter.on_end or cls.idle_after is not None,
-        "intercept hooks": bool(intercepts(cls)),
-        "shared objects": bool(shared_objects(cls)),
-        "shared = True": cls.shared,
-        "deterministic = False": not is_deterministic(cls),
-        'on_error = "stop"': cls.on_error == "stop",
-    }
-    if what := next((what for what, has in hindrances.items() if has), None):
-        raise InvalidFilter(
-            f"{spec.name} has {what}; derive_each takes filters that only choose among the events "
-            "of a stream. Derive a channel of its own from it."
-        )
+def _alignment(
+    specs: Mapping[str, FilterSpec], found: list[Extraction], input_type: EventType
+) -> Alignment | None:
+    """Whether the rules get events in time order. That order must suit all that have state."""
+    orders: dict[object, str] = {}
+    for (name, spec), its in zip(specs.items(), found, strict=True):
+        cls = spec.cls
+        if issubclass(cls, KeyedFilter) and alignment_of(spec, {"": input_type}):
+            orders.setdefault((cls.time, lateness_of(cls), watermark_of(cls)), name)
+        elif not only_selects(cls) or (
+            its.stateful and cls is not FunctionFilter and not is_stateless(cls)
+        ):
+            orders.setdefault(None, name)
+    if len(orders) > 1:
+        one, other, *_ = orders.values()
+        check(f"The rules {one!r} and {other!r} differ", Feature.EACH, Feature.MIXED_ORDERS)
+    return Alignment() if any(orders) else None
 
 
 def _named(name: str, function: Any, *args: object) -> Any:

@@ -44,7 +44,8 @@ from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.results import RunContext
 from activebroker.filters.shared import News, Replicas
 from activebroker.filters.state.blocks import Ahead, States, Taken
-from activebroker.matching.each_runner import EachRunner
+from activebroker.matching.each.aligned import AlignedEachRunner
+from activebroker.matching.each.runner import EachRunner
 from activebroker.matching.interest import interest_in
 from activebroker.matching.selection import rows_for
 from activebroker.node.effects import (
@@ -103,6 +104,8 @@ def python_runner(payload: Payload, envelope: Envelope, stage: StageSpec) -> Fil
     """Runs the filter in this process."""
     if isinstance(stage.role, PartRole):
         return part_runner(payload, envelope, stage.role.part)
+    if envelope.several and envelope.alignment is not None:
+        return AlignedEachRunner(payload, envelope, stage.channel)
     if envelope.several:
         return EachRunner(payload, stage.channel)
     if envelope.alignment is not None:

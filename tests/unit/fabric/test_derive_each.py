@@ -270,7 +270,9 @@ def test_an_event_that_cannot_be_read_is_told_once(fabric: ab.Fabric) -> None:
 
 
 class Holding(EveryThird):
-    def on_end(self) -> None: ...
+    idle_after = 1
+
+    def on_idle(self) -> None: ...
 
 
 def locked(lock: Any = threading.Lock()) -> Callable[[Quote], bool]:  # noqa: B008
@@ -285,7 +287,7 @@ def locked(lock: Any = threading.Lock()) -> Callable[[Quote], bool]:  # noqa: B0
         ({7: named("a")}, InvalidName, "got 7"),
         ({"x": 5}, InvalidFilter, "Filter 'x': Expected a FIFOFilter class"),
         ({"x": EveryThird}, InvalidFilter, "Filter 'x': .*name"),
-        ({"x": (Holding, "a")}, InvalidFilter, "Filter 'x': Holding has on_end"),
+        ({"x": (Holding, "a")}, InvalidFilter, "Filter 'x': Holding .*on_idle"),
         ({"x": lambda quote: quote.prize > 1}, UnknownField, "Filter 'x': .*'price'"),
         ({"a": named("a"), "x": locked()}, FilterNotPicklable, "Filter 'x'.*lock"),
     ],

@@ -134,6 +134,18 @@ def test_a_window_gets_more_lateness(fabric, at, partial):
     assert stream.counts(25, 15, 100, 200, expected=2) == [3, 1]
 
 
+@pytest.mark.parametrize("partial", [False, True])
+def test_a_window_that_has_gained_an_aggregate_keeps_it(fabric, partial):
+    options = {"key": "user", "time": "at", "partial": partial, "n": Count()}
+    stream = Stream(fabric, Aggregate(Tumbling(10), **options), at="atlanta")
+    assert stream.counts(1, 11, 12, expected=1) == [1]
+    stream.derived.upgrade(Aggregate(Tumbling(10), more=Count(), **options))
+    stream.derived.reconfigure(lateness=20)
+    events = stream.derived.subscribe(timeout=PATIENCE)
+    stream.counts(25, 15, 100, 200, expected=2)
+    assert [(e.content.n, e.content.more) for e in islice(events, 2)] == [(3, None), (1, 1)]
+
+
 class Large(ab.FIFOFilter):
     parameters = ("least",)
     least, count = 5, 0

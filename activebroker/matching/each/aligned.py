@@ -1,0 +1,119 @@
+"""Runs rules among which some are shared, keyed and timed: one aligner orders events for all."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import pairwise
+from operator import itemgetter
+from typing import Any
+
+import numpy as np
+
+from activebroker.core.streams import suffix_of
+from activebroker.events import Batch, Event
+from activebroker.filters import Envelope, Payload, RunResult
+from activebroker.filters.aligned.aligner import Released
+from activebroker.filters.aligned.keyed_consumer import AlignedKeyedRunner, KeyedConsumer
+from activebroker.filters.aligned.runner import AlignedRunner, Consumer
+from activebroker.filters.event_time.timescale import Time, TimeScale
+from activebroker.filters.runners.migration import Migration
+from activebroker.filters.runners.results import NO_CONTEXT, RunContext
+from activebroker.filters.runners.runner import SHARED
+from activebroker.matching.each.output import ITSELF, Row, rows_of
+from activebroker.matching.each.rules import Given
+from activebroker.matching.each.runner import EachRunner, Selection
+
+Run = tuple[Batch | str, Sequence[int]]  # events, or a supplier that ends; and their places
+
+
+class AlignedEachRunner(AlignedRunner):
+    def __init__(self, payload: Payload, envelope: Envelope, channel: str) -> None:
+        super().__init__(payload, envelope, channel)
+        self._each = EachRunner(payload, channel, merged=True)
+        first = next(iter(self._each.keyed.values()))  # all have the same timing
+        self.timing = AlignedKeyedRunner(first._payload, envelope, channel).timing
+
+    def consumer(self, lane: str) -> Consumer:
+        return EachConsumer(self._each, self.timing.scale)
+
+    def run(self, items: Sequence[Batch | str], context: RunContext = NO_CONTEXT) -> RunResult:
+        self._each.only = context.only
+        try:
+            return super().run(items, context)
+        finally:
+            self._each.only = ""
+
+    def close(self) -> None:
+        super().close()
+        self._each.close()
+
+
+class EachConsumer:
+    def __init__(self, each: EachRunner, scale: TimeScale) -> None:
+        self._each, self._scale = each, scale
+        self._keyed = [KeyedConsumer(rule, scale) for rule in each.keyed.values()]
+
+    def take(self, released: Released, result: RunResult) -> None:
+        keys, order, most = released.keys, released.order, released.most
+        places = (np.arange(len(keys)) if order is None else np.argsort(order)).tolist()
+        spans = pairwise(np.cumsum([0, *(len(run.keys) for run in released.runs)]))
+        runs = [
+            (run.supplier if run.batch is None else run.batch, places[first:end])
+            for run, (first, end) in zip(released.runs, spans, strict=True)
+        ]
+        watermarks = keys if most is None else np.minimum(keys, most)
+        in_time = (watermarks == keys) & (released.marks is None or released.marks == 0)
+        self._run(runs, watermarks.tolist(), in_time.tolist(), result)
+
+    def advance(self, watermark: Time, result: RunResult) -> None:
+        self._run([], [watermark], [False], result)
+
+    def replay(self, batch: Batch, result: RunResult) -> None:
+        rows = len(batch)
+        self._run([(batch, range(rows))], [self._scale.first] * rows, [False] * rows, result)
+
+    def _run(
+        self, runs: Sequence[Run], watermarks: list[Time], in_time: list[bool], result: RunResult
+    ) -> None:
+        each = self._each
+        selections = [(each.select(b, result), at) for b, at in runs if isinstance(b, Batch)]
+        wanted: dict[int, list[tuple[int, Event, Event]]] = {}
+        origins: dict[int, tuple[Selection, int]] = {}  # by place
+        for found, places in selections:
+            origins |= {places[row]: (found, row) for row in found.events}
+            for number in found.wanted:
+                own = zip(*each.given(found, number), strict=True)
+                wanted.setdefault(number, []).extend((places[row], a, b) for row, a, b in own)
+        for number, rule in each.keyed.items():
+            given = Given(*zip(*sorted(wanted.get(number, ()), key=itemgetter(0)), strict=True))
+            for place in rule.take_merged(watermarks, in_time, given, result):
+                found, row = origins[place]
+                found.chosen.setdefault(number, []).append(row)
+        output: list[Row] = [
+            ((places[0], ITSELF, 0), item, 0)
+            for item, places in runs
+            if isinstance(item, str) and not suffix_of(item)
+        ]
+        for found, places in selections:
+            matches, rows = each.matches(found)
+            output += rows_of(matches, [places[row] for row in rows.tolist()])
+        each.emit(output, result)
+
+    def finish(self, result: RunResult) -> None:
+        result.extend(self._each.end_all())
+
+    def due(self) -> tuple[Time, Time] | None:
+        dues = [due for rule in self._keyed if (due := rule.due()) is not None]
+        return (min(first for first, _ in dues), max(last for _, last in dues)) if dues else None
+
+    def keys(self) -> int:
+        return self._each.count()
+
+    def snapshot(self) -> bytes:
+        return self._each.snapshot().get(SHARED, b"")
+
+    def restore(self, state: bytes) -> None:
+        self._each.restore({SHARED: state} if state else {})
+
+    def succeed(self, old: Any, migration: Migration) -> None:
+        self._each.succeed(old._each if isinstance(old, EachConsumer) else old, migration)

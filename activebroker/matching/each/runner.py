@@ -1,0 +1,310 @@
+"""Runs the filters of `derive_each`: each sees only the events that the index finds for it, and one
+whose predicate is exact sees none."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from functools import cached_property
+from typing import Any, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+
+from activebroker.core.errors import InvalidFilter
+from activebroker.events import Batch, Event, sketch
+from activebroker.events.batch import int_column
+from activebroker.events.match import matches_of
+from activebroker.filters import (
+    Failure,
+    FilterRunner,
+    FilterSpec,
+    FunctionFilter,
+    Payload,
+    RunResult,
+)
+from activebroker.filters.event_time.timescale import TimeScale
+from activebroker.filters.filter import truth
+from activebroker.filters.keyed import KeyedFilter
+from activebroker.filters.pickling.definitions import is_live
+from activebroker.filters.runners.migration import Migration
+from activebroker.filters.runners.results import NO_CONTEXT, RunContext
+from activebroker.filters.runners.watch import WATCH
+from activebroker.filters.shipping.each import Each, only_selects
+from activebroker.filters.shipping.event_time import tracking_of
+from activebroker.filters.state.format import dumps, loads, untagged
+from activebroker.matching.each.output import Row, in_order, rows_of
+from activebroker.matching.each.rules import (
+    Given,
+    KeyedRule,
+    MergedRuleStream,
+    Rule,
+    RuleStream,
+    Timeline,
+)
+from activebroker.matching.index import Index, Selected, each_once
+from activebroker.matching.runs import Bools, Ints
+from predicate_extract import TRUE, Predicate, PredicateFormatError
+
+
+class Selection(NamedTuple):
+    """Which rows of a batch the rules have chosen, by their numbers."""
+
+    batch: Batch
+    decided: Ints  # pairs `row << 32 | number`
+    chosen: dict[int, Any]
+    wanted: dict[int, list[int]]  # by keyed rules, which have yet to run
+    events: dict[int, Event]
+
+
+class EachRunner(FilterRunner):
+    """Forwards an event once, as a `Match`, if any rule does. A rule that raises costs the others
+    nothing. If it is `merged`, all rules have one stream, in time order."""
+
+    def __init__(self, payload: Payload, channel: str, merged: bool = False) -> None:
+        each = payload.make()
+        assert isinstance(each, Each)
+        self.members = members = each.members
+        live = all(is_live(m.args[0] if m.cls is FunctionFilter else m.cls) for m in members)
+        super().__init__(
+            replace(payload, live=live),
+            channel=channel,
+            name="",
+            shared=merged,
+            stop_on_error=False,
+            only_looks=True,
+        )
+        self._names = pa.array([member.name for member in members], pa.string())
+        self._numbers = {member.name: number for number, member in enumerate(members)}
+        self._exact = [member.exact for member in members]
+        self._rules: dict[int, Rule] = {}  # each is made when it is needed
+        makers = {n: self._rule(n) for n, m in enumerate(members) if not only_selects(m.cls)}
+        self._makers = list(makers.values())
+        self.keyed = {n: rule for n, rule in makers.items() if isinstance(rule, KeyedRule)}
+        self.only = ""  # the rule whose dead letters are being replayed: the others have had them
+
+    def _rule(self, number: int) -> Rule:
+        if (rule := self._rules.get(number)) is None:
+            member, whole = self.members[number], self._payload
+            kind = KeyedRule if issubclass(member.cls, KeyedFilter) else Rule
+            rule = self._rules[number] = kind(
+                replace(whole, make=member.make, cls=member.cls, output=whole.input, spec=None),
+                channel=self._channel,
+                name=member.name,
+                shared=self._shared or member.cls.shared,
+                stop_on_error=False,
+            )
+            if isinstance(rule, KeyedRule):
+                rule.stream_class = MergedRuleStream if self._shared else RuleStream
+        return rule
+
+    @cached_property
+    def _index(self) -> Index[int]:
+        """Made for the first batch: loading has a deadline, and this may take seconds."""
+        index: Index[int] = Index()
+        for number in range(len(self.members)):
+            index.add(number, self._predicate(number))
+        return index
+
+    def _predicate(self, number: int) -> Predicate:
+        try:
+            return Predicate.from_json(self.members[number].predicate)
+        except PredicateFormatError:  # it is of another release
+            self._exact[number] = False
+            return TRUE
+
+    @cached_property
+    def _tracking(self) -> dict[tuple[TimeScale, str | None], list[int]]:
+        """The rules whose time advances by events that they do not want, by their time field."""
+        found: dict[tuple[TimeScale, str | None], list[int]] = {}
+        for number, rule in self.keyed.items():
+            if tracking_of(FilterSpec(self.members[number].cls), "", self._predicate(number)):
+                found.setdefault(rule.clock, []).append(number)
+        return found
+
+    def run(self, items: Sequence[Batch | str], context: RunContext = NO_CONTEXT) -> RunResult:
+        self.only = context.only
+        result = super().run(items)
+        result.keys = self.count()
+        return result
+
+    def count(self) -> int:
+        return sum(rule.count() for rule in self.keyed.values())
+
+    def _run(self, batch: Batch, result: RunResult) -> None:
+        batch = self._payload.own(batch)
+        if batch.type.untyped:  # what cannot be read is reported once, not for each filter
+            batch, _ = self._read(batch, result)
+        found = self.select(batch, result)
+        for clock, numbers in () if self.only else self._tracking.items():
+            timeline = Timeline(batch, *clock)
+            for number in numbers:
+                rule = self.keyed[number]
+                if number in found.wanted or not rule.skip(timeline):
+                    given = self.given(found, number)
+                    found.chosen[number] = rule.take_among(timeline, given, result)
+        for number in sorted(found.wanted.keys() - found.chosen.keys()):
+            given = self.given(found, number)
+            found.chosen[number] = self.keyed[number].take(batch.supplier, given, result)
+        matches, rows = self.matches(found)
+        if any(rule.made for rule in self._makers):
+            self.emit(rows_of(matches, rows.tolist()), result)
+        elif len(rows):
+            result.forward(matches)
+
+    def select(self, batch: Batch, result: RunResult) -> Selection:
+        """Ask the index, and run the rules that have no keys."""
+        batch = self._payload.own(batch)
+        decided, chosen = np.empty(0, np.int64), {}
+        asked: dict[int, Any] = {}
+        if not self.only:
+            decided, others = self._select(batch)
+            for number, selected in others.items():
+                if selected.certain and self._exact[number]:
+                    chosen[number] = selected.rows
+                else:
+                    asked[number] = selected.rows
+        elif self.only in self._numbers:
+            asked[self._numbers[self.only]] = np.arange(len(batch))
+        else:
+            gone = InvalidFilter(f"The channel has no filter {self.only!r} any more.")
+            for seq in batch.seqs.tolist():
+                self._fail(result, gone, batch.supplier, seq)
+        events = self._events(batch, asked.values(), result) if asked else {}
+        found = Selection(batch, decided, chosen, {}, events)
+        for number in sorted(asked):
+            member = self.members[number]
+            rows = [row for row in map(int, asked[number]) if row in events]
+            if member.cls is FunctionFilter:
+                chosen[number] = self._call(member.name, member.args[0], rows, events, result)
+            elif number in self.keyed:
+                found.wanted[number] = rows
+            elif rows:
+                given = self.given(found, number, rows)
+                chosen[number] = self._rule(number).take(batch.supplier, given, result)
+        return found
+
+    def given(self, found: Selection, number: int, rows: list[int] | None = None) -> Given:
+        """A rule's events: those of these rows, or those that a keyed rule wants."""
+        if not (rows := rows or found.wanted.get(number)):
+            return Given()
+        shared = [found.events[row] for row in rows]
+        only_looks = self.members[number].only_looks
+        return Given(rows, shared if only_looks else found.batch.take(rows).events(), shared)
+
+    def matches(self, found: Selection) -> tuple[Batch, Ints]:
+        """The matches of the chosen events, if there are any; and their rows."""
+        pairs = found.decided
+        if chosen := {number: rows for number, rows in found.chosen.items() if len(rows)}:
+            numbers = np.repeat(list(chosen), list(map(len, chosen.values())))
+            pairs = np.concatenate([pairs, np.concatenate(list(chosen.values())) << 32 | numbers])
+        if not len(pairs):
+            return found.batch, pairs
+        pairs = each_once(pairs)
+        rows, firsts = np.unique(pairs >> 32, return_index=True)
+        names = self._names.take(int_column(pairs & 0xFFFFFFFF))
+        return matches_of(found.batch.take(rows), names, np.append(firsts, len(pairs))), rows
+
+    def emit(self, chosen: Iterable[Row], result: RunResult) -> None:
+        """Forward these rows and all that the rules have made."""
+        made = [row for rule in self._makers if rule.made for row in rule.matches(result)]
+        result.output += [(item, 0) for item in in_order([*chosen, *made])]
+
+    @cached_property
+    def _filed(self) -> tuple[Ints, Bools]:
+        """By the numbers of the index's table: the member, and whether it is exact."""
+        members = np.array(self._index.table.keys, np.int64)
+        return members, np.array(self._exact).take(members)
+
+    def _select(self, batch: Batch) -> tuple[Ints, dict[int, Selected]]:
+        """The pairs `row << 32 | member` of the filters for which look-ups on columns decide, and
+        what the others select."""
+        if (found := self._index.matches(batch)) is None:
+            return np.empty(0, np.int64), self._index.select(batch, shared=True)
+        members, exact = self._filed
+        decides = exact.copy()
+        decides[found.maybe >> 32] = decides[found.unknown] = False
+        sure = decides.take(found.true >> 32)
+        pairs, rest = found.true.compress(sure), found._replace(true=found.true.compress(~sure))
+        return pairs << 32 | members.take(pairs >> 32), self._index.selected(batch, rest)
+
+    def _events(self, batch: Batch, asked: Iterable[Any], result: RunResult) -> dict[int, Event]:
+        """The events of the rows that a filter has to see, as far as they can be built."""
+        rows = np.unique(np.concatenate(list(asked))).tolist()
+        _, events, unreadable = batch.take(rows).shared()
+        for each in reversed(unreadable):
+            self._fail(result, each.error, batch.supplier, each.seq, each.content)
+            del rows[each.row]
+        return dict(zip(rows, events, strict=True))
+
+    def _call(
+        self,
+        name: str,
+        function: Callable[[Any], object],
+        rows: list[int],
+        events: dict[int, Event],
+        result: RunResult,
+    ) -> list[int]:
+        """The rows for which a function is true. It has no instances, and so needs no runner."""
+        chosen = []
+        for row, barred in zip(rows, WATCH.get().events(), strict=False):
+            event = events[row]
+            try:
+                if barred is not None:
+                    raise barred
+                answer = function(event.content)
+                if answer is True or (answer is not False and truth(answer)):
+                    chosen.append(row)
+            except BaseException as error:  # noqa: BLE001 - even SystemExit must not end a broker
+                about = self._channel, name, event.supplier, event.seq
+                result.failures.append(Failure.of(error, *about, sketch(event.content)))
+        WATCH.get().rest()
+        return chosen
+
+    def _end(self, supplier: str, result: RunResult) -> None:
+        for _, rule in sorted(self._rules.items()):
+            rule._end(supplier, result)
+        self.emit((), result)
+
+    def end_all(self) -> RunResult:
+        result = RunResult()
+        for _, rule in sorted(self._rules.items()):
+            result.extend(rule.end_all())
+        self.emit((), result)
+        return result
+
+    def close(self) -> None:
+        for rule in self._rules.values():
+            rule.close()
+
+    def snapshot(self) -> dict[str, bytes]:
+        """For each stream, the states of the rules by their numbers."""
+        streams: dict[str, dict[int, bytes]] = {}
+        for number, rule in sorted(self._rules.items()):
+            for stream, state in rule.snapshot().items():
+                streams.setdefault(stream, {})[number] = state
+        return {stream: dumps(states) for stream, states in streams.items()}
+
+    def restore(self, states: dict[str, bytes]) -> None:
+        """Raises the first error, after all that can be restored."""
+        errors: list[BaseException] = []
+        for stream, saved in states.items():
+            for number, state in loads(untagged(saved)).items():
+                try:
+                    self._rule(number).restore({stream: state})
+                except BaseException as error:  # noqa: BLE001 - user code
+                    errors.append(error)
+        if errors:
+            raise errors[0]
+
+    def succeed(self, old: FilterRunner, migration: Migration) -> None:
+        """A rule continues the state of the one that had its name."""
+        assert isinstance(old, EachRunner)
+        for before in old._rules.values():
+            number = self._numbers.get(before._name)
+            has_state = before._streams if isinstance(before, KeyedRule) else before._instances
+            if has_state and number is not None:
+                rule = self._rule(number)
+                own = migration.of_rule(before._name, before._payload, rule._payload)
+                if rule._payload.cls is not FunctionFilter:
+                    rule.succeed(before, own)
