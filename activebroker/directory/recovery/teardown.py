@@ -7,7 +7,6 @@ from collections.abc import Sequence
 
 from activebroker.core.errors import Cause
 from activebroker.core.limits import MAX_CLOSED_CHANNELS
-from activebroker.core.timeouts import CHANNEL_DRAIN_TIMEOUT
 from activebroker.directory.engine.broken_promises import (
     STOPPED,
     closing_notices,
@@ -23,22 +22,20 @@ from activebroker.directory.logs.required_logs import log_notices, lost_logs
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Relay, Root
 from activebroker.directory.model.derivation import NoCheckpoint
 from activebroker.directory.model.lost_subscriptions import remember_lost
-from activebroker.directory.model.output_progress import bequeath, unrepeated
+from activebroker.directory.model.output_progress import bequeath
 from activebroker.directory.model.parts import SUPPLIER, Stage
 from activebroker.directory.model.roles import Log
 from activebroker.directory.recovery import dead_letters
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
+from activebroker.directory.recovery.drain import drain
 from activebroker.directory.recovery.restart import Stages
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
-from activebroker.protocol.messages import CallBody, StateRefused
+from activebroker.protocol.messages import StateRefused
 from activebroker.protocol.orders import (
     AbandonInlet,
-    CloseInlet,
     CloseOutlet,
-    FinishFlow,
     ForgetSubscriber,
     ReleaseInlet,
-    ReportSent,
     Undeploy,
 )
 from activebroker.protocol.specs import Offsets, later
@@ -89,30 +86,9 @@ class Teardown:
                 reason = f"Channel {top.name!r} was closed while a filter had no place."
                 yield from self.abandon(each, reason, Cause.CLOSED)
         if not top.closed:
-            yield from self._drain(top)
-
-    def _drain(self, top: Channel) -> Change[None]:
-        """Let the channels that end with one deliver what is left, and then discard them."""
-        tops = self._graph.ending_with(top)
-        for first in tops:
-            yield from self._flush(first)
-        ends: Calls = []
-        for first in tops:
-            if isinstance(first, Derived):
-                ends += yield from self._finish(first)
-            else:
-                ends += [(each.node, CloseOutlet(each.id, True)) for each in first.outlets.values()]
-        calls: Calls = []
-        for channel in self._graph.subtree(*tops):
-            channel.closed = True
-            for outlet in channel.outlets.values():
-                for flow in self._graph.out_of(outlet.id):
-                    calls.append(self._complete(flow.inlet))
-            calls += [(each.node, CloseOutlet(each.id, True)) for each in channel.left.values()]
-            # Consumers of a channel that never had a supplier, and relays.
-            calls += [self._complete(inlet) for inlet in channel.inlets.values()]
-        yield from self._wiring.tidy([*dict.fromkeys(calls), *ends])
-        yield from self.discard(tops)
+            tops = self._graph.ending_with(top)
+            yield from drain(self._context, self._wiring, tops)
+            yield from self.discard(tops)
 
     def _without_events(self, top: Channel) -> list[Derived]:
         """The channels that end with one, and cannot deliver what is left: their filters, or one
@@ -133,46 +109,6 @@ class Teardown:
         if isinstance(top, Derived) and is_cut_off(top):
             return [top]
         return [each for each in self._graph.below(top) if is_idle(each)]
-
-    def _flush(self, top: Channel) -> Change[None]:
-        """Let what was published pass the filters above a channel."""
-        if isinstance(top, Derived) and isinstance(top.parent, Derived) and top.inlets:
-            flushed = yield from self._wiring.pushdown.flush(
-                top.parent, self._context.now + CHANNEL_DRAIN_TIMEOUT
-            )
-            if not flushed:
-                log.warning("channel %r ends without what is held up in filters above it", top.name)
-
-    def _finish(self, top: Derived) -> Change[Calls]:
-        """The calls that let a filter end when it has all that was sent for it."""
-        on_its_way = yield from self._on_its_way(top)
-        calls: Calls = []
-        for inlet in self._graph.feeding_inlets(top):
-            calls.append(self._complete(inlet))
-            for flow in self._graph.into(inlet.id):
-                after = on_its_way.get(flow.outlet.id, {})
-                calls.append((flow.outlet.node, FinishFlow(flow.outlet.id, flow.id, after)))
-        return [*calls, *self._wiring.close_flows(top.parent, [], top.name)]
-
-    def _on_its_way(self, top: Derived) -> Change[dict[int, Offsets]]:
-        """How far suppliers have sent events to the relays that feed a filter, by the relay's
-        outlet."""
-        flows = [flow for stage_id in top.stages for flow in self._graph.into(stage_id)]
-        by = {flow.outlet.id: self._graph.relay_at(flow.outlet) for flow in flows}
-        relays = [(outlet, relay) for outlet, relay in by.items() if relay is not None]
-        sent = yield from Attempt[Offsets](
-            [(relay.own.node, ReportSent(relay.own.id, relay.name)) for _, relay in relays]
-        )
-        return {outlet: at or {} for (outlet, _), at in zip(relays, sent, strict=True)}
-
-    def _complete(self, inlet: Inlet) -> tuple[str, CallBody]:
-        flows = tuple(flow.id for flow in self._graph.into(inlet.id))
-        if (
-            isinstance(made := inlet.makes, Derived) and made.recovery.fenced
-        ):  # it has been recovered
-            reached = unrepeated(self._graph, made)
-            return inlet.node, CloseInlet(inlet.id, flows, tuple(reached.items()))
-        return inlet.node, CloseInlet(inlet.id, flows)
 
     def discard(self, tops: Sequence[Channel]) -> Change[None]:
         """Take closed channels and all below them out of the topology."""

@@ -8,7 +8,7 @@ import pytest
 
 import activebroker as ab
 from activebroker import aio
-from activebroker.core.errors import NameTaken, UnknownChannel
+from activebroker.core.errors import NameTaken, UnknownChannel, UpgradeFailed
 from activebroker.windows import IntervalJoin
 
 BROKERS = ["atlanta", "dallas"]
@@ -93,6 +93,28 @@ def test_state_survives_a_rescale_new_parameters_and_new_code(fabric, ordered):
         channel.close()
         assert take(events) == list(enumerate([11] * 3 + [8] * 3 + [16] * 3))
     assert not places(fabric)
+
+
+def test_key_groups_get_what_they_want_after_an_upgrade_that_failed_half_way(fabric):
+    class Refunds(Settled):
+        least = -5
+
+    def migrate(state):
+        assert state["cents"] != {"orders": 99}
+        return state
+
+    channel = joined(fabric)
+    with channel.subscribe(timeout=30) as events:
+        publish(fabric, "orders", range(8), 10)
+        publish(fabric, "orders", [8], 99)  # not of the first key group
+        with pytest.raises(UpgradeFailed) as raised:
+            channel.upgrade(Refunds, migrate=migrate)
+        assert raised.value.cause == "partly_done"
+        publish(fabric, "payments", range(8), -2)
+        assert channel.upgrade(Refunds)
+        publish(fabric, "payments", [8], -2)
+        channel.close()
+        assert {cents for _, cents in take(events)} == {8, 97}
 
 
 def test_a_partitioner_takes_its_branches_along(fabric):

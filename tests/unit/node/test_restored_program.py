@@ -27,6 +27,7 @@ from activebroker.protocol.requests import (
     Move,
     OpenChannel,
     OpenSupplier,
+    Reconfigure,
     ReportStatus,
     Subscribe,
 )
@@ -102,6 +103,17 @@ def test_consumers_come_before_suppliers_and_filters_to_their_last_place():
     asked = Fabric(program).asked
     assert list(map(type, asked)) == [OpenChannel, Derive, Subscribe, OpenSupplier]
     assert (asked[1].name, asked[1].at) == ("even", "b")
+
+
+@pytest.mark.parametrize("closed", ["sums", "sums.half"])
+def test_both_halves_come_back_in_one_request_with_their_last_code(closed):
+    program, old, new = Program(), envelope(exact=True), envelope(exact=False)
+    info = ChannelInfo("sums", TYPE, "sums.half", partial=ChannelInfo("sums.half", TYPE, "x"))
+    program.answered(Derive("x", None, old, "a", "me", partial=old), info, None)
+    program.answered(Reconfigure("sums.half", new, "me", 1.0), None, None)
+    assert Fabric(program).asked == [Derive("x", "sums", old, "a", "me", again=True, partial=new)]
+    program.answered(CloseChannel(closed), None, None)
+    assert not Fabric(program).asked
 
 
 def test_a_consumer_never_creates_a_derived_channel_and_is_told_if_nobody_does():

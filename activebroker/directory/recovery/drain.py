@@ -1,0 +1,82 @@
+"""Lets channels that are closed deliver their last events."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+
+from activebroker.core.timeouts import CHANNEL_DRAIN_TIMEOUT
+from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.steps import Attempt, Calls, Change
+from activebroker.directory.engine.wiring import Wiring
+from activebroker.directory.model.channels import Channel, Derived, Inlet
+from activebroker.directory.model.graph import Graph
+from activebroker.directory.model.output_progress import unrepeated
+from activebroker.protocol.messages import CallBody
+from activebroker.protocol.orders import CloseInlet, CloseOutlet, FinishFlow, ReportSent
+from activebroker.protocol.specs import Offsets
+
+log = logging.getLogger(__name__)
+
+
+def drain(context: Context, wiring: Wiring, tops: Sequence[Channel]) -> Change[None]:
+    """Close these channels and all below them, after what was published before."""
+    graph = context.graph
+    for first in tops:
+        yield from _flush(context, wiring, first)
+    ends: Calls = []
+    for first in tops:
+        if isinstance(first, Derived):
+            ends += yield from _finish(graph, wiring, first)
+        else:
+            ends += [(each.node, CloseOutlet(each.id, True)) for each in first.outlets.values()]
+    calls: Calls = []
+    for channel in graph.subtree(*tops):
+        channel.closed = True
+        for outlet in channel.outlets.values():
+            for flow in graph.out_of(outlet.id):
+                calls.append(_complete(graph, flow.inlet))
+        calls += [(each.node, CloseOutlet(each.id, True)) for each in channel.left.values()]
+        # Consumers of a channel that never had a supplier, and relays.
+        calls += [_complete(graph, inlet) for inlet in channel.inlets.values()]
+    yield from wiring.tidy([*dict.fromkeys(calls), *ends])
+
+
+def _flush(context: Context, wiring: Wiring, top: Channel) -> Change[None]:
+    """Let what was published pass the filters above a channel."""
+    if isinstance(top, Derived) and isinstance(top.parent, Derived) and top.inlets:
+        flushed = yield from wiring.pushdown.flush(top.parent, context.now + CHANNEL_DRAIN_TIMEOUT)
+        if not flushed:
+            log.warning("channel %r ends without what is held up in filters above it", top.name)
+
+
+def _finish(graph: Graph, wiring: Wiring, top: Derived) -> Change[Calls]:
+    """The calls that let a filter end when it has all that was sent for it."""
+    on_its_way = yield from _on_its_way(graph, top)
+    calls: Calls = []
+    for inlet in graph.feeding_inlets(top):
+        calls.append(_complete(graph, inlet))
+        for flow in graph.into(inlet.id):
+            after = on_its_way.get(flow.outlet.id, {})
+            calls.append((flow.outlet.node, FinishFlow(flow.outlet.id, flow.id, after)))
+    return [*calls, *wiring.close_flows(top.parent, [], top.name)]
+
+
+def _on_its_way(graph: Graph, top: Derived) -> Change[dict[int, Offsets]]:
+    """How far suppliers have sent events to the relays that feed a filter, by the relay's
+    outlet."""
+    flows = [flow for stage_id in top.stages for flow in graph.into(stage_id)]
+    by = {flow.outlet.id: graph.relay_at(flow.outlet) for flow in flows}
+    relays = [(outlet, relay) for outlet, relay in by.items() if relay is not None]
+    sent = yield from Attempt[Offsets](
+        [(relay.own.node, ReportSent(relay.own.id, relay.name)) for _, relay in relays]
+    )
+    return {outlet: at or {} for (outlet, _), at in zip(relays, sent, strict=True)}
+
+
+def _complete(graph: Graph, inlet: Inlet) -> tuple[str, CallBody]:
+    flows = tuple(flow.id for flow in graph.into(inlet.id))
+    if isinstance(made := inlet.makes, Derived) and made.recovery.fenced:  # it has been recovered
+        reached = unrepeated(graph, made)
+        return inlet.node, CloseInlet(inlet.id, flows, tuple(reached.items()))
+    return inlet.node, CloseInlet(inlet.id, flows)
