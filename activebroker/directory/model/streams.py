@@ -7,8 +7,7 @@ from collections.abc import Iterator
 from activebroker.directory.model.channels import Channel, Derived, Root
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import JoinBranch
-from activebroker.directory.persistence.format import SOURCE
-from activebroker.filters.event_time.placeholders import PARENT, stands_for
+from activebroker.filters.event_time.placeholders import PARENT, SOURCE, stands_for
 
 
 def streams_into(made: Derived) -> Iterator[tuple[str, Outlet | None]]:
