@@ -12,7 +12,7 @@ import multiprocessing
 import signal
 import traceback
 from collections import Counter
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Collection, Generator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
@@ -20,9 +20,10 @@ from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection, wait
 from typing import Any
 
+from activebroker.simulation.features import Feature, Pair, pairs_of
 from activebroker.simulation.model.outcome import Carried, Covered, Outcome
 from activebroker.simulation.run import hush, run
-from activebroker.simulation.scenarios.generator import draw
+from activebroker.simulation.seeds import scenario_of
 
 Simulate = Callable[[int], Outcome]
 CHUNK = 20  # seeds: some tenths of a second, so that progress is seen and little is lost
@@ -66,6 +67,7 @@ class Tally:
     carried: Counter[Carried] = field(default_factory=Counter)
     failures: list[Failure] = field(default_factory=list)
     deaths: list[Death] = field(default_factory=list)
+    pairs: Counter[Pair] = field(default_factory=Counter)
 
     @property
     def clean(self) -> bool:
@@ -77,6 +79,7 @@ class Tally:
         self.counts.update(outcome.counts)
         self.covered.update(outcome.covered)
         self.carried.update(outcome.carried)
+        self.pairs.update(pairs_of(outcome.met))
         if outcome.violations:
             self.failures.append(Failure(seed, outcome.violations))
 
@@ -86,13 +89,16 @@ class Tally:
         self.counts.update(other.counts)
         self.covered.update(other.covered)
         self.carried.update(other.carried)
+        self.pairs.update(other.pairs)
         self.failures += other.failures
         self.deaths += other.deaths
 
 
-def simulate_seed(seed: int) -> Outcome:
+def simulate_seed(
+    seed: int, forced: Collection[Feature] = (), barred: Collection[Feature] = ()
+) -> Outcome:
     """Draw a seed's scenario and run it, without a history."""
-    return run(draw(seed), record=False)
+    return run(scenario_of(seed, forced, barred), record=False)
 
 
 def run_seeds(

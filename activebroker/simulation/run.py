@@ -31,6 +31,7 @@ from activebroker.simulation.durable.members import GUEST, hosts_of_members, pla
 from activebroker.simulation.durable.pipelines import play_pipelines
 from activebroker.simulation.durable.replays import Replaying
 from activebroker.simulation.durable.world import DurableWorld
+from activebroker.simulation.jobs.play import Play
 from activebroker.simulation.model.outcome import Outcome
 from activebroker.simulation.model.scenario import (
     BROKER_NAMES,
@@ -43,7 +44,6 @@ from activebroker.simulation.model.scenario import (
 from activebroker.simulation.world.users import Users
 from activebroker.simulation.world.world import Over, Stuck, World
 
-MERGER = "activebroker.filters.partitioned"
 DEEPEST = 5  # channels of which each is derived from the one before
 QUIESCENCE_TIMEOUT = (
     90.0  # virtual seconds in which all that was asked for must end once nothing fails
@@ -52,8 +52,8 @@ QUIESCENCE_TIMEOUT = (
 
 def hush() -> None:
     """Keep this process's directories from telling operators of thousands of fabrics."""
-    for part in ("activebroker.node", "activebroker.directory", "activebroker.io", MERGER):
-        logging.getLogger(part).setLevel(logging.CRITICAL)
+    for part in ("node", "directory", "io", "filters"):
+        logging.getLogger(f"activebroker.{part}").setLevel(logging.CRITICAL)
 
 
 def run(scenario: Scenario, record: bool = True) -> Outcome:
@@ -80,7 +80,7 @@ def run(scenario: Scenario, record: bool = True) -> Outcome:
     )
     try:
         play = play_members if options.members else play_pipelines if options.partitions else _play
-        play(world, scenario)
+        (play if scenario.job is None else _play_job)(world, scenario)
     except Over:
         pass
     except Stuck as stuck:
@@ -95,7 +95,17 @@ def run(scenario: Scenario, record: bool = True) -> Outcome:
         world.counts,
         world.kinds.carried,
         world.digest,
+        world.met,
     )
+
+
+def _play_job(world: World, scenario: Scenario) -> None:
+    world.begin()
+    users = Users(world, scenario.options)
+    world.rejoin = Rejoining(users).departed
+    faults, allowance, durability = _by_data(world, users, scenario)
+    Play(users, scenario, allowance).run(faults)
+    world.violations += durability.nothing_left() if durability else ()
 
 
 def _play(world: World, scenario: Scenario) -> None:

@@ -6,6 +6,7 @@ import sys
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Annotated, Any
@@ -29,11 +30,13 @@ from activebroker.cli.simulator.options import (
 from activebroker.cli.support.console import console
 from activebroker.core.cores import usable_cores
 from activebroker.core.deprecated import notice
+from activebroker.simulation.features import Feature, are_allowed, with_needs
 
 if TYPE_CHECKING:
     from activebroker.simulation.model.outcome import Outcome
     from activebroker.simulation.model.scenario import Scenario
 
+Features = dict[str, list[Feature]]  # those that are "forced", and those that are "barred"
 INTERRUPTED = 130  # the exit code
 SEEDS = 1000
 ENDLESS = sys.maxsize // 2
@@ -69,6 +72,14 @@ def third_party_derivation(
     replay: Annotated[
         Path | None, typer.Option(metavar="FILE", help="Run the scenario in a JSON file instead.")
     ] = None,
+    forced: Annotated[
+        list[Feature] | None,
+        typer.Option("--with", metavar="FEATURE", help="Give every job this feature; repeatable."),
+    ] = None,
+    barred: Annotated[
+        list[Feature] | None,
+        typer.Option("--without", metavar="FEATURE", help="Give no job this feature; repeatable."),
+    ] = None,
     move: Annotated[
         int | None, typer.Option(help="With --seed or --replay: show only this channel's story.")
     ] = None,
@@ -82,8 +93,8 @@ def third_party_derivation(
 ) -> None:
     """Move filters while events flow and hosts and network fail; check what consumers see.
 
-    Each seed is a scenario of its own: hosts, suppliers, consumers, moves and faults. The exit code
-    is 1 where a consumer saw anything that the contract of a move forbids.
+    Each seed is a job of its own, with independently drawn features and faults. The exit code is 1
+    where a consumer saw anything that the guarantees forbid.
     """
     need("simpy")
     if derivation is not None:
@@ -98,13 +109,16 @@ def third_party_derivation(
         )
     if move is not None and not single:
         raise typer.BadParameter("--move needs --seed or --replay.")
+    features = {"forced": forced or [], "barred": barred or []}
+    if not are_allowed(forced or ()) or with_needs(forced or ()).intersection(barred or ()):
+        raise typer.BadParameter("No job can have these features; leave one of the options out.")
     check_output(html, as_json)
     out = console()
     if single:
-        good = _one(out, seed, replay, move, html, as_json)
+        good = _one(out, features, seed, replay, move, html, as_json)
     else:
         limit = seeds or (SEEDS if minutes is None else ENDLESS)
-        good = _many(out, range(first, first + limit), jobs, minutes, html, as_json)
+        good = _many(out, features, range(first, first + limit), jobs, minutes, html, as_json)
     if not good:
         raise typer.Exit(FAILED)
 
@@ -119,6 +133,7 @@ for _name, (_function, _help) in routing.EXPERIMENTS.items():
 
 def _one(
     out: Console,
+    features: Features,
     seed: int | None,
     replay: Path | None,
     move: int | None,
@@ -127,11 +142,11 @@ def _one(
 ) -> bool:
     from activebroker.simulation.report.shrink import load
     from activebroker.simulation.run import hush, run
-    from activebroker.simulation.scenarios.generator import draw
+    from activebroker.simulation.seeds import scenario_of
 
     hush()
 
-    scenario = load(replay) if replay is not None else draw(seed or 0)
+    scenario = load(replay) if replay is not None else scenario_of(seed or 0, **features)
     outcome = run(scenario)
     _tell_story(out, outcome, move, html)
     typer.echo()
@@ -147,6 +162,7 @@ def _one(
                 "counts": outcome.counts,
                 "covered": _cells(outcome.covered),
                 "carried": _cells(outcome.carried),
+                "met": sorted(outcome.met),
                 "history": outcome.history,
             },
         )
@@ -171,22 +187,24 @@ def _verdict(outcome: Outcome) -> str:
 
 def _many(
     out: Console,
+    features: Features,
     seeds: range,
     jobs: int | None,
     minutes: float | None,
     html: Path | None,
     as_json: Path | None,
 ) -> bool:
-    from activebroker.simulation.pool import Tally, run_pool
+    from activebroker.simulation.pool import Tally, run_pool, simulate_seed
     from activebroker.simulation.report.coverage import coverage_table, missing, unforeseen
+    from activebroker.simulation.report.pairs import pairs_table, unmet
     from activebroker.simulation.world.move_kinds import kinds_table
     from activebroker.simulation.world.move_kinds import unforeseen as of_no_kind
 
     jobs = jobs or usable_cores()
     total, interrupted = Tally(), False
-    began = monotonic()
+    began, pool = monotonic(), run_pool(seeds, jobs, partial(simulate_seed, **features))
     try:
-        with _progress(out, seeds) as (progress, task), closing(run_pool(seeds, jobs)) as tallies:
+        with _progress(out, seeds) as (progress, task), closing(pool) as tallies:
             for tally in tallies:
                 total.add(tally)
                 spent = monotonic() - began
@@ -209,14 +227,18 @@ def _many(
     out.print(kinds_table(total.carried))
     if other := of_no_kind(total.carried):
         out.print(f"Not foreseen in kinds.py: {other}", style="red", markup=False)
-    found = show_findings(total, "3pd --seed")
+    if total.pairs:
+        out.print(pairs_table(total.pairs))
+    flags = [f"--with {each}" for each in features["forced"]]
+    flags += [f"--without {each}" for each in features["barred"]]
+    found = show_findings(total, " ".join(["3pd", *flags, "--seed"]))
     typer.echo(
         f"{total.seeds:,} seeds in {spent:.1f} s, {total.seeds / spent:.1f} seeds/s in {jobs} "
         f"processes{', interrupted' if interrupted else ''}: {found}"
     )
     shrunk = None
     if total.failures and not interrupted:
-        shrunk = _explain(out, min(failure.seed for failure in total.failures), html)
+        shrunk = _explain(out, features, min(failure.seed for failure in total.failures), html)
     if as_json is not None:
         write_json(
             as_json,
@@ -231,6 +253,8 @@ def _many(
                 "covered": _cells(total.covered),
                 "missing": missing(total.covered),
                 "carried": _cells(total.carried),
+                "pairs": _cells(total.pairs),
+                "unmet": unmet(total.pairs),
                 "failures": total.failures,
                 "deaths": [str(death) for death in total.deaths],
                 "shrunk": shrunk,
@@ -255,14 +279,14 @@ def _progress(out: Console, seeds: range) -> Iterator[tuple[Progress, TaskID]]:
         yield progress, progress.add_task("seeds", total=known, rate=0.0, failing=0)
 
 
-def _explain(out: Console, seed: int, html: Path | None) -> Scenario:
+def _explain(out: Console, features: Features, seed: int, html: Path | None) -> Scenario:
     """Shrink a failing seed's scenario, keep it in a file, and tell its story."""
     from activebroker.simulation.report.shrink import save, shrink
     from activebroker.simulation.run import hush, run
-    from activebroker.simulation.scenarios.generator import draw
+    from activebroker.simulation.seeds import scenario_of
 
     hush()
-    scenario = draw(seed)
+    scenario = scenario_of(seed, **features)
     with out.status(f"shrinking the scenario of seed {seed}"):
         shrunk = shrink(scenario, lambda each: run(each, record=False))
     path = Path(f"simulate-3pd-{seed}.json")

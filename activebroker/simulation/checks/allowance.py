@@ -76,6 +76,8 @@ class Excuse(StrEnum):
     CUT = "events: the last of a supplier that has died"
     GAP = "events: missed by a process that reconnects"
     AWAY_AT_UPGRADE = "events: their supplier was reconnecting during an upgrade"
+    STATE_LOST = "events: in the filters of a fabric that restarts without data"
+    AT_SUPPLIER = "events: in a filter at a supplier that has lost the fabric"
     AHEAD = "events: a lost consumer was ahead of a keyed state"
 
 

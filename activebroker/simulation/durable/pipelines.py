@@ -157,7 +157,7 @@ class Pipelines:
             portable = choice % 8 != 3 or not world.make_home(at)
             yield Derive(parent, name, pack_sink(ITEM, key=KEY), at, "", sink=_spec(name, portable))
             self._movable += [name] * portable
-            pipeline.got = lambda: store.rows
+            pipeline.got = lambda: _by_supplier(store.batches)
 
     def finish(self) -> Script:
         self.topic.ends = True

@@ -245,7 +245,7 @@ class DurableWorld(Site):
     def comes_back(self, name: str) -> float:
         """One broker may stay away, if it has no log, and the data can do without it."""
         if name not in self.brokers:
-            return 0.0
+            return super().comes_back(name)
         is_spare = self.options.replicated or name != HUB
         if is_spare and not self.gone and name not in self.homes and self.can_do_without(name):
             self.gone = name
@@ -281,6 +281,8 @@ class DurableWorld(Site):
         unanswered: Callable[[], None] | None = None,
     ) -> None:
         """A program asks the brokers in turn."""
+        if self.gives_up(name):
+            return
         hosts = (each.host for each in self.brokers.values() if self.reaches(name, each.name))
         if not (there := [each for each in hosts if each.alive]):
             refused()

@@ -7,6 +7,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from activebroker.simulation.features import Feature
 from activebroker.simulation.model.scenario import Scenario
 
 Covered = tuple[str, str, str]  # machine, its state, kind of fault
@@ -58,6 +59,7 @@ class Outcome:
     counts: Counter[str] = field(default_factory=Counter)
     carried: Counter[Carried] = field(default_factory=Counter)
     digest: str = ""  # of every frame sent and everything seen, if the run took it
+    met: frozenset[Feature] = frozenset()  # the features that have acted on a job's events
 
     @property
     def trace_hash(self) -> str:

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Literal
 
+from activebroker.simulation.model.job import Job
 from derivation.destination import DestinationState
 from derivation.initiator import InitiatorState
 from derivation.origin import OriginState
@@ -67,6 +68,7 @@ Do = Literal[
     "fail server",
     "revoke",
     "publish once",
+    "move sink",
 ]
 
 FaultKind = Literal[
@@ -233,6 +235,7 @@ class Scenario:
     options: Options = field(default_factory=Options)
     steps: tuple[Step, ...] = ()
     faults: tuple[Fault, ...] = ()
+    job: Job | None = None  # with one, `jobs/play.py` says what the steps mean
 
     @property
     def length(self) -> float:

@@ -11,7 +11,7 @@ from activebroker.events import Batch, EventType
 from activebroker.io.connector import Context
 from activebroker.io.source import Position, Records, Source
 from activebroker.records.block import BadRecord, Block, Decoded
-from activebroker.simulation.model.filters import Item, Seen, group_of
+from activebroker.simulation.model.filters import ITEM, Item, Seen, group_of
 from predicate_extract import TRUE, Predicate
 
 # Bits of the option `source`.
@@ -28,12 +28,21 @@ class Hangs(BaseException):
 class Topic:
     """Partitions of records, which are known by their numbers alone."""
 
+    type = ITEM
+
     def __init__(self, rng: random.Random, kind: int, partitions: int) -> None:
         self.random, self.kind = rng, kind
         self.lengths = {f"p{n}": 0 for n in range(partitions)}
         self.committed = dict.fromkeys(self.lengths, 0)
         self.ends = False
         self.failures = 0  # of the next calls
+
+    def content(self, partition: str, n: int) -> object:
+        return item(n)
+
+    def is_wanted(self, partition: str, n: int, predicate: Predicate) -> bool:
+        """Only the filters that read the content alone are drawn."""
+        return not self.is_bad(n) and predicate.matches(self.content(partition, n))
 
     def is_bad(self, n: int) -> bool:
         return bool(self.kind & FAULTY) and n % 7 == 3
@@ -52,8 +61,8 @@ def item(n: int) -> Item:
 
 
 class Numbers(Block):
-    def __init__(self, topic: Topic, numbers: Sequence[int]) -> None:
-        self._topic, self._numbers = topic, numbers
+    def __init__(self, topic: Topic, partition: str, numbers: Sequence[int]) -> None:
+        self._topic, self._partition, self._numbers = topic, partition, numbers
 
     def __len__(self) -> int:
         return len(self._numbers)
@@ -61,14 +70,11 @@ class Numbers(Block):
     def decode(self, type: EventType, wanted: Predicate) -> Decoded:
         numbers = list(enumerate(self._numbers))
         bad = [BadRecord(row, b"%d" % n, "planted") for row, n in numbers if self._topic.is_bad(n)]
-        kept = {row: n for row, n in numbers if _is_wanted(n, wanted) and not self._topic.is_bad(n)}
-        columns = type.codec.encode([item(n) for n in kept.values()])
+        kept = {row: n for row, n in numbers if self._topic.is_wanted(self._partition, n, wanted)}
+        columns = type.codec.encode(
+            [self._topic.content(self._partition, n) for n in kept.values()]
+        )
         return Decoded(np.array(list(kept), np.int64), columns, bad, len(self))
-
-
-def _is_wanted(n: int, predicate: Predicate) -> bool:
-    """Only the filters that read the content alone are drawn."""
-    return predicate.matches(item(n))
 
 
 class TopicSource(Source):
@@ -99,11 +105,15 @@ class TopicSource(Source):
             every = range(first, after)
             narrows = topic.kind & NARROWS
             kept = [
-                n for n in every if not narrows or topic.is_bad(n) or _is_wanted(n, self._wanted)
+                n
+                for n in every
+                if not narrows or topic.is_bad(n) or topic.is_wanted(name, n, self._wanted)
             ]
             if every:
                 seqs, complete = [topic.seq(n) for n in kept], len(kept) == len(every)
-                found.append(Records(name, Numbers(topic, kept), after, seqs, complete=complete))
+                found.append(
+                    Records(name, Numbers(topic, name, kept), after, seqs, complete=complete)
+                )
         return found or (None if topic.ends else [])
 
     def commit(self, positions: Mapping[str, Position]) -> None:
@@ -116,7 +126,7 @@ class Store:
     """Whoever opens it shuts out all who have opened it before, as Kafka does."""
 
     def __init__(self) -> None:
-        self.rows: dict[str, list[Seen]] = {}  # by supplier
+        self.batches: list[Batch] = []
         self.mark: bytes | None = None
         self.epoch = 0
         self.finished = False
@@ -152,8 +162,7 @@ class StoreTarget:
         self._check()
         store, written, self._written = self._store, self._written, []
         store.mark = mark
-        for batch in written:
-            store.rows.setdefault(batch.supplier, []).extend(seen_in(batch))
+        store.batches += written
         if store.lost_answers:
             store.lost_answers -= 1
             raise ConnectionError("planted")

@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import fields, replace
+from itertools import product
 from pathlib import Path
 from typing import Any, Literal
 
@@ -18,6 +19,7 @@ import msgspec
 
 from activebroker.core import decoding
 from activebroker.core.errors import ActiveBrokerError
+from activebroker.simulation.model.job import Job, Link
 from activebroker.simulation.model.outcome import Outcome
 from activebroker.simulation.model.scenario import Fault, Options, Scenario, Step
 
@@ -27,8 +29,10 @@ SIMPLEST: dict[type, Any] = {
     Options: Options(brokers=1, jitter=0.0, work=0.0),
     Step: Step(0.0, "publish"),
     Fault: Fault(0.0, "pause"),
+    Job: Job(),
+    Link: Link("select"),
 }
-KEPT = ("at", "do", "when")  # what a step or fault is
+KEPT = ("at", "do", "when", "kind")  # what a step, a fault or a link is
 WITH_DATA = ("data", "rejoining", "restarts", "replicated", "brokers")  # they depend on each other
 
 
@@ -50,11 +54,9 @@ def shrink(scenario: Scenario, run: Callable[[Scenario], Outcome], limit: int = 
     if not violations:
         raise NothingToShrink(f"The scenario of seed {scenario.seed} keeps the contract.")
     wanted = kind(violations[0])  # one of them, so that the others do not lead away from it
-    shrinking = _Shrinking(
-        scenario, lambda each: wanted in map(kind, run(each).violations), limit - 1
-    )
-    shrinking.finish()
-    return shrinking.best
+    search = _Search(scenario, lambda each: wanted in map(kind, run(each).violations), limit - 1)
+    search.finish()
+    return search.best
 
 
 def kind(violation: str) -> str:
@@ -69,7 +71,7 @@ def kind(violation: str) -> str:
 _FUNCTION = re.compile(r'File ".*", line \d+, in (.*)')  # in a traceback
 
 
-class _Shrinking:
+class _Search:
     """`fails(scenario)` is asked at most `limit` times; `best` is the simplest that does."""
 
     def __init__(self, scenario: Scenario, fails: Callable[[Scenario], bool], limit: int) -> None:
@@ -84,6 +86,7 @@ class _Shrinking:
             before = self.best
             self._take_out("faults")
             self._take_out("steps")
+            self._simplify_job()
             self._simplify_options()
             self._simplify_each("faults")
             self._simplify_each("steps")
@@ -108,6 +111,11 @@ class _Shrinking:
                     at += size
             size //= 2
 
+    def _simplify_job(self) -> None:
+        while (job := self.best.job) is not None:
+            if not any(self._keep(replace(self.best, job=each)) for each in _simpler_jobs(job)):
+                return
+
     def _simplify_options(self) -> None:
         for option in fields(Options):
             for simpler in _simpler(self.best.options, option.name):
@@ -125,6 +133,16 @@ class _Shrinking:
 
 def _with(scenario: Scenario, part: Part, items: tuple[Any, ...]) -> Scenario:
     return replace(scenario, **{part: items})  # type: ignore[arg-type]
+
+
+def _simpler_jobs(job: Job) -> Iterator[Job]:
+    for at in range(len(job.links)):
+        yield replace(job, links=(*job.links[:at], *job.links[at + 1 :]))
+    for each in fields(Job):
+        yield from _simpler(job, each.name)
+    for (at, link), each in product(enumerate(job.links), fields(Link)):
+        for simpler in _simpler(link, each.name):
+            yield replace(job, links=(*job.links[:at], simpler, *job.links[at + 1 :]))
 
 
 def _simpler(item: Any, name: str) -> Iterator[Any]:

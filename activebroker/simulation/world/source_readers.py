@@ -15,7 +15,6 @@ from activebroker.node.inputs import Input
 from activebroker.node.node import Node
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.sources import StartSource
-from activebroker.simulation.model.filters import ITEM
 from activebroker.simulation.model.handles import Answered
 from activebroker.simulation.model.systems import TopicSource
 from activebroker.simulation.world.timeline import Course
@@ -61,7 +60,8 @@ class ReaderThread:
         return 0
 
     def make(self) -> tuple[Source, EventType]:
-        return TopicSource(self._world.systems[self._order.spec.name]), ITEM
+        topic = self._world.systems[self._order.spec.name]
+        return TopicSource(topic), topic.type
 
     def ask(self, body: CallBody, patience: float) -> Future[Any]:
         return _future(partial(self._host.request, body))

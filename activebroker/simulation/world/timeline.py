@@ -13,6 +13,7 @@ import simpy
 from simpy.events import Event, Timeout
 
 from activebroker.node import effects as fx
+from activebroker.simulation.features import Feature
 from activebroker.simulation.model.edge_faults import Cost
 from activebroker.simulation.model.machines import Key
 from activebroker.simulation.model.outcome import Covered, Happening
@@ -48,6 +49,10 @@ class Course:
         self.systems: dict[str, Any] = {}  # what sources and sinks connect to, by their names
         self.threads: list[object] = []  # of sources: collected, a dead one would run on a little
         self.released = 0  # bytes: the most that an aligned filter has made at once
+        self.slow: set[str] = set()  # channels whose filters take the option `cost` for an event
+        self.revoked: set[str] = set()  # hosts of members, which do not try to join again
+        self.features: set[Feature] = set()  # of a job, as they take effect
+        self.met: frozenset[Feature] = frozenset()  # the same, if the job has lost nothing
         self.silence = Silence()
         self.record = record
         self.history: list[Happening] = []

@@ -166,6 +166,7 @@ class Workers:
             events = sum(each.nbytes for each in batches) / (options.blob + PARCELLED)
             return options.cost * events if spec.role.part.role == KEY_GROUP else 0.0
         is_slow = spec.envelope is not None and spec.envelope.name.startswith("Count")
+        is_slow |= spec.channel in self._world.slow
         return options.cost * sum(map(len, batches)) if is_slow else 0.0
 
     def keep(self, work: StoreWork) -> None:

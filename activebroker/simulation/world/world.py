@@ -337,6 +337,8 @@ class World(Surroundings):
         """The same for one that does not ask for its name."""
         if self.hosts[name].alive or self.down:  # then it starts with the others
             return
+        if self.gives_up(name):
+            return
         host = self.restart(name)
         self.cover_restart(name)
         self.join(host)
@@ -351,6 +353,8 @@ class World(Surroundings):
     ) -> None:
         """A process that is about to join asks for its name; some broker answers it. If that dies
         first, or loses its fabric, the claim is `unanswered`, by default `refused`."""
+        if self.gives_up(name):
+            return
 
         def ask(_: Event) -> None:
             asker = self.asker
@@ -373,6 +377,12 @@ class World(Surroundings):
                 self.soon(AGAIN, look)
 
         self.soon(self.options.slowest, ask)
+
+    def gives_up(self, name: str) -> bool:
+        """A member's process does, once its token is revoked or lost with the fabric."""
+        if has_no_token := name in self.revoked or bool(self.era and member_of(name)):
+            self.hosts[name].rejoining = False
+        return has_no_token
 
     def log(self, host: str, path: str) -> MemoryLog:
         return self._logs.setdefault((host, path), MemoryLog(self.options.replays))

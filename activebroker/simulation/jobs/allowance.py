@@ -1,0 +1,47 @@
+"""What a failure may cost a job. Each case is a limit that the guarantees document."""
+
+from __future__ import annotations
+
+from activebroker.simulation.checks.allowance import Allowance, Excuse
+from activebroker.simulation.jobs.chain import Chain
+from activebroker.simulation.jobs.publishers import Origin, Publisher
+from activebroker.simulation.model.job import BATCHES, LEFT
+from activebroker.simulation.world.world import World
+
+
+class Losses:
+    def __init__(self, world: World, chain: Chain, allowance: Allowance) -> None:
+        self.allowance = allowance
+        self._world, self._chain = world, chain
+
+    def excuse(self, own: Publisher) -> Excuse | None:
+        """Why some events of a publisher may be missing."""
+        if self._world.era:
+            return Excuse.STATE_LOST
+        if self.is_beside(own) and own.host in self._world.deaths:
+            return Excuse.AT_SUPPLIER
+        return Excuse.CUT if self.is_cut(own) else None
+
+    def is_cut(self, own: Publisher) -> bool:
+        """Whether its process has died, or has lost the fabric after the supplier was closed."""
+        if (supplier := own.supplier) is None:
+            return False
+        is_gone = not supplier.host.alive or supplier.host.expelled
+        return is_gone or (supplier.closed and own.host in self._world.deaths)
+
+    def is_beside(self, own: Publisher) -> bool:
+        """Whether a filter may have run in its process, without checkpoints."""
+        links, options = self._chain.links, self._world.options
+        is_first = bool(links) and links[0].kind in self._chain.at_supplier
+        return is_first and own.root == LEFT and not (options.causal or options.partitions)
+
+    def may_lack(self, origin: Origin) -> bool:
+        excuse = self.excuse(own := origin.publisher)
+        if excuse is Excuse.CUT:
+            return origin.index >= own.acknowledged
+        return excuse is not None and not origin.is_last
+
+    def may_restart(self, own: Publisher) -> bool:
+        """Whether filters may have begun anew with the events of a publisher."""
+        is_kept = own.name == BATCHES and self.is_beside(own)
+        return is_kept or self.excuse(own) in (Excuse.STATE_LOST, Excuse.AT_SUPPLIER)

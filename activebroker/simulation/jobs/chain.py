@@ -1,0 +1,269 @@
+"""The owner of a job's filters: it derives, moves and changes them, and handles dead letters."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from msgspec.structs import replace
+
+from activebroker.core.combinations import Feature as Property
+from activebroker.core.combinations import combine
+from activebroker.core.errors import Cause, NameTaken
+from activebroker.core.names import PARTIAL
+from activebroker.directory.model.parts import CONSUMER, SUPPLIER
+from activebroker.events import EventType, TypeRegistry, load
+from activebroker.filters.event_time.settings import Watermark
+from activebroker.filters.shared import News, Replicas
+from activebroker.filters.state.format import loads
+from activebroker.protocol.letters import Letter, Page, ReadLetters, ReplayLetters
+from activebroker.protocol.requests import Derive, DescribeFilter, Move, ReadShared
+from activebroker.protocol.specs import LogSpec, Partitioning, Since
+from activebroker.simulation.features import Feature
+from activebroker.simulation.jobs import code
+from activebroker.simulation.jobs.filters import MAX_JUMP, READING, UNWANTED, Adapter
+from activebroker.simulation.jobs.oracle import STREAMS
+from activebroker.simulation.jobs.programs import AGAIN, LOOK, OWNER, Programs, Script, succeeded
+from activebroker.simulation.model.expected_contents import Content
+from activebroker.simulation.model.filters import All, payload_of
+from activebroker.simulation.model.job import ALIGNED, JOINS, LEFT, OPERATORS, RIGHT, Job, Link
+from activebroker.simulation.model.scenario import Step
+from activebroker.simulation.world.user_records import Channel
+from activebroker.simulation.world.users import pick
+from activebroker.windows.partial import STATE
+
+IDLE_TIMEOUT = 0.5
+RIGHT_SUPPLIER = "r1"
+
+
+class Chain:
+    """The *depth* of a channel is the number of links that its events have passed."""
+
+    def __init__(self, programs: Programs, job: Job, suppliers: list[str]) -> None:
+        self.job, self.links = job, job.links
+        self.channels: dict[str, Channel] = {}
+        self.depth = 0  # so many links are derived
+        self.switched = 0  # the depth at which a subscription has asked to switch
+        # By kind, the latest version that was asked for, and the latest whose call has returned.
+        self.asked, self.confirmed = Counter[str](), Counter[str]()
+        self.at_supplier: set[str] = set()  # the kinds that were ever asked to run there
+        self.replayed = self.mended = False  # letters may have been replayed; all have been
+        self.letters: dict[str, list[str]] = {}  # in the end, by kind: their traces
+        self.total: int | None = None  # in the end: the value of the shared object
+        self._programs, self._users, self._world = programs, programs.users, programs.world
+        self._changing: set[str] = set()
+        self._half_upgraded: set[str] = set()
+        self._codes: dict[str, code.Code] = {}
+        for depth, link in enumerate(self.links):
+            if link.kind in JOINS:
+                left = [f"{self.name_at(depth)}/{each}" for each in suppliers]
+                suppliers = [*left, f"{RIGHT}/{RIGHT_SUPPLIER}"]
+            self._codes[link.kind] = self._code(link, depth, suppliers)
+            suppliers = [STREAMS[link.kind]] if link.kind in OPERATORS else suppliers
+
+    def _code(self, link: Link, depth: int, suppliers: list[str]) -> code.Code:
+        watermark = Watermark(
+            suppliers=suppliers if link.declares else (),
+            idle_timeout=IDLE_TIMEOUT if link.idles else None,
+            max_jump=MAX_JUMP if self.job.jumps else None,
+        )
+        return code.Code(
+            link.kind,
+            (self.name_at(depth), RIGHT) if link.kind in JOINS else (),
+            watermark if link.kind in ALIGNED else None,
+            code.CONSISTENCIES[link.place % 3] if link.kind == "objects" else None,
+            link.fails,
+            link.groups > 0,
+            link.partial,
+        )
+
+    def name_at(self, depth: int) -> str:
+        if not depth:
+            return LEFT
+        kind = self.links[depth - 1].kind
+        is_adapted = kind in (*OPERATORS, "rules") and depth < len(self.links)
+        return f"{kind}.readings" if is_adapted else kind
+
+    def type_at(self, depth: int) -> EventType:
+        name = self.name_at(depth)
+        return code.packed(self._codes[name]).output if name in (*OPERATORS, "rules") else READING
+
+    # --- places -------------------------------------------------------------------------------
+
+    def brokers(self, place: int, most: int = 1) -> tuple[str, ...]:
+        """Some of those that run now."""
+        names = self._users.brokers
+        names = [each for each in names if self._world.hosts[each].alive] or names
+        first, count = place % len(names), (2, 3, 1, 2)[place // 4 % 4]
+        return (*names[first:], *names[:first])[: min(count, most)]
+
+    def _place(self, link: Link, place: int, at_supplier: bool) -> tuple[str, ...]:
+        if link.groups:
+            return self.brokers(place, link.groups)
+        if at_supplier:
+            self.at_supplier.add(link.kind)
+            return (SUPPLIER,)
+        return (CONSUMER,) if place % 7 == 6 else self.brokers(place)
+
+    # --- derivations --------------------------------------------------------------------------
+
+    def derive(self, upto: int) -> Script[None]:
+        """Derive the links that are missing down to a depth."""
+        if not self.depth and self._replays_right:
+            yield from self._log(RIGHT, f"{RIGHT}.log", 0)
+        for depth in range(self.depth, upto):
+            link = self.links[depth]
+            if link.kind == "log":
+                yield from self._log(self.name_at(depth), link.kind, link.place)
+            else:
+                yield from self._derive(link, depth)
+            self.depth = depth + 1
+
+    @property
+    def _replays_right(self) -> bool:
+        return any(each.kind in JOINS for each in self.links[self.job.live :])
+
+    def _log(self, parent: str, name: str, place: int) -> Script[None]:
+        home = pick(self._users.brokers, place) or ""
+        self._world.make_home(home)
+        envelope = code.plain(All, READING)
+        yield from self.add(Derive(parent, name, envelope, home, "", log=LogSpec(name, 0)))
+
+    def _derive(self, link: Link, depth: int) -> Script[None]:
+        packed, parent = code.packed(self._codes[link.kind]), self.name_at(depth)
+        since = {parent: Since()} if depth == self.job.live else {}
+        since |= {RIGHT: Since()} if packed.branches and self._replays_right else {}
+        lease = self._world.options.lease or None
+        if packed.first_half is not None:
+            self.at_supplier.add(link.kind)
+        places = self._place(link, link.place, link.at_supplier)
+        spread = Partitioning(places, link.groups, link.ordered) if link.groups else None
+        body = Derive(parent, link.kind, packed.envelope, places[0], "", lease, since=since)
+        yield from self.add(
+            replace(body, branches=packed.branches, partitioning=spread, partial=packed.first_half)
+        )
+        if link.slow:
+            self._world.slow.add(link.kind)
+        if (name := self.name_at(depth + 1)) != link.kind:
+            adapter, (at,) = code.plain(Adapter, packed.output), self.brokers(link.place)
+            yield from self.add(Derive(link.kind, name, adapter, at, "", lease))
+
+    def add(self, body: Derive, owner: str = OWNER) -> Script[None]:
+        """Derive a channel, at other brokers if the chosen ones have died."""
+        name, may_exist = body.name or "", body.name in self.channels
+        while not succeeded(answer := (yield from self._programs.attempt(body, owner))):
+            if may_exist and isinstance(answer.error, NameTaken):
+                self._programs.expected(answer)
+                break
+            may_exist = True
+            yield AGAIN
+            if answer.error and answer.error.cause == Cause.NO_BROKER and body.log is None:
+                places = self.brokers(0, body.partitioning.groups if body.partitioning else 1)
+                spread = body.partitioning and replace(body.partitioning, brokers=places)
+                body = replace(body, at=places[0], partitioning=spread)
+        self.record(name, body.channel, owner, body.log is not None)
+
+    def record(self, name: str, parent: str = "", owner: str = "", is_log: bool = False) -> None:
+        """Let the checkers of requests and subscriptions know of a channel."""
+        if name not in self.channels:
+            channel = Channel(name, Content(All if is_log else None), self.channels.get(parent))
+            channel.owner, channel.era = self._world.hosts.get(owner), self._world.era
+            self.channels[name], self._world.made[name] = channel, None
+            self._users.channels.append(channel)
+
+    # --- changes ------------------------------------------------------------------------------
+
+    def move(self, step: Step) -> Script[None]:
+        """With a `choice`, to the suppliers if the filter may run there."""
+        movable = [e for e in self.links[: self.depth] if combine(Property.MOVE, *e.properties)]
+        if (link := pick(movable, step.object)) is None:
+            return
+        around = [Property.SOURCE] * bool(self._world.options.partitions)
+        may = combine(Property.MOVE_TO_SUPPLIER, Property.AT_SUPPLIER, *around, *link.properties)
+        to, *others = self._place(link, step.place, may and bool(step.choice))
+        move = Move(link.kind, to, "", self._world.options.patience, tuple(others))
+        before = self._world.counts["origin HANDED_OVER"]
+        if succeeded((yield from self._programs.attempt(move))):
+            has_moved = self._world.counts["origin HANDED_OVER"] > before
+            self._programs.took_effect(Feature.MOVE, has_moved)
+
+    def change(self, step: Step) -> Script[None]:
+        upgrades = step.do == "upgrade"
+        fixed = ("log",) if upgrades else ("log", "rules")
+        links = [each for each in self.links[: self.depth] if each.kind not in fixed]
+        if (link := pick(links, step.object)) and (yield from self._change(link, upgrades)):
+            self._programs.took_effect(
+                Feature.UPGRADE
+                if upgrades or link.kind in self._half_upgraded
+                else Feature.RECONFIGURE
+            )
+
+    def _change(self, link: Link, upgrades: bool) -> Script[bool]:
+        """Ask for the next version. Returns whether the call has succeeded."""
+        kind, programs = link.kind, self._programs
+        while kind in self._changing:
+            yield LOOK
+        self._changing.add(kind)
+        was_pending = self.asked[kind] > self.confirmed[kind]
+        upgrades |= kind in self._half_upgraded  # its error says to repeat the call
+        version = self.asked[kind] = min(self.asked[kind] + 1, UNWANTED - 1)
+        pack = code.upgrade if upgrades else code.reconfiguration
+        names, input = [f"{kind}.{PARTIAL}"] * link.partial + [kind], READING
+        for name in names if upgrades else names[:1]:
+            if succeeded(answer := (yield from programs.attempt(DescribeFilter(name)))):
+                info = answer.result
+                body = pack(self._codes[kind], version, info.envelope, info.branches, input)
+                input, patience = payload_of(body.envelope).output, self._world.options.patience
+                answer = yield from programs.attempt(replace(body, channel=name, patience=patience))
+            if answer.error and answer.error.cause == Cause.OUTDATED and was_pending:
+                programs.expected(answer)
+            if not succeeded(answer):
+                break
+        if succeeded(answer) and (upgrades or kind not in OPERATORS):
+            self.confirmed[kind] = version
+        if upgrades and link.groups and not succeeded(answer):
+            self._half_upgraded.add(kind)
+        self._changing.remove(kind)
+        return succeeded(answer)
+
+    # --- dead letters and shared objects ------------------------------------------------------
+
+    def replay(self, step: Step) -> Script[bool]:
+        """Repair the filter that fails, with a `choice` by an upgrade; replay its letters."""
+        for link in (each for each in self.links[: self.depth] if each.fails):
+            if not self.confirmed[link.kind]:
+                yield from self._change(link, bool(step.choice))
+            self.replayed = True
+            replay = ReplayLetters(link.kind, self._world.options.patience)
+            if succeeded(answer := (yield from self._programs.attempt(replay))):
+                self._programs.took_effect(Feature.DEAD_LETTERS, answer.result.succeeded)
+                return self.confirmed[link.kind] > 0
+        return False
+
+    def read_results(self) -> Script[None]:
+        for link in self.links[: self.depth]:
+            self.letters[link.kind] = yield from self._read_letters(link.kind)
+        if self.job.has("objects", upto=self.depth):
+            base, entries, envelope = yield from self._programs.insist(ReadShared("objects"))
+            replicas = Replicas(payload_of(envelope).cls)
+            replicas.hear(News(base, tuple((False, each) for each in entries)))
+            self.total = replicas.values["total"]
+
+    def _read_letters(self, name: str) -> Script[list[str]]:
+        after, traces = 0, list[str]()
+        while True:
+            page = yield from self._programs.insist(ReadLetters(name, after))
+            if page is None or not page.letters:
+                return traces
+            after = page.letters[-1].number
+            traces += (trace for each in page.letters for trace in _traces_in(each, page))
+
+
+def _traces_in(letter: Letter, page: Page) -> list[str]:
+    """Its event is a reading, or the partial result of a pane."""
+    if not letter.type:
+        return [f"no event: {letter.error}"]
+    type = TypeRegistry().resolve(page.types[letter.type])
+    (row,) = load(type, "", [letter.event]).columns.to_pylist()
+    if "trace" in row:
+        return [row["trace"]]
+    return list(loads(row["a0_0"])[0]) if row["mark"] == STATE else []

@@ -1,0 +1,257 @@
+"""Compares what the readers of a job have got with what the oracle expects."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Hashable, Iterator
+
+from activebroker.core.streams import supplier_in
+from activebroker.simulation.checks.allowance import Excuse
+from activebroker.simulation.checks.delivery import compare
+from activebroker.simulation.jobs.allowance import Losses
+from activebroker.simulation.jobs.chain import Chain
+from activebroker.simulation.jobs.filters import POISONED, TIMER, as_reading
+from activebroker.simulation.jobs.oracle import Expected, Row, expect, grouped, origins_of
+from activebroker.simulation.jobs.publishers import Origin, Publishers
+from activebroker.simulation.jobs.readers import ALWAYS, Reader
+from activebroker.simulation.model.job import ALIGNED, JOINS, LEFT, OPERATORS, RIGHT, SHARED, Link
+from activebroker.simulation.world.world import World
+
+Marks = dict[str, dict[str, tuple[int, int]]]  # by kind and trace: a version and a count
+
+
+class Checker:
+    """`lossy` are the publishers of which events may be missing. `is_over`: the channels were
+    closed, so nothing is under way."""
+
+    def __init__(
+        self, world: World, chain: Chain, publishers: Publishers, losses: Losses, is_over: bool
+    ) -> None:
+        self._world, self._chain, self._job = world, chain, chain.job
+        self._publishers, self._losses, self._is_over = publishers, losses, is_over
+        self.lossy = [each for each in publishers.all if losses.excuse(each)]
+        self._marks: Marks = {}
+        self._expected = [Expected(self._published(LEFT))]  # by depth
+        for depth, link in enumerate(chain.links):
+            rows = self._expected[-1].rows
+            if link.kind in JOINS:
+                sides = (chain.name_at(depth), rows), (RIGHT, self._published(RIGHT))
+                rows = [r._replace(supplier=f"{p}/{r.supplier}") for p, own in sides for r in own]
+            self._expected.append(
+                expect(link, rows, chain.letters.get(link.kind, ()), chain.job.jumps)
+            )
+
+    def _published(self, root: str) -> list[Row]:
+        return [row for own in self._publishers.all if own.root == root for row in own.rows]
+
+    def _origins(self, trace: str) -> list[Origin]:
+        return [self._publishers.origins[each] for each in origins_of(trace)]
+
+    def violations(self, readers: list[Reader]) -> Iterator[str]:
+        for reader in readers:
+            for wrong in self._read(reader):
+                kind, _, what = wrong.partition(": ")
+                yield f"{kind}: {reader.name}: {what}"
+        for depth, link in enumerate(self._chain.links):
+            if self._is_known(depth):
+                yield from self._letters(link, depth)
+                yield from self._states(link, depth)
+
+    # --- what is known of a channel -----------------------------------------------------------
+
+    def _is_known(self, depth: int) -> bool:
+        """A result of several events is another one if one of them is lost."""
+        return not (self.lossy and self._job.has(*OPERATORS, upto=depth))
+
+    def _was_flushed(self, depth: int) -> bool:
+        """Whether a switch has made an aligned filter take its waiting events early."""
+        return self._job.has("aligned", upto=min(depth, self._chain.switched))
+
+    def _is_ordered(self, depth: int) -> bool:
+        """Whether each supplier's events have one order. Otherwise only those of a key have."""
+        return all(e.ordered and e.kind not in OPERATORS for e in self._chain.links[:depth])
+
+    def _has_known_times(self, depth: int) -> bool:
+        """Whether it is known how each supplier's newest time advances."""
+        if self._was_flushed(depth):
+            return False
+        above = self._chain.links[:depth]
+        return all(each.ordered and not (each.fails and self._chain.replayed) for each in above)
+
+    def _awaits_all(self, depth: int) -> bool:
+        """Whether an aligned filter has waited for every supplier, from the first event on."""
+        link, deaths = self._chain.links[depth], self._world.deaths
+        if self.lossy or self._job.numbered or not self._has_known_times(depth):
+            return False
+        was_away = any(e.host in deaths if e.host else deaths for e in self._publishers.all)
+        return link.declares or not (link.idles or was_away or depth >= self._job.live)
+
+    # --- events -------------------------------------------------------------------------------
+
+    def _read(self, reader: Reader) -> Iterator[str]:
+        got = []
+        for batch in reader.batches():
+            for content in batch.contents():
+                reading = as_reading(content)
+                got.append(
+                    Row(reading.n, reading.group, reading.trace, supplier_in(batch.supplier))
+                )
+                yield from self._note_marks(reading.marks)
+                yield from self._gained(reader, content, reading.trace)
+        self._world.counts["events checked"] += len(got)
+        if self._is_known(reader.depth):
+            yield from self._compared(reader, got)
+        else:
+            yield from self._accounted(reader, got)
+
+    def _compared(self, reader: Reader, got: list[Row]) -> Iterator[str]:
+        is_ordered = self._is_ordered(reader.depth)
+
+        def lane(row: Row) -> Hashable:
+            """A replayed letter follows later events."""
+            if row.group == POISONED or self._was_flushed(reader.depth):
+                return row.supplier, row.trace
+            return row.supplier if is_ordered else (row.supplier, row.group)
+
+        came, due = grouped(got, lane), grouped(self._expected[reader.depth].rows, lane)
+        for key in due | came:
+            if wrong := self._lane(reader, came.get(key, []), due.get(key, [])):
+                yield wrong
+
+    def _lane(self, reader: Reader, got: list[Row], due: list[Row]) -> str | None:
+        seen, expected = [row[:3] for row in got], [row[:3] for row in due]
+        first = next((n for n, row in enumerate(due) if self._is_owed(reader, row)), len(due))
+        is_complete, losses = reader.has_stayed and self._is_over, self._losses
+        if (wrong := compare(seen, expected, first, is_complete)) is None:
+            return None
+        own = self._origins((due or got)[0].trace)[0].publisher
+        excuse, gaps = losses.excuse(own), self._gaps(reader, own.name)
+        if not losses.allowance.use(excuse or (Excuse.GAP if gaps else None)):
+            return wrong
+        if excuse is Excuse.STATE_LOST:
+            wrong = None  # a new filter takes again what was not acknowledged, or is in a log
+        elif excuse is Excuse.CUT and not gaps and not self._job.has(*ALIGNED, upto=reader.depth):
+            wrong = compare(seen, expected, first, False)
+        else:
+            wrong = compare(seen, expected, first, False, len(due) if excuse else gaps, len(due))
+        owed = [row[:3] for row in due if is_complete and self._is_certain(reader, row)]
+        lacking = [each for each in owed if each not in seen]
+        return wrong or (f"missing: {lacking}, which no failure explains" if lacking else None)
+
+    def _accounted(self, reader: Reader, got: list[Row]) -> Iterator[str]:
+        """Of results that are not known: each event that cannot be lost is in one of them."""
+        due = self._expected[reader.depth].rows
+        if Counter(row[:4] for row in got) == Counter(row[:4] for row in due):
+            return
+        self._losses.allowance.use(self._losses.excuse(self.lossy[0]))
+        if not self._world.era and len(set(got)) < len(got):
+            yield f"once: {[row.trace for row, count in Counter(got).items() if count > 1]}"
+        needs_partners = self._job.has("pattern", "interval_join", upto=reader.depth)
+        if reader.has_stayed and self._is_over and not needs_partners:
+            letters = (trace for own in self._chain.letters.values() for trace in own)
+            came = set(origins_of(" ".join([*letters, *(row.trace for row in got)])))
+            parts = (row._replace(trace=each) for row in due for each in origins_of(row.trace))
+            if lacking := {row.trace for row in parts if self._is_certain(reader, row)} - came:
+                yield f"missing: {sorted(lacking)} are in no result"
+
+    def _is_owed(self, reader: Reader, row: Row) -> bool:
+        """A supplier that is cut off serves a new subscriber only from its return."""
+        return reader.since == ALWAYS or any(
+            each.at > reader.since
+            and (each.is_last or each.publisher.host not in self._world.deaths)
+            for each in self._origins(row.trace)
+        )
+
+    def _is_certain(self, reader: Reader, row: Row) -> bool:
+        """Whether it is owed in spite of the failures."""
+        origins = self._origins(row.trace)
+        if self._gaps(reader, origins[0].publisher.name) and not any(e.is_last for e in origins):
+            return False
+        return self._is_owed(reader, row) and not any(map(self._losses.may_lack, origins))
+
+    def _gaps(self, reader: Reader, supplier: str) -> int:
+        return self._losses.allowance.gaps(reader.consumer, supplier) if reader.consumer else 0
+
+    def _gained(self, reader: Reader, content: object, trace: str) -> Iterator[str]:
+        """An added aggregate is None in the windows that were open, and right in the others."""
+        gained, count = getattr(content, "gained", None), getattr(content, "count", None)
+        if gained is not None and gained != count:
+            yield f"state: the added count of {trace} is {gained}"
+
+    # --- dead letters and states --------------------------------------------------------------
+
+    def _letters(self, link: Link, depth: int) -> Iterator[str]:
+        chain, expected = self._chain, self._expected[depth + 1]
+        if self._world.era or link.kind not in chain.letters:
+            return
+        letters = Counter(chain.letters[link.kind])
+        self._world.counts["dead letters"] += len(letters)
+        if link.kind in ALIGNED:
+            may = expected.late if self._awaits_all(depth) else set(expected.inputs)
+            must = expected.late - expected.unwanted if self._has_known_times(depth) else set()
+        else:
+            may = set() if chain.mended else expected.poisoned
+            must = set() if chain.asked[link.kind] else expected.poisoned
+        wrong = [trace for trace, count in letters.items() if count > 1 or trace not in may]
+        if wrong := [trace for trace in wrong if not self._is_lossy(trace)]:
+            yield f"letters: {link.kind} has {wrong} without cause, or twice"
+        lacking = sorted(trace for trace in must - set(letters) if not self._is_lossy(trace))
+        if lacking and self._is_over:
+            yield f"letters: {link.kind} lacks {lacking}"
+
+    def _is_lossy(self, trace: str) -> bool:
+        """A letter without an event reports a loss."""
+        publishers = [each.publisher for each in self._origins(trace)] or self.lossy
+        return any(each in self.lossy for each in publishers)
+
+    def _note_marks(self, marks: str) -> Iterator[str]:
+        for kind, trace, version, count in (each.split("|") for each in marks.split()):
+            mark = int(version), int(count)
+            before = self._marks.setdefault(kind, {}).setdefault(trace, mark)
+            if before != mark and not self._is_lossy(trace):
+                yield f"state: {kind} has marked {trace} with {mark}, and for others with {before}"
+
+    def _states(self, link: Link, depth: int) -> Iterator[str]:
+        kind, expected = link.kind, self._expected[depth + 1]
+        has_total = kind == "objects" and self._is_over and not self.lossy
+        if has_total and self._chain.total != len(expected.rows):
+            yield f"history: {len(expected.rows)} updates add up to {self._chain.total}"
+        marks = self._marks.get(kind, {})
+        rows = [row for row in expected.rows if row.trace in marks and row.group != POISONED]
+        for lane in grouped(rows, lambda row: (row.supplier, row.stream, row.group)).values():
+            own = self._origins(lane[0].trace)[0].publisher
+            if self._losses.may_restart(own) or self._was_flushed(depth + 1):
+                continue
+            self._world.counts["states checked"] += len(lane)
+            yield from self._versions(link, depth, lane)
+            if self.lossy and self._job.has(*SHARED, upto=depth + 1):
+                continue
+            counts, due = (
+                [marks[r.trace][1] for r in lane],
+                [expected.counts[r.trace] for r in lane],
+            )
+            if kind in ("arrival", "join"):
+                due = sorted(counts)
+            elif kind == "keyed" and not self._has_known_times(depth):
+                counts, due = ([count % TIMER for count in each] for each in (counts, due))
+            if counts != due:
+                yield f"state: {kind} counts {[row.trace for row in lane]} as {counts}, not {due}"
+        if kind in ("arrival", "join") and not self.lossy:
+            sizes = Counter(row.group for row in expected.rows)
+            for group, own_rows in grouped(rows, lambda row: row.group).items():
+                counts = sorted(marks[row.trace][1] for row in own_rows)
+                if len(set(counts)) < len(counts) or counts[-1] > sizes[group]:
+                    yield f"history: {kind} counts {sizes[group]} events of a key as {counts}"
+
+    def _versions(self, link: Link, depth: int, lane: list[Row]) -> Iterator[str]:
+        """The old code has the events published before the call, unless they wait on their way;
+        the new code has those published after it has returned."""
+        kind, latest = link.kind, 0
+        waits = self._job.has(*ALIGNED, "idle", "log", upto=depth + 1) or self._world.deaths
+        for row in lane if kind != "rules" else ():
+            version, origin = self._marks[kind][row.trace][0], self._origins(row.trace)[0]
+            is_sent = origin.publisher.supplier is not None and not waits
+            most = (origin.asked if is_sent else self._chain.asked)[kind]
+            if not (least := max(latest, origin.confirmed[kind])) <= version <= most:
+                yield f"version: {kind} took {row.trace} in {version}, not {least} to {most}"
+            latest = version

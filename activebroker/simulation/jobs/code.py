@@ -1,0 +1,158 @@
+"""Packs the filters of links, and their later versions. Each is analysed once in a process."""
+
+from __future__ import annotations
+
+import operator
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+from activebroker.events import EventType
+from activebroker.events.match import match_type
+from activebroker.filters import Envelope, FilterSpec, analyse, pack
+from activebroker.filters.event_time.settings import Watermark
+from activebroker.filters.shared import Shared
+from activebroker.filters.shipping.each import pack_each
+from activebroker.filters.shipping.join_branches import Branches, pack_join
+from activebroker.filters.shipping.next_version import branch_steps, pack_successor
+from activebroker.filters.shipping.system_envelopes import pack_sequencer, pack_sink
+from activebroker.patterns import Pattern
+from activebroker.protocol.requests import Reconfigure
+from activebroker.simulation.jobs import filters
+from activebroker.simulation.jobs.filters import GAP, LATENESS, READING, SIZE, UNWANTED, first_gate
+from activebroker.simulation.model.filters import KEY, payload_of
+from activebroker.simulation.model.job import OPERATORS, Kind
+from activebroker.windows import Aggregate, Collect, Count, Fold, IntervalJoin, Session, Tumbling
+
+CACHED = 4096
+CONSISTENCIES = "eventual", "sequential", "lease"
+CLASSES: dict[str, type[filters.Select]] = {
+    "select": filters.Select,
+    "rules": filters.Select,
+    "twice": filters.Twice,
+    "count": filters.Tally,
+    "join": filters.Tally,
+    "table": filters.Table,
+    "hooks": filters.Hooks,
+    "idle": filters.Idle,
+    "objects": filters.Objects,
+    "arrival": filters.Arrival,
+    "keyed": filters.Timed,
+    "aligned": filters.Timed,
+    "keyed_join": filters.Timed,
+}
+
+
+class Code(NamedTuple):
+    """All that the filter of a link depends on."""
+
+    kind: Kind
+    parents: tuple[str, ...]  # of a join
+    watermark: Watermark | None
+    consistency: Any
+    fails: bool
+    partitioned: bool
+    partial: bool
+
+
+class Packed(NamedTuple):
+    envelope: Envelope
+    output: EventType
+    branches: Branches = ()
+    first_half: Envelope | None = None
+
+
+@lru_cache(CACHED)
+def packed(code: Code) -> Packed:
+    """The first version."""
+    filter, input, first_half = _filter(code, 0), READING, None
+    if code.kind == "rules":
+        return Packed(pack_each(filter, READING, key=KEY, named=True)[0], match_type(READING))
+    if code.partial:
+        above, filter = filter.halves(READING)
+        first_half, input, *_ = _pack(FilterSpec.of(above), READING)
+    spec = FilterSpec.of(filter).partitioned() if code.partitioned else FilterSpec.of(filter)
+    return _pack(spec, input, code.parents)._replace(first_half=first_half)
+
+
+@lru_cache(CACHED)
+def plain(cls: Any, input: EventType) -> Envelope:
+    return _pack(FilterSpec.of(cls), input).envelope
+
+
+@lru_cache(CACHED)
+def sink(input: EventType) -> Envelope:
+    return pack_sink(input, key=KEY)
+
+
+@lru_cache(1)
+def sequencer() -> Envelope:
+    return pack_sequencer(READING, key=KEY)
+
+
+@lru_cache(CACHED)
+def upgrade(
+    code: Code, version: int, running: Envelope, branches: tuple[Envelope, ...], input: EventType
+) -> Reconfigure:
+    """The request for the link's channel, or for the half that has this input."""
+    filter = _filter(code, version)
+    filter = filter.halves(READING)[input is not READING] if code.partial else filter
+    parents = [(each, input) for each in code.parents or ("",)]
+    new = pack_successor(running, filter, None, parents, key=KEY)
+    return Reconfigure("", new.envelope, "", 0.0, True, *branch_steps(branches, new.branches, KEY))
+
+
+@lru_cache(CACHED)
+def reconfiguration(
+    code: Code, version: int, running: Envelope, branches: tuple[Envelope, ...], input: EventType
+) -> Reconfigure:
+    """The lateness grows by less than a unit, so the same events are late."""
+    spec = payload_of(running).spec
+    assert spec is not None
+    values = {} if code.kind in OPERATORS else {"version": version}
+    values |= {"lateness": LATENESS + version} if code.watermark else {}
+    new = _pack(spec.reconfigured(values), input, code.parents)
+    steps = branch_steps(branches, new.branches, KEY)
+    return Reconfigure("", new.envelope, "", 0.0, False, *steps, running.code_hash)
+
+
+def _pack(spec: FilterSpec, input: EventType, parents: tuple[str, ...] = ()) -> Packed:
+    if parents:
+        return Packed(*pack_join(spec, [(name, input) for name in parents], key=KEY, named=True))
+    envelope = pack(spec, input, analyse(spec, input), key=KEY, named=True)
+    return Packed(envelope, spec.output_type(input))
+
+
+def _filter(code: Code, version: int) -> Any:
+    """What a user would pass to `derive`, or to `derive_each`."""
+    if code.kind in OPERATORS:
+        return _operator(code, version)
+    own: dict[str, Any] = {"kind": code.kind, "gate": first_gate(code.kind), "fails": code.fails}
+    if code.watermark is not None:
+        own |= {"shared": True, "lateness": LATENESS, "watermark": code.watermark}
+    elif code.kind == "arrival":
+        own |= {"shared": True, "deterministic": False}
+    elif code.consistency:
+        own["total"] = Shared(0, code.consistency)
+
+    def of(base: type) -> tuple[type, int]:
+        return type(base.__name__, (base,), own | {"__module__": "types"}), version
+
+    filter = of(CLASSES[code.kind])
+    return {"all": filter, "odd": of(filters.EverySecond)} if code.kind == "rules" else filter
+
+
+def _operator(code: Code, version: int) -> Any:
+    options = {"key": "group", "time": "n", "lateness": LATENESS, **vars(code.watermark)}
+    if code.kind == "interval_join":
+        return IntervalJoin(between=(-GAP, GAP), max_events=10_000 + version, **options)
+    if code.kind == "pattern":
+        pattern = Pattern(max_partial=1000 + version, **options)
+        return pattern.begin("first", filters.is_any).followed_by("second", filters.is_any)
+    for name, field in (("traces", "trace"), ("marks", "marks")):
+        fold = Fold(list, filters.appended, field=field, merge=operator.add, type=list[str])
+        options[name] = fold if code.partial else Collect(field)
+    options |= {"count": Count()} | ({"gained": Count()} if version else {})
+    gate = first_gate(code.kind)
+    where = f"gate <= {gate + version} OR gate > {gate + UNWANTED}"
+    shape = Session(GAP) if code.kind == "session" else Tumbling(SIZE)
+    return Aggregate(shape, where=where, partial=code.partial, **options)

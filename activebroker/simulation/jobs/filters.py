@@ -1,0 +1,217 @@
+"""The events and the filters of jobs.
+
+Each filter leaves a mark on what it forwards, with its version and a count, so the end of the chain
+shows the state of every filter above it. Each version has a wider predicate than the one before.
+Suppliers publish the events that it adds only when the change has returned, so it does not depend
+on the moment of a change which events come.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, MutableMapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from activebroker.events import Event, EventType
+from activebroker.filters import FIFOFilter, KeyedFilter
+from activebroker.filters.intercepts import Load
+from activebroker.filters.statedict import StateDict
+from activebroker.simulation.model.job import KINDS, Kind
+
+UNIT = 16  # of time; each supplier has a residue of its own
+LATENESS, SIZE, GAP = 2 * UNIT, 5 * UNIT, 3 * UNIT
+MAX_JUMP, WRONG_TIME = 1000 * UNIT, 10**7 * UNIT
+TIMER = 10_000  # what a timer adds to a count
+# Gates, counted from a filter's first: those below are wanted from the version of that number on.
+UNWANTED, POISON = 8, 9
+POISONED = 7  # the group of the events on which a filter fails
+
+
+def first_gate(kind: Kind) -> int:
+    return 10 * (1 + KINDS.index(kind))
+
+
+@dataclass(frozen=True)
+class Reading:
+    """`n` is its time, and `group` its key. `trace` names the published events that it is made
+    of, and tells it from all others."""
+
+    n: int
+    group: int
+    trace: str
+    gate: int = 0
+    marks: str = ""
+    blob: bytes = field(default=b"", repr=False)
+
+    def marked(self, kind: str, version: int, count: int) -> Reading:
+        marks = f"{self.marks} {kind}|{self.trace}|{version}|{count}"
+        return Reading(self.n, self.group, self.trace, self.gate, marks, self.blob)
+
+    def copied(self) -> Reading:
+        return Reading(self.n, self.group, self.trace + "'", self.gate, self.marks, self.blob)
+
+
+READING = EventType.of(Reading)
+
+
+class Select(FIFOFilter):
+    parameters = ("version",)
+    kind, gate, fails = "", 0, False  # each link has a subclass that sets these
+
+    def __init__(self, version: int = 0) -> None:
+        self.version = version
+
+    def enqueue(self, event: Event) -> None:
+        gate = event.content.gate
+        if self.fails and self.version == 0 and gate == self.gate + POISON:
+            raise ValueError("planted")
+        if gate <= self.gate + self.version or gate > self.gate + UNWANTED:
+            self.take(event)
+
+    def take(self, event: Event) -> None:
+        super().enqueue(event)
+
+
+class Twice(Select):
+    stateless = True
+
+    def take(self, event: Event) -> None:
+        super().take(event)
+        if event.content.group == 1:
+            super().take(event.replace(event.content.copied()))
+
+
+class Tally(Select):
+    """Numbers the events of each group."""
+
+    def __init__(self, version: int = 0) -> None:
+        self.version = version
+        self.counts: MutableMapping[int, int] = {}
+
+    def take(self, event: Event) -> None:
+        reading = event.content
+        count = self.counts[reading.group] = self.counts.get(reading.group, 0) + 1
+        super().take(event.replace(reading.marked(self.kind, self.version, count)))
+
+
+class Table(Tally):
+    def __init__(self, version: int = 0) -> None:
+        self.version = version
+        self.counts = StateDict(dict.fromkeys(range(12), 0))
+
+
+class Hooks(Tally):
+    """Its hooks change its state, which has to be saved before it continues."""
+
+    def on_emitted(self, counts: Mapping[str, int]) -> None:
+        self.emitted = sum(counts.values())
+
+    def on_load(self, load: Load) -> None:
+        self.waiting = load.waiting
+
+
+class Idle(Tally):
+    """Holds its latest event back until the next one comes, or none has for a while."""
+
+    deterministic = False
+    idle_after = 0.7
+    held: Event | None = None
+
+    def take(self, event: Event) -> None:
+        self.on_idle()
+        self.held = event
+
+    def on_idle(self) -> None:
+        if self.held is not None:
+            super().take(self.held)
+            self.held = None
+
+    def on_end(self) -> None:
+        self.on_idle()
+
+
+class Objects(Tally):
+    total: Any  # its link sets a shared object
+
+    def take(self, event: Event) -> None:
+        self.total.update(1)
+        super().take(event)
+
+
+class Arrival(Select, KeyedFilter):
+    key: Any = "group"
+
+    def __init__(self, version: int = 0) -> None:
+        self.version = version
+        self.count = 0
+
+    def take(self, event: Event) -> None:
+        self.count += 1
+        super().take(event.replace(event.content.marked(self.kind, self.version, self.count)))
+
+
+class Timed(Arrival):
+    """Each event of group 0 or 1 sets a timer, which shows in the later counts."""
+
+    time = "n"
+
+    def take(self, event: Event) -> None:
+        super().take(event)
+        if event.content.group < 2:
+            self.set_timer(event.content.n + GAP)
+
+    def on_timer(self, time: int) -> None:
+        self.count += TIMER
+
+
+class EverySecond(Arrival):
+    """A keyed rule."""
+
+    def take(self, event: Event) -> None:
+        self.count += 1
+        if self.count % 2:
+            KeyedFilter.enqueue(self, event)
+
+
+class Mirror(FIFOFilter):
+    """Forwards all, and acknowledges only after a checkpoint."""
+
+    def __init__(self) -> None:
+        self.seen = 0
+
+    def enqueue(self, event: Event) -> None:
+        self.seen += 1
+        super().enqueue(event)
+
+
+class Adapter(FIFOFilter):
+    """Makes readings of matches and of results, so that any filter can follow any other."""
+
+    output = Reading
+    stateless = True
+
+    def enqueue(self, event: Event) -> None:
+        self.forward(as_reading(event.content))
+
+
+def as_reading(content: Any) -> Reading:
+    """The content of an event of any link."""
+    if hasattr(content, "trace"):
+        return Reading(content.n, content.group, content.trace, content.gate, content.marks)
+    if hasattr(content, "names"):
+        return as_reading(content.content).marked("rules", -1, len(content.names))
+    if hasattr(content, "traces"):
+        traces = f"[{','.join(sorted(content.traces))}={content.count}]"
+        return Reading(content.end, content.group, traces, 0, "".join(content.marks))
+    is_match = hasattr(content, "first")
+    one, other = (content.first, content.second) if is_match else (content.left, content.right)
+    traces = f"({one.trace},{other.trace})"
+    return Reading(max(one.n, other.n), one.group, traces, 0, one.marks + other.marks)
+
+
+def appended(values: list[str], value: str) -> list[str]:
+    return [*values, value]
+
+
+def is_any(reading: Reading) -> bool:
+    return reading.gate >= 0

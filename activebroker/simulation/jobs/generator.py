@@ -1,0 +1,248 @@
+"""Draws a job: its features, then a chain that has them all, then what users do and what fails."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Collection
+from dataclasses import replace
+from typing import Any
+
+from activebroker.core.combinations import Feature as Property
+from activebroker.core.combinations import combine
+from activebroker.routing.policies import ROUTERS
+from activebroker.simulation.features import Feature, draw_features
+from activebroker.simulation.model.job import ALIGNED, Job, Kind, Link
+from activebroker.simulation.model.scenario import Do, Fault, FaultKind, Options, Scenario, Step
+from activebroker.simulation.model.systems import FAULTY, NARROWS, SPARSE
+from activebroker.simulation.scenarios.generator import AIMS
+from activebroker.simulation.world.registrars import LEADER
+
+F = Feature
+KIND_OF: dict[Feature, Kind] = {
+    F.LOG: "log",
+    F.PATTERN: "pattern",
+    F.INTERLEAVING: "arrival",
+    F.SHARED_OBJECTS: "objects",
+    F.RULES: "rules",
+    F.HOOKS: "hooks",
+    F.ON_IDLE: "idle",
+    F.LARGE_STATE: "table",
+}
+PLAIN: tuple[Kind, ...] = "select", "twice", "count", "keyed"
+# The first step of a feature always comes, and each of the others in a third of its jobs.
+STEPS: dict[Feature, tuple[Do, ...]] = {
+    F.MOVE: ("move", "move", "move", "move sink"),
+    F.UPGRADE: ("upgrade", "upgrade"),
+    F.RECONFIGURE: ("reconfigure", "reconfigure"),
+    F.RELAY: ("offload", "offload", "distribute"),
+    F.ROUTING: ("publish", "attach", "subscribe"),
+    F.SWITCH: ("switch", "switch"),
+    F.DEAD_LETTERS: ("replay", "replay"),
+    F.REPLAY: ("derive past",),
+    F.SOURCE: ("publish", "pause source", "move source", "fail server"),
+    F.SINK: ("publish", "fail server"),
+    F.MEMBERS: ("publish", "revoke"),
+    F.CONSUMER_GROUP: ("join group", "join group", "join group", "leave group", "commit"),
+}
+
+
+def draw_job(
+    seed: int, forced: Collection[Feature] = (), barred: Collection[Feature] = ()
+) -> Scenario:
+    rng = random.Random(f"job {seed}")
+    features = draw_features(rng, forced, barred)
+    options = _options(rng, features)
+    links = _Chain(rng, features).draw()
+    is_aligned = any(each.kind in ALIGNED for each in links)
+    job = Job(
+        links,
+        suppliers=rng.choice(
+            (0, 1) if F.SOURCE in features and F.RELAY not in features else (1, 2)
+        ),
+        numbered=F.NUMBERED in features,
+        keeps=F.NUMBERED in features and (is_aligned or rng.random() < 0.5),
+        replays=F.REPLAY in features,
+        jumps=F.MAX_JUMP in features,
+        sink=F.SINK in features,
+        in_programs=rng.random() < 0.15,
+    )
+    return Scenario(seed, options, *_Schedule(rng, features, options).draw(), job)
+
+
+def _options(rng: random.Random, features: frozenset[Feature]) -> Options:
+    pick, has = rng.choice, features.__contains__
+    restarts = has(F.DATA) or has(F.RESTART)
+    brokers = pick((2, 2, 2, 3) if has(F.REPLICATION) else (1, 2, 2))
+    data = has(F.DATA) * (pick((1, 3, 3, brokers + 1)) if has(F.REPLICATION) else 1)
+    return Options(
+        brokers=brokers,
+        sources=pick((1, 1, 2)),
+        sinks=pick((1, 1, 1, 2)),
+        loss=pick((0.0, 0.0, 0.0, 0.01, 0.05, 0.2)),
+        duplication=pick((0.0, 0.0, 0.0, 0.02, 0.2)),
+        reordering=pick((0.0, 0.0, 0.0, 0.05, 0.3)),
+        straggling=pick((0.0, 0.0, 0.02, 0.1)),
+        slowest=pick((0.001, 0.01, 0.01, 0.05)),
+        jitter=pick((0.0, 0.5, 1.0)),
+        blob=pick((0, 0, 100_000)) * has(F.SLOW),
+        pace=pick((0.0, 0.0, 0.0, 0.02)),
+        work=pick((0.0, 0.001, 0.005, 0.03)),
+        patience=pick((20.0, 20.0, 20.0, 20.0, 3.0, 0.3)),
+        lease=60.0 * has(F.LEASE),
+        rejoining=restarts or has(F.REJOINING),
+        restarts=restarts,
+        noticed=pick((0.0, 0.05, 0.05, 0.05)),
+        block=pick((24, 200)) * has(F.LARGE_STATE),
+        routing=pick(list(ROUTERS)[1:]) if has(F.ROUTING) else "direct",
+        zones=pick((1, 2, 3)) if has(F.ROUTING) else 1,
+        causal=has(F.CAUSAL),
+        replays=has(F.REPLAY),
+        replicated=has(F.REPLICATION),
+        data=data,
+        sync=pick((0.0, 0.005, 0.05)) * has(F.DATA),
+        hasty=pick((0.0, 0.0, 0.1)) * (data > 1),
+        partitions=pick((1, 2)) * has(F.SOURCE),
+        source=sum(pick((0, bit)) for bit in (NARROWS, SPARSE, FAULTY)) * has(F.SOURCE),
+        members=int(has(F.MEMBERS)),
+        guest=has(F.MEMBERS) and has(F.RELAY),
+        dying=pick((0.05, 0.2)) * has(F.WORKERS),
+        cost=pick((0.01, 0.05)) * has(F.SLOW),
+        burst=3 if has(F.SLOW) else 1,
+    )
+
+
+class _Chain:
+    """Gives each feature to a link that may have it, and adds a link only if there is none."""
+
+    def __init__(self, rng: random.Random, features: frozenset[Feature]) -> None:
+        self._rng, self._has = rng, features.__contains__
+        self._links: list[Link] = []
+
+    def draw(self) -> tuple[Link, ...]:
+        rng, pick, has, links = self._rng, self._rng.choice, self._has, self._links
+        for feature in filter(has, KIND_OF):
+            self._add(KIND_OF[feature])
+        if has(F.WINDOW):
+            self._add(pick(("window", "window", "session")), partial=has(F.PARTIAL))
+        if has(F.INTERVAL_JOIN):
+            self._add("interval_join")
+        elif has(F.JOIN):
+            self._add("keyed_join" if has(F.EVENT_TIME) and rng.random() < 0.7 else "join")
+        if has(F.EVENT_TIME):
+            self._give(lambda e: e.kind in ALIGNED, "aligned", idles=has(F.IDLE_TIMEOUT))
+        if rng.random() < 0.3 or all(each.kind == "log" for each in links):
+            self._add(pick(PLAIN))
+        if has(F.UNORDERED):
+            self._give(lambda e: e.kind not in PLAIN[:2], "keyed", groups=2, ordered=False)
+        if has(F.KEY_GROUPS) and (not has(F.UNORDERED) or rng.random() < 0.2):
+            self._give(lambda e: True, "keyed", groups=pick((2, 2, 3)))
+        if has(F.AT_SUPPLIER):
+            self._give(lambda e: not e.groups, "count", at_supplier=True)
+        if has(F.RECONFIGURE):
+            self._give(lambda e: e.kind != "rules", pick(PLAIN))
+        if has(F.DEAD_LETTERS):
+            self._give(lambda e: e.kind not in (*ALIGNED, "rules"), pick(PLAIN), fails=True)
+        if has(F.SLOW):
+            self._give(lambda e: e.kind != "select", "count", slow=True)
+        rng.shuffle(links)
+        while not self._is_in_order():
+            rng.shuffle(links)
+        return tuple(replace(each, declares=self._declares(each)) for each in links)
+
+    def _add(self, kind: Kind, **settings: Any) -> None:
+        self._links.append(Link(kind, self._rng.randrange(64), **settings))
+
+    def _give(self, suits: Callable[[Link], bool], otherwise: Kind, **settings: Any) -> None:
+        changed = [(n, replace(e, **settings)) for n, e in enumerate(self._links) if suits(e)]
+        if allowed := [(n, e) for n, e in changed if e.kind != "log" and combine(*e.properties)]:
+            place, link = self._rng.choice(allowed)
+            self._links[place] = link
+        else:
+            self._add(otherwise, **settings)
+
+    def _is_in_order(self) -> bool:
+        for depth, link in enumerate(self._links):
+            above = [each for own in self._links[:depth] for each in own.properties]
+            streams = (each for each in above if each is not Property.SHARED_OBJECTS)
+            if link.kind == "hooks" and not all(combine(Property.INTERCEPTS, e) for e in streams):
+                return False
+            if link.fails and Property.WINDOW in above:  # it fails on no result
+                return False
+        return not (self._has(F.REPLAY) and self._links[-1].kind == "log")
+
+    def _declares(self, link: Link) -> bool:
+        return link.kind in ALIGNED and not link.idles and self._rng.random() < 0.5
+
+
+class _Schedule:
+    """Most faults strike while a request is under way, and events cross both."""
+
+    def __init__(self, rng: random.Random, features: frozenset[Feature], options: Options) -> None:
+        self._rng, self._has, self._options = rng, features.__contains__, options
+        self._turn = 12 * options.slowest + options.sync + 0.02  # about what a request takes
+        self._length = 4 * self._turn + rng.choice((0.2, 1.5))
+        self._steps: list[Step] = []
+        self._faults: list[Fault] = []
+
+    def draw(self) -> tuple[tuple[Step, ...], tuple[Fault, ...]]:
+        rng, pick = self._rng, self._rng.choice
+        steps: list[Do] = ["subscribe"] * (rng.random() < 0.25)
+        steps += ["close supplier"] * (rng.random() < 0.15)
+        for first, *others in (STEPS[each] for each in STEPS if self._has(each)):
+            steps += [first, *(each for each in others if rng.random() < 1 / 3)]
+        times = [rng.uniform(self._turn, self._length) for _ in range(len(steps) + 1)]
+        self._draw_faults(lambda: pick(times) + pick((0.3, 1, 3)) * rng.random() * self._turn)
+        backs = [each.at + each.seconds for each in self._faults if each.do in ("crash", "outage")]
+        self._publish(0.0, self._turn, 4)
+        for do, at in zip(steps, times, strict=False):
+            at = pick(backs) + rng.uniform(0.0, 3.0) if backs and rng.random() < 0.2 else at
+            host, object, place = (rng.randrange(64) for _ in range(3))
+            choice = rng.randrange(16) if do == "join group" else pick((0, 1))
+            choice *= do != "move" or self._has(F.AT_SUPPLIER)
+            place = place % 2 + 1 if do == "join group" else place
+            self._steps.append(Step(at, do, host, object, choice, place))
+            self._publish(at - self._turn / 4, pick((1, 3)) * self._turn, 2)
+        for fault in self._faults[:3]:
+            self._publish(fault.at - self._turn / 2, self._turn, 2)
+        self._publish(max([self._length, *backs]), self._turn, 2)
+        return tuple(sorted(self._steps, key=lambda step: step.at)), tuple(self._faults)
+
+    def _publish(self, at: float, over: float, times: int) -> None:
+        first, size = self._rng.randrange(64), self._rng.choice((1, 2, 4, 6))
+        self._steps.append(Step(max(0.0, at), "publish", 0, first, size, 0, times, over))
+
+    def _draw_faults(self, moment: Callable[[], float]) -> None:
+        rng, pick, has, options = self._rng, self._rng.choice, self._has, self._options
+        brokers, programs = options.brokers + 1, options.sources + options.sinks
+
+        def add(chance: float, do: FaultKind, host: int, *seconds: float) -> bool:
+            if drawn := rng.random() < chance:
+                how = rng.randrange(64), pick(seconds), rng.random() < 0.6
+                self._faults.append(Fault(moment(), do, host, *how, again=do != "outage"))
+            return drawn
+
+        def broker() -> int:
+            return LEADER if options.replicated and rng.random() < 0.4 else rng.randrange(brokers)
+
+        survivors = pick((0, 0, 0, 2, 4))
+        if add(has(F.RESTART), "outage", survivors, 0.0, 0.5, 3.0) and add(0.15, "outage", 0, 0.5):
+            self._faults[-1] = replace(self._faults[-1], at=rng.uniform(4.0, 14.0))
+        for chance in (0.5, 0.12):
+            if add(
+                chance, "crash", broker(), *[0.0] * (chance > 0.2 and brokers > 2), 0.002, 0.05, 0.5
+            ):
+                crash = self._faults[-1]
+                if has(F.MOVE) and rng.random() < 0.25:
+                    self._faults[-1] = replace(crash, at=0.0, host=0, when=pick(list(AIMS)))
+                elif rng.random() < 0.4:  # what it sends last does not arrive everywhere
+                    at = max(0.0, crash.at - self._turn)
+                    self._faults.append(replace(crash, at=at, do="cut", seconds=2.0, both=False))
+        add(0.08, "crash", brokers + rng.randrange(programs), 0.05, 0.5)
+        add(0.3 * has(F.REJOINING), "pause", brokers + rng.randrange(programs), 12.0)
+        add(0.4, pick(("pause", "cut", "slow")), rng.randrange(64), 0.1, 0.5, 2.0)
+        add(0.04, pick(("pause", "cut")), rng.randrange(64), 14.0)
+        add(0.06, "leave", broker(), 0.5, 3.0)
+        add(0.02, "claim", rng.randrange(64), 0.0)
+        add(0.15 * has(F.DATA), "data", rng.randrange(options.data or 1), 0.3, 2.0, 8.0)
+        add(0.15 * (options.data > 2), "wipe", rng.randrange(3), 0.05, 3.0)
+        add(0.2 * has(F.LOG), "disk", rng.randrange(brokers), 0.3, 2.0)

@@ -1,0 +1,153 @@
+"""What each link of a job makes of the published events, in plain Python.
+
+The oracle is told one thing about the run: the dead letters of each link. It checks them against
+the events that must be letters and those that may, and continues without them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
+from dataclasses import dataclass, field
+from itertools import pairwise
+from typing import Any, NamedTuple
+
+from activebroker.simulation.jobs.filters import (
+    GAP,
+    LATENESS,
+    POISON,
+    SIZE,
+    TIMER,
+    UNWANTED,
+    WRONG_TIME,
+    first_gate,
+)
+from activebroker.simulation.model.job import ALIGNED, RIGHT, SHARED, WINDOWS, Link
+
+STREAMS = {
+    "window": "Aggregate",
+    "session": "Aggregate",
+    "pattern": "Pattern",
+    "interval_join": "IntervalJoin",
+}
+_ORIGIN = re.compile(r"[\w/]+:\d+")
+
+
+class Row(NamedTuple):
+    n: int
+    group: int
+    trace: str
+    supplier: str
+    gate: int = 0
+    stream: int = 0  # of its supplier; a filter that is not shared has an instance for each
+
+
+def origins_of(trace: str) -> list[str]:
+    """The traces of the published events that an event is made of."""
+    return _ORIGIN.findall(trace)
+
+
+@dataclass
+class Expected:
+    """Of one link. All but `rows` are about its input, by trace."""
+
+    rows: list[Row]
+    inputs: dict[str, Row] = field(default_factory=dict)
+    counts: dict[str, int] = field(default_factory=dict)
+    late: set[str] = field(default_factory=set)  # behind the watermark of their own supplier
+    unwanted: set[str] = field(default_factory=set)
+    poisoned: set[str] = field(default_factory=set)
+
+
+def expect(link: Link, rows: list[Row], letters: Collection[str], jumps: bool) -> Expected:
+    kind, gate = link.kind, first_gate(link.kind)
+    found = Expected([], {row.trace: row for row in rows})
+    found.unwanted = {row.trace for row in rows if row.gate == gate + UNWANTED}
+    found.poisoned = {row.trace for row in rows if row.gate == gate + POISON}
+    if kind in ALIGNED:
+        found.late = set(_late(rows, jumps))
+        rows = sorted(rows, key=lambda row: (row.n, row.supplier))
+    dropped = found.unwanted.union(letters)
+    found.counts = dict(_counts(link, rows, dropped))
+    found.rows = [row for row in rows if row.trace not in dropped]
+    if kind == "twice":
+        found.rows = [each for row in found.rows for each in _twice(row)]
+    elif kind in STREAMS:
+        operator = _windows if kind in WINDOWS else _matches if kind == "pattern" else _pairs
+        groups = grouped(found.rows, lambda row: row.group).items()
+        results = (Row(n, g, t, STREAMS[kind]) for g, own in groups for n, t in operator(link, own))
+        found.rows = sorted(results, key=lambda row: row.n)
+    return found
+
+
+def grouped(rows: Iterable[Row], key: Callable[[Row], Hashable]) -> dict[Any, list[Row]]:
+    groups: dict[Hashable, list[Row]] = {}
+    for row in rows:
+        groups.setdefault(key(row), []).append(row)
+    return groups
+
+
+def _late(rows: list[Row], jumps: bool) -> Iterator[str]:
+    """With `max_jump`, neither a wrong time advances the watermark, nor a first one by itself."""
+    for own in grouped(rows, lambda row: row.supplier).values():
+        newest = 0
+        for row in own[jumps:]:
+            newest = max(newest, row.n) if row.n < WRONG_TIME else newest or own[0].n
+            if row.n < newest - LATENESS:
+                yield row.trace
+
+
+def _counts(link: Link, rows: list[Row], dropped: set[str]) -> Iterator[tuple[str, int]]:
+    """Events that are dropped still advance the time of their stream."""
+    has_timers = link.kind in ("keyed", "aligned", "keyed_join")
+    streams = grouped(rows, lambda row: link.kind in SHARED or (row.supplier, row.stream))
+    for stream in streams.values():
+        counts, timers, newest = Counter[int](), defaultdict[int, set[int]](set), stream[0].n
+        for n, group, trace, *_ in stream:
+            newest = max(newest, n)
+            if trace in dropped:
+                continue
+            due = {time for time in timers[group] if time <= newest}
+            counts[group] += 1 + TIMER * len(due)
+            timers[group] -= due
+            if has_timers and group < 2:
+                timers[group].add(n + GAP)
+            yield trace, 1 + counts[group] % 2 if link.kind == "rules" else counts[group]
+
+
+def _twice(row: Row) -> list[Row]:
+    return [row, row._replace(trace=row.trace + "'")] if row.group == 1 else [row]
+
+
+# Each operator takes the rows of one key in time order, and yields times and traces.
+
+
+def _windows(link: Link, rows: list[Row]) -> Iterator[tuple[int, str]]:
+    def end(row: Row) -> int:
+        return row.n + GAP if link.kind == "session" else (row.n // SIZE + 1) * SIZE
+
+    windows = [[rows[0]]]
+    for before, row in pairwise(rows):
+        if row.n > end(before) if link.kind == "session" else row.n >= end(before):
+            windows.append([])
+        windows[-1].append(row)
+    for window in windows:
+        yield end(window[-1]), f"[{','.join(sorted(row.trace for row in window))}={len(window)}]"
+
+
+def _matches(link: Link, rows: list[Row]) -> Iterator[tuple[int, str]]:
+    for first, second in pairwise(rows):
+        yield second.n, f"({first.trace},{second.trace})"
+
+
+def _pairs(link: Link, rows: list[Row]) -> Iterator[tuple[int, str]]:
+    for place, row in enumerate(rows):
+        for earlier in rows[:place]:
+            if _is_right(row) != _is_right(earlier) and row.n - earlier.n <= GAP:
+                left, right = sorted((row, earlier), key=_is_right)
+                yield row.n, f"({left.trace},{right.trace})"
+
+
+def _is_right(row: Row) -> bool:
+    return row.supplier.startswith(f"{RIGHT}/")

@@ -1,0 +1,289 @@
+"""Runs a job: sets it up, lets its users act under faults, lets it recover, and checks it."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from activebroker.core.names import member_of
+from activebroker.core.timeouts import LOST_AFTER
+from activebroker.node.dataplane.block_cache import SWEEP
+from activebroker.node.dataplane.state_transfer import AHEAD
+from activebroker.protocol.members import BROKER, DERIVE, PUBLISH, SUBSCRIBE, Invited, Revoke
+from activebroker.protocol.requests import CloseChannel
+from activebroker.protocol.roles import RelayRole
+from activebroker.simulation.actors.consumer_groups import Groups
+from activebroker.simulation.actors.faults import Faults
+from activebroker.simulation.checks import delivery
+from activebroker.simulation.checks.allowance import Allowance
+from activebroker.simulation.durable.members import GUEST
+from activebroker.simulation.features import Feature
+from activebroker.simulation.jobs.allowance import Losses
+from activebroker.simulation.jobs.chain import Chain
+from activebroker.simulation.jobs.checker import Checker
+from activebroker.simulation.jobs.filters import as_reading
+from activebroker.simulation.jobs.programs import LOOK, Programs, Script
+from activebroker.simulation.jobs.publishers import LAST_TIME, Publishers, hosts_by_supplier
+from activebroker.simulation.jobs.readers import Reader, Readers
+from activebroker.simulation.model.job import ALIGNED, JOINS, MEMBER, WINDOWS
+from activebroker.simulation.model.machines import waits_for_a_place
+from activebroker.simulation.model.scenario import Scenario, Step
+from activebroker.simulation.model.systems import Store
+from activebroker.simulation.world.users import Users, pick
+from activebroker.simulation.world.world import Stuck
+
+F = Feature
+PATIENCE = 120.0  # virtual seconds for each phase, once nothing fails
+BY_KINDS = {
+    F.LOG: ("log",),
+    F.JOIN: JOINS,
+    F.EVENT_TIME: ALIGNED,
+    F.WINDOW: WINDOWS,
+    F.PATTERN: ("pattern",),
+    F.INTERVAL_JOIN: ("interval_join",),
+    F.INTERLEAVING: ("arrival",),
+    F.SHARED_OBJECTS: ("objects",),
+    F.RULES: ("rules",),
+    F.HOOKS: ("hooks",),
+    F.ON_IDLE: ("idle",),
+    F.LARGE_STATE: ("table",),
+}
+BY_COUNTS = {
+    F.DATA: "data writes",
+    F.RESTART: "fabric restarts",
+    F.REJOINING: "hosts back",
+    F.WORKERS: "workers killed",
+    F.CONSUMER_GROUP: "events handed to members",
+}
+
+
+class Play:
+    def __init__(self, users: Users, scenario: Scenario, allowance: Allowance) -> None:
+        assert scenario.job is not None
+        self._users, self._world, self._scenario = users, users.world, scenario
+        self._job = job = scenario.job
+        self._programs = programs = Programs(users)
+        self._chain = chain = Chain(programs, job, list(hosts_by_supplier(job, scenario.options)))
+        self._publishers = Publishers(programs, chain, scenario.seed)
+        self._readers = Readers(programs, chain)
+        self._groups = Groups(users)
+        self._losses = Losses(self._world, chain, allowance)
+        self._restless_from = math.inf  # filters that follow the clock may never let all be quiet
+        self._has_rest = False  # the links that start in the past have been asked for
+
+    def run(self, faults: Faults) -> None:
+        world, scenario = self._world, self._scenario
+        world.inspect = delivery.forgotten
+        self._invite()
+        self._complete(self._set_up())
+        stages = (each for host in world.alive() for each in host.node.plane.stages.values())
+        self._programs.took_effect(
+            F.ROUTING, any(isinstance(e.spec.role, RelayRole) for e in stages)
+        )
+        for step in scenario.steps:
+            world.soon(step.at, partial(self._do, step))
+        faults.plan(scenario.faults)
+        world.run_for(scenario.length)
+        faults.heal()
+        if any(each.idles or each.kind == "idle" for each in self._job.links):
+            longest = max((each.seconds for each in scenario.faults), default=0.0)
+            self._restless_from = world.env.now + longest + LOST_AFTER
+        self._wait(self._is_calm)
+        self._complete(self._repair())
+        self._complete(self._last_events())
+        self._groups.finish(self._complete)
+        self._complete(self._publishers.finish_source())
+        self._complete(self._close())
+        self._complete(self._chain.read_results())
+        self._check()
+        self._leave()
+
+    def _invite(self) -> None:
+        world = self._world
+        for name, host in world.hosts.items():
+            if not host.member.is_broker:
+                world.make_home(name)  # every program has a supervisor
+        if world.options.members:
+            roles = tuple((role, "*") for role in (PUBLISH, SUBSCRIBE, DERIVE))
+            world.invite(Invited(MEMBER, MEMBER, roles))
+        if world.options.guest:
+            world.invite(Invited(member_of(GUEST), member_of(GUEST), ((BROKER, "*"),)))
+
+    def _set_up(self) -> Script[None]:
+        yield from self._publishers.open_roots()
+        yield from self._publishers.open_suppliers()
+        yield from self._publishers.add_source()
+        yield from self._chain.derive(self._job.live)
+        yield from self._readers.open_live(any(e.do == "switch" for e in self._scenario.steps))
+        if self._job.live == len(self._job.links):
+            yield from self._derive_rest()
+
+    # --- steps --------------------------------------------------------------------------------
+
+    def _do(self, step: Step, _: object) -> None:
+        chain, publishers, readers = self._chain, self._publishers, self._readers
+        scripts: dict[str, Callable[[Step], Script[Any]]] = {
+            "publish": publishers.publish,
+            "close supplier": publishers.close,
+            "offload": publishers.offload,
+            "distribute": publishers.offload,
+            "pause source": publishers.change_source,
+            "move source": publishers.change_source,
+            "move": chain.move,
+            "upgrade": chain.change,
+            "reconfigure": chain.change,
+            "replay": chain.replay,
+            "subscribe": readers.subscribe,
+            "switch": readers.switch,
+            "move sink": readers.move_sink,
+            "derive past": self._derive_rest,
+            "revoke": self._revoke,
+        }
+        if step.do in scripts:
+            self._programs.start(scripts[step.do](step))
+        elif step.do in Groups.STEPS:
+            self._groups.do(step)
+        elif step.do == "fail server":
+            self._fail_server(step)
+        else:
+            self._users.do(step)
+
+    def _derive_rest(self, _: object = None) -> Script[None]:
+        if not self._has_rest:
+            self._has_rest = True
+            self._programs.took_effect(F.REPLAY, self._publishers.origins)
+            yield from self._chain.derive(len(self._job.links))
+            yield from self._readers.open_last()
+
+    def _revoke(self, step: Step) -> Script[None]:
+        world = self._world
+        if (name := pick(list(filter(member_of, world.hosts)), step.object)) and not world.era:
+            world.revoked.add(name)
+            world.silence.excuse(name, math.inf)
+            yield from self._programs.attempt(Revoke(member_of(name)))
+
+    def _fail_server(self, step: Step) -> None:
+        system = pick(list(self._world.systems.values()), step.object)
+        if isinstance(system, Store) and step.choice:
+            system.lost_answers += 1
+        elif system is not None:
+            system.failures += 1 + step.place % 3
+
+    # --- once nothing fails -------------------------------------------------------------------
+
+    def _repair(self) -> Script[None]:
+        """Do what the manual tells users to do after such failures."""
+        chain, publishers = self._chain, self._publishers
+        if self._world.era:
+            depth, chain.depth = chain.depth, 0
+            yield from publishers.open_roots()
+            yield from chain.derive(depth)
+            if self._job.sink and depth == len(chain.links):
+                yield from self._readers.add_sink()
+        if self._world.era or self._job.in_programs:
+            yield from publishers.add_source()
+        if self._world.deaths:
+            yield from publishers.resume_source()
+        yield from self._derive_rest()
+        while len(self._programs.running) > 1:
+            yield LOOK
+        yield from self._readers.ensure_one()
+
+    def _last_events(self) -> Script[None]:
+        """New events reach every reader, though no channel is closed."""
+        yield LOOK
+        publishers = self._publishers
+        publishers.publish_last()
+        # An aligned filter may wait for a supplier that has died until its channel is closed.
+        is_held = self._job.has(*ALIGNED) and any(map(self._losses.is_cut, publishers.all))
+        if publishers.all[0] in publishers.open and not is_held:
+            for reader in self._readers.all:
+                while reader.has_stayed and not _has_last(reader):
+                    yield LOOK
+
+    def _close(self) -> Script[None]:
+        for name in self._publishers.roots:
+            root = self._chain.channels[name]
+            root.closed = root.lasted = True
+            yield from self._programs.insist(CloseChannel(name))
+        while any(each.there and not each.intake.ended for each in self._users.consumers):
+            yield LOOK
+        while self._job.sink and not self._readers.store.finished:
+            yield LOOK
+
+    def _is_calm(self) -> bool:
+        world = self._world
+        is_quiet = world.env.now > self._restless_from or world.quiet()
+        return is_quiet and world.agreed() and not waits_for_a_place(world.directory)
+
+    def _complete(self, script: Script[None] | None = None) -> None:
+        programs = self._programs
+        if script is not None:
+            programs.start(script)
+        self._wait(lambda: not programs.running and self._is_calm() and not self._users.waiting())
+
+    def _wait(self, reached: Callable[[], bool]) -> None:
+        try:
+            self._world.run_until(reached, PATIENCE)
+        except Stuck as stuck:
+            scripts = [getattr(each, "__name__", "") for each in self._programs.running]
+            errors = [f"{w}: {a.error!r}" for w, _, a in self._users.requests[-2:] if a.error]
+            raise Stuck(
+                f"{scripts} wait for {self._users.waiting()} {errors[-1:]}; {stuck}"
+            ) from None
+
+    def _check(self) -> None:
+        world, readers = self._world, self._readers.all
+        world.violations += delivery.endings(self._users, self._losses.allowance)
+        checker = Checker(world, self._chain, self._publishers, self._losses, True)
+        world.violations += checker.violations(readers)
+        last = [each for each in readers if each.depth == len(self._job.links) and each.has_stayed]
+        if not checker.lossy and any(map(_has_last, last)):
+            world.counts["jobs without any loss"] += 1
+            world.met = frozenset(world.features | self._features())
+
+    def _features(self) -> set[Feature]:
+        """Those that have taken effect, given that events have passed the whole chain."""
+        job, links, world = self._job, self._job.links, self._world
+        has: dict[Feature, object] = {
+            F.REPLICATION: len(world.hubs) > 1,
+            F.MEMBERS: any(each.name == MEMBER and each.rows for each in self._publishers.all),
+            F.SOURCE: any(self._publishers.topic.committed.values()),
+            F.CAUSAL: world.options.causal,
+            F.SINK: self._readers.store.batches,
+            F.AT_SUPPLIER: any(each.at_supplier for each in links),
+            F.KEY_GROUPS: any(each.groups for each in links),
+            F.UNORDERED: any(not each.ordered for each in links),
+            F.PARTIAL: any(each.partial for each in links),
+            F.IDLE_TIMEOUT: any(each.idles for each in links),
+            F.SLOW: world.slow,
+            F.LEASE: world.options.lease,
+        }
+        has |= {feature: job.has(*kinds) for feature, kinds in BY_KINDS.items()}
+        has |= {feature: world.counts[what] for feature, what in BY_COUNTS.items()}
+        return {feature for feature, holds in has.items() if holds}
+
+    def _leave(self) -> None:
+        world = self._world
+        for consumer in self._users.consumers:
+            if consumer.there:
+                self._users.leave(consumer)
+        self._complete()
+
+        def left() -> list[str]:
+            return [what for host in world.alive() for what in delivery.nothing_left(host)]
+
+        # What was copied ahead waits a while, and so do blocks that nobody holds.
+        until = world.env.now + AHEAD + 2 * SWEEP
+        while left() and world.env.now < until:
+            world.run_for(1.0)
+        world.violations += left()
+        for host in (*world.alive(), *world.ended):
+            world.violations += delivery.membership(host)
+
+
+def _has_last(reader: Reader) -> bool:
+    batches = reversed(list(reader.batches()))
+    return any(as_reading(each).n >= LAST_TIME for batch in batches for each in batch.contents())

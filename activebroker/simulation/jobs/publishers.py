@@ -1,0 +1,322 @@
+"""Where the events of a job come from: suppliers, the partitions of a source, numbered batches."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter, deque
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from activebroker.core.errors import Closed
+from activebroker.events import Batch, describe, encode
+from activebroker.protocol.numbered import begin_of
+from activebroker.protocol.requests import (
+    CloseSupplier,
+    Distribute,
+    Offload,
+    OpenChannel,
+    OpenSupplier,
+)
+from activebroker.protocol.sources import AddSource, ChangeSource, DescribeConnector
+from activebroker.protocol.specs import CAUSAL, DIRECT, ConnectorSpec
+from activebroker.simulation.durable.members import GUEST
+from activebroker.simulation.features import Feature
+from activebroker.simulation.jobs import code
+from activebroker.simulation.jobs.chain import RIGHT_SUPPLIER, Chain
+from activebroker.simulation.jobs.filters import (
+    MAX_JUMP,
+    POISON,
+    POISONED,
+    READING,
+    UNIT,
+    UNWANTED,
+    WRONG_TIME,
+    Reading,
+    first_gate,
+)
+from activebroker.simulation.jobs.oracle import Row
+from activebroker.simulation.jobs.programs import (
+    AGAIN,
+    LOOK,
+    OWNER,
+    Programs,
+    Script,
+    is_ready,
+    succeeded,
+)
+from activebroker.simulation.model.job import (
+    ALIGNED,
+    BATCHES,
+    JOINS,
+    LEFT,
+    MEMBER,
+    MEMBERS_HOST,
+    RIGHT,
+    SOURCE,
+    Job,
+)
+from activebroker.simulation.model.scenario import SOURCE_NAMES, Options, Step
+from activebroker.simulation.model.systems import Topic
+from activebroker.simulation.world.user_records import Supplier
+from activebroker.simulation.world.users import pick
+
+UNGATED = "log", "pattern", "interval_join"
+LAST_TIME = 2 * MAX_JUMP  # the last events begin here, after all others
+
+
+@dataclass(eq=False)
+class Publisher:
+    name: str
+    root: str
+    host: str  # empty for a partition
+    clock: int
+    supplier: Supplier | None = None
+    rows: list[Row] = field(default_factory=list)
+    acknowledged: int = 0  # so many of them
+
+
+class Origin(NamedTuple):
+    """A published event, with the versions of the filters at that moment."""
+
+    publisher: Publisher
+    index: int
+    at: float
+    confirmed: Counter[str]
+    asked: Counter[str]
+    is_last: bool  # it was published when all faults were over
+
+
+def hosts_by_supplier(job: Job, options: Options) -> dict[str, str]:
+    """Of the first root, without the numbered supplier."""
+    hosts = {f"s{n + 1}": SOURCE_NAMES[n % options.sources] for n in range(job.suppliers)}
+    hosts |= {f"{SOURCE}/p{n}": "" for n in range(options.partitions)}
+    return hosts | ({MEMBER: MEMBERS_HOST} if options.members else {})
+
+
+def connector(name: str, portable: bool) -> ConnectorSpec:
+    return ConnectorSpec(name, name, f"simulated://{name}", b"", portable=portable)
+
+
+class Readings(Topic):
+    """A topic whose records are stored."""
+
+    type = READING
+
+    def __init__(self, rng: random.Random, kind: int, partitions: int) -> None:
+        super().__init__(rng, kind, partitions)
+        self.records: dict[tuple[str, int], Reading] = {}
+
+    def content(self, partition: str, n: int) -> Reading:
+        return self.records[partition, n]
+
+    def append(self, partition: str, reading: Reading) -> None:
+        n = self.lengths[partition] + self.is_bad(self.lengths[partition])
+        self.records[partition, n], self.lengths[partition] = reading, n + 1
+
+
+class Publishers:
+    def __init__(self, programs: Programs, chain: Chain, seed: int) -> None:
+        self._programs, self._chain, self._world = programs, chain, programs.world
+        self._job, self._options = job, options = chain.job, programs.world.options
+        self._random = rng = random.Random(f"events {seed}")  # the network does not shift these
+        hosts = hosts_by_supplier(job, options) | (
+            {BATCHES: SOURCE_NAMES[0]} if job.numbered else {}
+        )
+        self.all = [
+            Publisher(name, LEFT, at, rng.choice((6, 6, 10, 25))) for name, at in hosts.items()
+        ]
+        if job.has(*JOINS):
+            self.all.append(Publisher(RIGHT_SUPPLIER, RIGHT, SOURCE_NAMES[options.sources - 1], 6))
+        self.roots = [LEFT, *[RIGHT] * job.has(*JOINS)]
+        self.origins: dict[str, Origin] = {}
+        self.topic = Readings(self._world.random, options.source, options.partitions)
+        self._batches: deque[Batch] = deque()  # numbered ones that are not acknowledged
+        self._number = 0
+        if options.partitions:
+            self._world.systems[SOURCE] = self.topic
+
+    # --- opening and closing ------------------------------------------------------------------
+
+    def open_roots(self, name: str = OWNER) -> Script[None]:
+        for root in self.roots:
+            body = OpenChannel(root, describe(READING))
+            if is_causal := (self._options.causal and root == LEFT):
+                body = OpenChannel(root, body.type, None, CAUSAL, code.sequencer())
+            yield from self._programs.insist(body, name)
+            self._chain.record(root)
+            self._chain.channels[root].relayed |= is_causal or self._options.routing != DIRECT
+
+    def open_suppliers(self) -> Script[None]:
+        for name in SOURCE_NAMES[: self._options.sources] if self._options.restarts else ():
+            yield from self.open_roots(name)
+        for own in (each for each in self.all if each.host and each.name != BATCHES):
+            outlet = yield from self._programs.insist(
+                OpenSupplier(own.root, own.name, ""), own.host
+            )
+            host, root = self._world.hosts[own.host], self._chain.channels[own.root]
+            supply = host.open_supply(outlet, lambda batch: None)
+            own.supplier = Supplier(root, own.name, host, outlet, supply)
+            root.supplied_at.add(host.name)
+            self._programs.users.suppliers.append(own.supplier)
+
+    def add_source(self) -> Script[None]:
+        if self._options.partitions:
+            at = None if self._job.in_programs else self._chain.brokers(self._options.source)[0]
+            spec = connector(SOURCE, portable=at is not None)
+            yield from self._programs.insist(AddSource(LEFT, spec, describe(READING), "", at))
+
+    def finish_source(self) -> Script[None]:
+        self.topic.ends = True
+        while self._options.partitions:
+            if (yield from self._programs.insist(DescribeConnector(SOURCE))).state == "finished":
+                return
+            yield LOOK
+
+    def close(self, step: Step) -> Script[None]:
+        """One supplier of the first root stays."""
+        others = [each.supplier for each in self.all[1:] if each.root == LEFT and each.supplier]
+        if (
+            (own := pick(others, step.object))
+            and is_ready(own.host)
+            and not (own.over or own.waits)
+        ):
+            own.closed = True
+            yield from self._programs.ask(own.host, CloseSupplier(LEFT, own.name))
+
+    # --- events -------------------------------------------------------------------------------
+
+    def publish(self, step: Step) -> Script[None]:
+        """The publishers take turns, from the one that `object` picks."""
+        for turn in range(step.times if step.choice else 0):
+            if own := pick(self.open, step.object + turn):
+                events = [self._draw(own) for _ in range(step.choice * self._options.burst)]
+                if self._job.jumps and own is self.all[0] and not own.rows:
+                    events += [(own.clock, 2, 0), (WRONG_TIME // UNIT, 2, 0), (own.clock, 2, 0)]
+                    self._programs.took_effect(Feature.MAX_JUMP)
+                self._send(own, events)
+            yield step.over / step.times
+
+    def publish_last(self) -> None:
+        """Events that all filters want, far enough apart to take the first through every window."""
+        count = 1 + 3 * sum(each.kind in ALIGNED for each in self._job.links)
+        for own in self.open:
+            if own.name != BATCHES or len(self.open) == 1:
+                self._send(
+                    own, [(LAST_TIME // UNIT + 20 * n + 4, 0, 0) for n in range(count)], True
+                )
+
+    @property
+    def open(self) -> list[Publisher]:
+        def is_open(own: Supplier) -> bool:
+            return not own.over or (own.host.rejoining and not own.closed)
+
+        return [each for each in self.all if each.supplier is None or is_open(each.supplier)]
+
+    def _draw(self, own: Publisher) -> tuple[int, int, int]:
+        """The time, group and gate of an event."""
+        rng, links = self._random, self._job.links
+        own.clock += rng.choice((0, 1, 1, 2, 4))
+        time, group = own.clock - rng.choice((0, 0, 0, 0, 0, 1, 2, 3, 6)), rng.randrange(4)
+        gated = [each for each in links if each.kind not in UNGATED]
+        chance, number = rng.random(), rng.randrange(64)
+        if chance < 0.2 and (link := pick([each for each in links if each.fails], number)):
+            return time, POISONED, first_gate(link.kind) + POISON
+        if (link := pick(gated, number)) is None:
+            return time, group, 0
+        gate = UNWANTED if chance > 0.8 else self._chain.confirmed[link.kind]
+        return time, group, first_gate(link.kind) + gate
+
+    def _send(
+        self, own: Publisher, events: list[tuple[int, int, int]], is_last: bool = False
+    ) -> None:
+        world, first, readings = self._world, len(own.rows), []
+        stream = self._number if own.name == BATCHES and not self._job.keeps else 0
+        versions = self._chain.confirmed.copy(), self._chain.asked.copy()
+        for index, (time, group, gate) in enumerate(events, first):
+            n, trace = time * UNIT + 1 + self.all.index(own), f"{own.name}:{index}"
+            own.rows.append(Row(n, group, trace, own.name, gate, stream))
+            self.origins[trace] = Origin(own, index, world.env.now, *versions, is_last)
+            readings.append(Reading(n, group, trace, gate, "", bytes(self._options.blob)))
+        world.counts["events published"] += len(events)
+        world.note("step", own.host or OWNER, f"{own.name} publishes {first}, {len(events)} events")
+        if (supplier := own.supplier) and supplier.supply:
+            supplier.supply.waiting.append(encode(READING, readings, own.name, first, 0))
+            supplier.host.pump(supplier.outlet)
+            if self._random.random() < 0.3 and is_ready(supplier.host) and not supplier.waits:
+                self._programs.start(self._flush(own, supplier))
+        elif own.name == BATCHES:
+            self._batches.append(encode(READING, readings, BATCHES, begin_of(self._number)[1], 0))
+            self._number += 1
+            if len(self._batches) == 1:
+                self._programs.start(self._publish_once(own))
+        else:
+            for reading in readings:
+                self.topic.append(own.name.partition("/")[2], reading)
+
+    def _flush(self, own: Publisher, supplier: Supplier) -> Script[bool]:
+        host, count = supplier.host, len(own.rows)
+        answer = host.sync(supplier.outlet, lambda _: None)
+        self._programs.users.requests.append((f"flushes {own.name}", host, answer))
+        yield host, answer
+        if succeeded(answer):
+            own.acknowledged = max(own.acknowledged, count)
+        return succeeded(answer)
+
+    def _publish_once(self, own: Publisher) -> Script[None]:
+        """Repeat each batch until it is acknowledged; and some once more, as after a timeout."""
+        programs, root = self._programs, self._chain.channels[LEFT]
+        root.supplied_at.add(own.host)
+        while self._batches:
+            batch, host = self._batches[0], (yield from programs.host(own.host))
+            body = OpenSupplier(LEFT, BATCHES, "", batch.first_seq >> 32)
+            if not succeeded(opened := (yield from programs.ask(host, body))):
+                yield from programs.ask(host, CloseSupplier(LEFT, BATCHES, True))
+                yield AGAIN
+                continue
+            supply = host.open_supply(opened.result, lambda batch: None)
+            supply.keep, supply.is_whole = self._job.keeps, True
+            host.publish(opened.result, batch)
+            while supply.waiting and supply.closed is None and host.alive:
+                yield LOOK
+            closed = yield from programs.ask(host, CloseSupplier(LEFT, BATCHES, supply.keep))
+            supplier = Supplier(root, BATCHES, host, opened.result)
+            if not (succeeded(closed) and (yield from self._flush(own, supplier))):
+                yield AGAIN
+            elif self._world.random.random() < 0.7:
+                self._batches.popleft()
+                programs.took_effect(Feature.NUMBERED)
+
+    # --- other steps --------------------------------------------------------------------------
+
+    def offload(self, step: Step) -> Script[None]:
+        ready = [each for each in self._programs.users.suppliers if is_ready(each.host)]
+        if (own := pick([each for each in ready if not each.over], step.object)) is None:
+            return
+        own.channel.relayed = True
+        names, patience = (own.channel.name, own.name), self._options.patience
+        to_guest = self._options.guest and step.choice and is_ready(self._world.hosts[GUEST])
+        to = GUEST if to_guest else self._chain.brokers(step.place)[0]
+        is_tree = step.do == "distribute" and own.name != MEMBER
+        body = Distribute(*names, 2, patience) if is_tree else Offload(*names, to, patience)
+        answer = yield from self._programs.ask(own.host, body)
+        self._programs.took_effect(Feature.RELAY, succeeded(answer) and not is_tree)
+
+    def change_source(self, step: Step) -> Script[None]:
+        if not self._options.partitions:
+            return
+        if step.do == "pause source":
+            yield from self._change_source(paused=True)
+            yield 0.1 + step.choice
+            yield from self.resume_source()
+        elif not self._job.in_programs:
+            (to,) = self._chain.brokers(step.place)
+            yield from self._change_source(place=to)
+
+    def resume_source(self) -> Script[None]:
+        if self._options.partitions:
+            yield from self._change_source(paused=False)
+
+    def _change_source(self, paused: bool | None = None, place: str | None = None) -> Script[None]:
+        answer = yield from self._programs.attempt(ChangeSource(LEFT, SOURCE, paused, place))
+        if self._world.era and isinstance(answer.error, Closed):  # it is added again later
+            self._programs.expected(answer)

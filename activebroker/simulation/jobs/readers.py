@@ -1,0 +1,175 @@
+"""Who takes the events of a job: subscriptions, an invited member, a sink, and the log's disk."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+
+from activebroker.core.combinations import Feature as Property
+from activebroker.core.combinations import combine
+from activebroker.directory.access.permissions import FIRST_INLET
+from activebroker.directory.model.parts import CONSUMER
+from activebroker.events import Batch
+from activebroker.filters.shipping.signed_envelope import signed
+from activebroker.node.inputs import InletClosed
+from activebroker.protocol.requests import Derive, Move, Subscribe, SwitchChannel, Unsubscribe
+from activebroker.protocol.specs import Since
+from activebroker.simulation.features import Feature
+from activebroker.simulation.jobs import code
+from activebroker.simulation.jobs.chain import Chain
+from activebroker.simulation.jobs.filters import Mirror
+from activebroker.simulation.jobs.programs import (
+    AGAIN,
+    OWNER,
+    Programs,
+    Script,
+    is_ready,
+    succeeded,
+)
+from activebroker.simulation.jobs.publishers import connector
+from activebroker.simulation.model.filters import KEY
+from activebroker.simulation.model.job import MEMBER, MEMBERS_HOST
+from activebroker.simulation.model.scenario import SINK_NAMES, Step
+from activebroker.simulation.model.systems import Store
+from activebroker.simulation.world.user_records import Consumer
+
+SINK, MIRROR = "out", "mirror"
+ALWAYS = -math.inf
+
+
+@dataclass(eq=False)
+class Reader:
+    """It is owed all that the first `depth` links make of the events published after `since`."""
+
+    name: str
+    depth: int
+    since: float
+    batches: Callable[[], Iterable[Batch]]
+    consumer: Consumer | None = None
+
+    @property
+    def has_stayed(self) -> bool:
+        own = self.consumer
+        return own is None or (own.there and not own.host.expelled and own.intake.error is None)
+
+
+class Readers:
+    def __init__(self, programs: Programs, chain: Chain) -> None:
+        self.all: list[Reader] = []
+        self.store = Store()
+        self._programs, self._users, self._world = programs, programs.users, programs.world
+        self._chain, self._job = chain, chain.job
+        self._last_host = SINK_NAMES[self._world.options.sinks - 1]
+        self._switching: Reader | None = None
+
+    def open_live(self, switches: bool) -> Script[None]:
+        """Those that are there before the first event."""
+        chain, world = self._chain, self._world
+        for depth, link in enumerate(chain.links, 1):
+            if link.kind == "log":
+                self.all.append(Reader("the log's disk", depth, ALWAYS, self._logged))
+        if world.options.members:
+            parent, own = chain.name_at(chain.depth), f"{MEMBER}.{MIRROR}"
+            envelope = signed(code.plain(Mirror, chain.type_at(chain.depth)), KEY, author=MEMBER)
+            at = CONSUMER if world.random.random() < 0.3 else chain.brokers(1)[0]
+            yield from chain.add(Derive(parent, own, envelope, at, ""), MEMBERS_HOST)
+            yield from self._subscribe(MEMBERS_HOST, chain.depth, name=own)
+        if world.options.routing != "direct":  # only subscriptions to a root are routed
+            yield from self._subscribe(self._last_host, 0)
+        if switches:
+            allowed = [combine(Property.SWITCH, *each.properties) for each in chain.links]
+            self._switching = yield from self._subscribe(OWNER, [*allowed, False].index(False))
+
+    def open_last(self) -> Script[None]:
+        """Those at the end of the chain. A replay waits only for the first."""
+        job, depth = self._job, len(self._job.links)
+        if job.sink:
+            self._world.systems[SINK] = self.store
+            yield from self.add_sink()
+            self.all.append(Reader("the sink", depth, ALWAYS, lambda: self.store.batches))
+        yield from self._subscribe(self._last_host, depth, is_late=job.sink and job.live < depth)
+
+    def add_sink(self) -> Script[None]:
+        chain, is_local = self._chain, self._job.in_programs
+        at = CONSUMER if is_local else chain.brokers(self._world.random.randrange(4))[0]
+        envelope, spec = code.sink(chain.type_at(chain.depth)), connector(SINK, not is_local)
+        yield from chain.add(Derive(chain.name_at(chain.depth), SINK, envelope, at, "", sink=spec))
+
+    def ensure_one(self) -> Script[None]:
+        """Somebody has to see the last events."""
+        depth = self._chain.depth
+        if not any(each.depth == depth and each.consumer and each.has_stayed for each in self.all):
+            yield from self._subscribe(OWNER, depth, is_late=True)
+
+    def subscribe(self, step: Step) -> Script[None]:
+        """To any channel of the chain; with a `choice`, to a log from its beginning."""
+        depth = step.object % (self._job.live + 1)
+        is_past = bool(step.choice) and self._chain.name_at(depth) == "log"
+        host = SINK_NAMES[step.host % self._world.options.sinks]
+        yield from self._subscribe(host, depth, not is_past, Since(0) if is_past else None)
+
+    def _subscribe(
+        self, at: str, depth: int, is_late: bool = False, since: Since | None = None, name: str = ""
+    ) -> Script[Reader]:
+        name, world = name or self._chain.name_at(depth), self._world
+        while True:
+            host, inlet = (
+                (yield from self._programs.host(at)),
+                FIRST_INLET + self._users.new_inlet(),
+            )
+            intake = host.open_inlet(inlet, world.options.pace or None, since is not None)
+            answer = yield from self._programs.ask(host, Subscribe(name, "", inlet, since))
+            if succeeded(answer) and host.alive:
+                break
+            host.give(InletClosed(inlet))
+            host.request(Unsubscribe(name, inlet))
+            is_late = since is None  # that attempt may have started a replay
+            yield AGAIN
+        consumer = Consumer(self._chain.channels[name], host, inlet, intake, True, since=since)
+        self._users.consumers.append(consumer)
+        who, began = (
+            f"consumer {len(self.all)} of {name} at {at}",
+            world.env.now if is_late else ALWAYS,
+        )
+        self.all.append(reader := Reader(who, depth, began, lambda: intake.batches, consumer))
+        return reader
+
+    def _logged(self) -> list[Batch]:
+        records = (each for disk in self._world.disks_of("log") for each in disk.records)
+        return [each.batch for each in records if each.batch is not None]
+
+    def switch(self, step: Step) -> Script[None]:
+        """To a filter that forwards all, or back: the consumer must not notice it."""
+        reader, chain = self._switching, self._chain
+        if reader is None or (consumer := reader.consumer) is None or consumer.switching:
+            return
+        if not (reader.has_stayed and is_ready(host := consumer.host)):
+            return
+        consumer.switching = True
+        inlet, old, new = (
+            self._users.new_inlet(),
+            consumer.channel.name,
+            chain.name_at(reader.depth),
+        )
+        if old == new:
+            new, envelope = f"{MIRROR}{inlet}", code.plain(Mirror, chain.type_at(reader.depth))
+            (at,) = chain.brokers(step.place)
+            derive = Derive(old, new, envelope, at, "", gated=bool(step.choice))
+            if not succeeded((yield from self._programs.ask(host, derive))):
+                return
+            chain.record(new, old, OWNER)
+
+        def switched() -> None:
+            host.intakes[inlet] = host.intakes.pop(consumer.inlet, consumer.intake)
+            consumer.channel, consumer.inlet = chain.channels[new], inlet
+            self._programs.took_effect(Feature.SWITCH)
+
+        host.switches[inlet], chain.switched = switched, reader.depth
+        body = SwitchChannel(old, consumer.inlet, new, inlet, "", self._world.options.brief)
+        consumer.switching = not succeeded((yield from self._programs.ask(host, body)))
+
+    def move_sink(self, step: Step) -> Script[None]:
+        if SINK in self._chain.channels and not self._job.in_programs:
+            (to,) = self._chain.brokers(step.place)
+            yield from self._programs.attempt(Move(SINK, to, "", self._world.options.patience))

@@ -1,0 +1,102 @@
+"""A job as plain data: who publishes, the chain of filters that all events pass, and who reads."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal, get_args
+
+from activebroker.core.combinations import Feature as Property
+
+# A job has each kind once at most, so a kind is also the name of its channel.
+Kind = Literal[
+    "select",  # stateless, with an exact predicate
+    "twice",  # stateless, and forwards some events twice
+    "count",
+    "table",  # counts in a StateDict
+    "hooks",
+    "idle",  # holds events back until `on_idle`
+    "objects",  # has a shared object
+    "rules",
+    "keyed",
+    "arrival",  # keyed and shared, in the order of arrival
+    "aligned",  # keyed and shared, in time order
+    "join",
+    "keyed_join",
+    "interval_join",
+    "window",
+    "session",
+    "pattern",
+    "log",
+]
+KINDS: tuple[Kind, ...] = get_args(Kind)
+JOINS = "join", "keyed_join", "interval_join"
+WINDOWS = "window", "session"
+OPERATORS = *WINDOWS, "pattern", "interval_join"  # their results are a stream of their own
+ALIGNED = *OPERATORS, "aligned", "keyed_join"
+SHARED = *ALIGNED, "arrival", "join"
+LEFT, RIGHT = "x", "y"  # the roots; the second one feeds only a join
+SOURCE, BATCHES = "in", "batches"  # the names of the source, and of the numbered supplier
+MEMBER, MEMBERS_HOST = "ann", "~ann:home"
+
+_PROPERTIES: dict[Property, tuple[str, ...]] = {
+    Property.JOIN: JOINS,
+    Property.WINDOW: OPERATORS,
+    Property.SHARED: SHARED,
+    Property.LOG: ("log",),
+    Property.EACH: ("rules",),
+    Property.INTERCEPTS: ("hooks",),
+    Property.ON_IDLE: ("idle",),
+    Property.SHARED_OBJECTS: ("objects",),
+    Property.UNKEYED_STATE: ("count", "table", "hooks", "idle", "objects", "join"),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Link:
+    """A filter of the chain, or its log."""
+
+    kind: Kind
+    place: int = 0  # counts modulo the places that it may have
+    at_supplier: bool = False
+    groups: int = 0  # key groups; 0: it runs at one place
+    ordered: bool = True
+    partial: bool = False
+    idles: bool = False  # it has an idle timeout
+    declares: bool = False  # its watermark names its suppliers
+    fails: bool = False  # on some events, until it is changed
+    slow: bool = False
+
+    @property
+    def properties(self) -> list[Property]:
+        """Its features in the table of combinations."""
+        own = {
+            Property.AT_SUPPLIER: self.at_supplier,
+            Property.KEY_GROUPS: self.groups > 0,
+            Property.PARTIAL: self.partial,
+            Property.IDLE_TIMEOUT: self.idles,
+        } | {each: self.kind in kinds for each, kinds in _PROPERTIES.items()}
+        return [each for each, holds in own.items() if holds]
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    """The rest of it is in the scenario's options and steps."""
+
+    links: tuple[Link, ...] = ()
+    suppliers: int = 1  # of the first root, beside its source, its batches and its member
+    numbered: bool = False
+    keeps: bool = False  # numbered batches do not end their stream
+    replays: bool = False  # the links below the log are derived later, and start in the past
+    jumps: bool = False  # some timestamps are wrong, and aligned filters have a `max_jump`
+    sink: bool = False
+    in_programs: bool = False  # the source and the sink do not run at brokers
+
+    def has(self, *kinds: str, upto: int | None = None) -> bool:
+        """Whether one of the first so many links is of these kinds."""
+        return any(each.kind in kinds for each in self.links[:upto])
+
+    @property
+    def live(self) -> int:
+        """How many links are derived before the first event is published."""
+        kinds = [each.kind for each in self.links]
+        return kinds.index("log") + 1 if self.replays and "log" in kinds else len(kinds)

@@ -1,0 +1,22 @@
+"""Which generator draws the scenario of a seed."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from activebroker.simulation.features import Feature
+from activebroker.simulation.jobs.generator import draw_job
+from activebroker.simulation.model.scenario import Scenario
+from activebroker.simulation.scenarios.generator import draw
+from activebroker.simulation.scenarios.rare_kinds import AIMED
+
+MOVES = 28  # times `AIMED`: the first seed of the scenarios that aim at moves
+
+
+def scenario_of(
+    seed: int, forced: Collection[Feature] = (), barred: Collection[Feature] = ()
+) -> Scenario:
+    """A job; or, from a billion on, a scenario that aims at one mechanism."""
+    if seed < AIMED or forced or barred:
+        return draw_job(seed, forced, barred)
+    return draw(seed % AIMED if seed // AIMED == MOVES else seed)
