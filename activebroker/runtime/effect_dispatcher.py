@@ -18,9 +18,7 @@ from activebroker.node.execution.sink_writer import SinkWriter
 from activebroker.node.inputs import Input
 from activebroker.node.node import Node
 from activebroker.protocol.messages import FailuresReported
-from activebroker.protocol.roles import (
-    SinkRole,
-)
+from activebroker.protocol.roles import SinkRole
 from activebroker.protocol.specs import SINK
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.runtime.connectors.sink_target import SinkTarget

@@ -19,11 +19,7 @@ from activebroker.core.errors import (
 )
 from activebroker.core.timeouts import NAME_CLAIM_TIMEOUT
 from activebroker.node.effects import Reply
-from activebroker.node.inputs import (
-    Input,
-    RequestMade,
-    SyncAsked,
-)
+from activebroker.node.inputs import Input, RequestMade, SyncAsked
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.portions import Help
 from activebroker.protocol.requests import ClaimName

@@ -5,18 +5,10 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 
-from activebroker.core.errors import (
-    ActiveBrokerError,
-    DeadlineExceeded,
-    LogUnavailable,
-)
-from activebroker.core.timeouts import (
-    FLUSH_DIAGNOSIS_TIMEOUT,
-)
+from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, LogUnavailable
+from activebroker.core.timeouts import FLUSH_DIAGNOSIS_TIMEOUT
 from activebroker.fabric.session.membership import Membership
-from activebroker.protocol.requests import (
-    FindLog,
-)
+from activebroker.protocol.requests import FindLog
 from activebroker.protocol.status import why_not_stored
 from activebroker.runtime import PublishBuffer
 

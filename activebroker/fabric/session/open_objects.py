@@ -8,22 +8,9 @@ import time
 from collections.abc import Callable, Iterable
 from typing import TypeVar
 
-from activebroker.core.errors import (
-    ActiveBrokerError,
-    Closed,
-    DeadlineExceeded,
-    Unreachable,
-)
-from activebroker.core.timeouts import (
-    PUBLISH_TIMEOUT,
-)
-from activebroker.fabric.shutdown import (
-    Closeable,
-    LateCloseable,
-    Publisher,
-    deadline,
-    within,
-)
+from activebroker.core.errors import ActiveBrokerError, Closed, DeadlineExceeded, Unreachable
+from activebroker.core.timeouts import PUBLISH_TIMEOUT
+from activebroker.fabric.shutdown import Closeable, LateCloseable, Publisher, deadline, within
 from activebroker.runtime import Runtime
 
 log = logging.getLogger(__name__)
