@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from enum import Enum, unique
-from itertools import product
-from typing import NamedTuple
+from itertools import permutations, product
+from typing import Any, NamedTuple
 
 from activebroker.core.errors import (
     AccessDenied,
@@ -64,7 +64,7 @@ class Feature(Enum):
     RELAY = "a relay"
     CONSUMER_GROUP = "a named subscription"
     FILTER_BESIDE = 'a filter derived from this one at `"supplier"`'
-    TOO_FEW_KEY_GROUPS = "no key groups, or fewer than brokers"
+    TOO_FEW_KEY_GROUPS = "fewer key groups than brokers"
     # What the filter declares
     KEYED = "a `KeyedFilter`"
     SHARED = "`shared = True`"
@@ -73,18 +73,19 @@ class Feature(Enum):
     OUTPUT = "an `output` of its own"
     ON_IDLE = "`on_idle`"
     INTERCEPTS = "intercept hooks"
-    NONDETERMINISTIC = "`deterministic = False`"
     STOP_ON_ERROR = '`on_error = "stop"`'
     IDLE_TIMEOUT = "`idle_timeout`"
     CLOSE_ON_IDLE = "`close_on_idle`"
-    KEYED_MAX_JUMP = "`max_jump` in an unshared keyed filter"
-    UNTYPED_PARTIAL = "`partial=True` on an untyped parent"
+    KEYED_MAX_JUMP = "`max_jump` in a keyed filter that lacks `shared = True` or a `time`"
+    ORDERED_MAX_JUMP = "`max_jump` in a batch with `order_by`"
+    STREAMED_MAX_JUMP = "`max_jump` in the streaming query of an unshared keyed filter"
     MIXED_ORDERS = "stateful rules that take events in different orders"
-    FOREIGN_CODE = "the code of another author"
+    FOREIGN_CODE = "the code, log or sink of another author"
+    BROKER_DUTY = "a source, a key group or a place in a tree"
     # What the next version changes
     OTHER_KEY = "another `key` or `shared`"
     OTHER_TIME = "another `time`"
-    OTHER_WINDOWS = "other windows or steps"
+    OTHER_WINDOWS = "other keys, windows or steps, or a redefined aggregate"
     OTHER_KIND = "another kind of filter"
     OTHER_SHARED_OBJECTS = "a removed or redefined shared object, or a first lease"
     OTHER_PARTIAL = "adding or removing `partial=True`"
@@ -110,7 +111,7 @@ REFUSALS = (
         (F.AT_SUPPLIER,),
         (F.SEQUENCER, F.JOIN, F.SHARED),
         "one instance serves all suppliers",
-        'Choose a broker, or `"consumer"`',
+        "For such a filter, choose `'consumer'`, `'spark'` or a broker",
         Cause.IS_SHARED,
     ),
     Refusal(
@@ -182,12 +183,12 @@ REFUSALS = (
         (F.PUBLISH_ONCE,),
         (F.CAUSAL,),
         "the log counts the sequencer's output, and cannot tell which batches it has",
-        "Publish with a supplier, or create the channel without `order=`",
+        "Create the channel without `order=`, or publish with a supplier",
     ),
     Refusal(
         (F.KEYED,),
         (F.ON_IDLE, F.INTERCEPTS),
-        "a keyed filter depends on its events and their times alone",
+        "a keyed filter uses event time, and depends on its events alone",
         "Use `set_timer` or `ttl`, or put a plain filter with that hook before or after it",
     ),
     Refusal(
@@ -206,13 +207,14 @@ REFUSALS = (
         (F.KEY_GROUPS,),
         (F.CLOSE_ON_IDLE, F.KEYED_MAX_JUMP, F.SHARED_OBJECTS, F.STOP_ON_ERROR),
         "each key group runs without knowing what the others have seen",
-        "Remove that, or name one place",
+        'Name one place, or do without that; `on_error = "skip"` works',
     ),
     Refusal(
         (F.KEY_GROUPS,),
-        (F.EACH, F.UNKEYED_STATE, F.UNTYPED_PARTIAL),
+        (F.EACH, F.UNKEYED_STATE),
         "there is no one key by which to divide the events",
-        "Give the filter a key, declare `stateless = True` if that holds, or name one place",
+        "Name one place, use a `KeyedFilter` or `key=`, or declare `stateless = True` if that "
+        "holds. The keys of `partial=True` need a typed parent",
     ),
     Refusal(
         (F.EACH,),
@@ -250,21 +252,36 @@ REFUSALS = (
     Refusal(
         (F.MEMBER,),
         (F.KEY_GROUPS, F.SEQUENCER, F.EACH),
-        "these stages are not confined to a member's rights",
+        "that is not supported for members",
         "Name one broker and one filter, or let a holder of the fabric's key do it",
         Cause.NOT_ALLOWED,
     ),
     Refusal(
         (F.MEMBERS_BROKER,),
-        (F.FOREIGN_CODE, F.LOG, F.SOURCE, F.SINK, F.KEY_GROUPS),
-        "it is given no code, state or records",
+        (F.FOREIGN_CODE, F.BROKER_DUTY),
+        "it is given no code, state or records, and so runs only relays, that member's filters, "
+        "and plain filters with an exact predicate that read no log",
         "Name a broker that has the fabric's key",
+        Cause.NOT_ALLOWED,
     ),
     Refusal(
         (F.SPARK_JOBS,),
         (F.JOIN, F.SHARED_OBJECTS, F.EACH),
         "a job runs one filter on one input, without a fabric",
         "Choose a broker, or let Spark's executors reach the fabric",
+    ),
+    Refusal(
+        (F.DATAFRAME,),
+        (F.ORDERED_MAX_JUMP, F.STREAMED_MAX_JUMP),
+        "each task sees only a part of the times",
+        "Leave out `order_by`, set `shared = True`, or drop rows with wrong timestamps first",
+    ),
+    Refusal(
+        (F.STREAMING_DATAFRAME,),
+        (F.UNKEYED_STATE,),
+        "each micro-batch has a new instance",
+        "Use a `KeyedFilter`, declare `stateless = True` if that holds, or run the filter on a "
+        "channel or in `foreachBatch`",
     ),
 )
 
@@ -277,13 +294,12 @@ ERRORS: Mapping[Feature, type[ActiveBrokerError]] = {
 }
 
 
+_ROWS = {pair: row for row in REFUSALS for pair in product(row.these, row.those)}
+
+
 def conflicts(features: Iterable[Feature]) -> Iterator[tuple[Feature, Feature, Refusal]]:
     """The refused pairs among these features, each with its row."""
-    present = list(features)
-    for row in REFUSALS:
-        for this, that in product(row.these, row.those):
-            if this in present and that in present:
-                yield this, that, row
+    return ((a, b, _ROWS[a, b]) for a, b in permutations(features, 2) if (a, b) in _ROWS)
 
 
 def combine(*features: Feature) -> bool:
@@ -291,13 +307,32 @@ def combine(*features: Feature) -> bool:
     return not any(conflicts(features))
 
 
-def check(subject: str, /, *features: Feature, cause: str = "", **details: Detail) -> None:
-    """Raise the error of the first row that refuses these features. The message begins with the
-    sentence `subject`, which names the filter or channel."""
+def objection(*features: Feature) -> str:
+    """The reason and the remedy of a row that refuses these features; empty if none does."""
     for this, that, row in conflicts(features):
-        why = f"Cannot combine {this} with {that}: {row.reason}. {row.remedy}.".replace("`", "")
-        error = ERRORS.get(this, InvalidFilter)
-        raise error(f"{subject}. {why}", cause=cause or row.cause, **details)
+        return f"Cannot combine {this} with {that}: {row.reason}. {row.remedy}".replace("`", "")
+    return ""
+
+
+def refusal(
+    subject: str,
+    /,
+    *features: Feature,
+    error: type[ActiveBrokerError] | None = None,
+    cause: str = "",
+    **details: Detail,
+) -> ActiveBrokerError:
+    """The error for features that a row refuses. Its message begins with the sentence `subject`,
+    which names the filter or channel. `error` and `cause` replace those of the table."""
+    this, _, row = next(conflicts(features))
+    error = error or ERRORS.get(this, InvalidFilter)
+    return error(f"{subject}. {objection(*features)}.", cause=cause or row.cause, **details)
+
+
+def check(subject: str, /, *features: Feature, **details: Any) -> None:
+    """Raise the `refusal`, unless the features combine."""
+    if not combine(*features):
+        raise refusal(subject, *features, **details)
 
 
 def present(features: Mapping[Feature, object]) -> list[Feature]:

@@ -8,6 +8,7 @@ from typing import Any, Generic, Unpack, overload
 
 from msgspec import structs
 
+from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import InvalidArgument, InvalidOption, InvalidSubscription
 from activebroker.core.generics import T
 from activebroker.core.names import fitted
@@ -191,10 +192,7 @@ class Channel(FilterHandle, Bound, Generic[T]):
         and as `positions` and `Supplier.flush` do; after an error, it is safe to call this again.
         """
         if self.order == CAUSAL:  # its log is below its sequencer, which acknowledges earlier
-            raise InvalidOption(
-                f"Channel {self.name!r} has causal order, and its log cannot tell which batches it "
-                "has: publish with a supplier, or create the channel without order=."
-            )
+            check(f"Channel {self.name!r} has a sequencer", Feature.PUBLISH_ONCE, Feature.CAUSAL)
         batch = NumberedBatch(self._membership, self.name, self.type, supplier, number)
         return batch.publish(rows, keep, timeout, self._supply)
 
@@ -371,10 +369,11 @@ class Channel(FilterHandle, Bound, Generic[T]):
         `names` of the filters that forwarded it. An index of their predicates finds the filters
         that have to see an event, so that its cost hardly grows with their number.
 
-        `filters` are by name, each as for `derive`; `load_rules` gives those of a folder. They may
-        keep state, and only choose: they forward an event at once and as it is, or not at all. What
-        one raises is in `errors`, under its name; the others get the event all the same. They run
-        at one place, and move together. The other arguments are those of `derive`.
+        `filters` are by name, each as for `derive`; `load_rules` gives those of a folder. A keyed
+        filter, or one with `on_end`, may also forward other contents of this channel's type, each
+        as a `Match` of its own. Other filters forward an event at once and as it is, or not at all.
+        What one raises is in `errors`, under its name; the others get the event all the same. They
+        run at one place, and move together. The other arguments are those of `derive`.
 
         Raises as `derive` does, with the name of the filter; InvalidName.
         """

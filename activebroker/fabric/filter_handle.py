@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from activebroker.core import deprecated
-from activebroker.core.errors import InvalidFilter
+from activebroker.core.combinations import Feature, refusal
 from activebroker.events import EventType
 from activebroker.fabric.requests import parameters
 from activebroker.fabric.requests.derivation import Packed, halves_of
@@ -57,8 +57,10 @@ class FilterHandle:
     def reconfigure(self, *, timeout: float = 10.0, **values: object) -> None:
         """Set parameters of this channel's filter while events flow.
 
-        `values` are attributes that the filter's class lists in `parameters`. Any process that can
-        load the filter may call this.
+        `values` are attributes that the filter's class lists in `parameters`; also `lateness`,
+        `ttl`, `max_keys` and `watermark` of a keyed filter, and `lateness` of a window or pattern,
+        for which the state is copied as in `upgrade`. Any process that can load
+        the filter may call this.
 
         Returns when the filter has the new values. At each place the old values decide about the
         events up to one point, and the new values about those after it. The predicate changes with
@@ -95,11 +97,8 @@ class FilterHandle:
             return self._upgrade(filter, migrate, timeout)
         parent = self._membership.describe_filter(first.name).parents[0]
         if (halves := halves_of(filter, self._membership.type_of(parent))) is None:
-            raise InvalidFilter(
-                "This channel merges partial results, so its next version must be an Aggregate "
-                "with partial=True, and the same window, key and time. For another filter, "
-                "derive a new channel."
-            )
+            needs = "The next version of this channel must be an Aggregate with partial=True"
+            raise refusal(needs, Feature.UPGRADE, Feature.OTHER_PARTIAL)
         changed = first._upgrade(halves[0], None, timeout)
         return self._upgrade(halves[1], migrate, timeout) or changed
 

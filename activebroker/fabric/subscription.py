@@ -6,6 +6,7 @@ import logging
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Generic
 
+from activebroker.core.combinations import Feature, refusal
 from activebroker.core.errors import Closed, DeadlineExceeded, InvalidSubscription, Unreachable
 from activebroker.core.generics import T_co
 from activebroker.core.timeouts import CLOSE_TIMEOUT, REQUEST_TIMEOUT
@@ -225,10 +226,8 @@ class NamedSubscription(Subscription[T_co]):
         self._queue.commit(time_left(timeout))
 
     def switch(self, to: object, **_: object) -> dict[str, int]:
-        raise InvalidSubscription(
-            f"The positions of group {self._queue.member.name!r} are those of one log, so its "
-            "subscriptions cannot switch: subscribe to the other channel."
-        )
+        stays = f"The subscriptions of group {self._queue.member.name!r} cannot switch"
+        raise refusal(stays, Feature.SWITCH, Feature.CONSUMER_GROUP)
 
     def close(self) -> None:
         """Stop receiving events, commit those that are processed, and leave the group.

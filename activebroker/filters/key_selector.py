@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 import pyarrow as pa
 
+from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import ActiveBrokerError, EventRefused, InvalidFilter
 from activebroker.events import Event, EventType
 from activebroker.events.columns.containers import OptionalKey
@@ -211,15 +212,9 @@ def check_keyed(cls: type[FIFOFilter], type: EventType) -> None:
         return
     name = cls.__qualname__
     if cls.on_idle is not KeyedFilter.on_idle or cls.idle_after is not None:
-        raise InvalidFilter(
-            f"{name} has on_idle or idle_after: a keyed filter uses event time, not wall-clock "
-            "time. Use set_timer and on_timer, or ttl and on_expire."
-        )
+        check(f"{name} has on_idle or idle_after", Feature.KEYED, Feature.ON_IDLE)
     if hooks := intercepts(cls):
-        raise InvalidFilter(
-            f"{name} has {hooks[0]}: a keyed filter depends on its events alone. Put a plain "
-            "filter with that hook before it, or after it."
-        )
+        check(f"{name} has {hooks[0]}", Feature.KEYED, Feature.INTERCEPTS)
     if fixed := [each for each in parameters(cls) if each in _FIXED]:
         raise InvalidFilter(
             f"{name}.parameters names {fixed[0]!r}, which only the class can set: it cannot change "

@@ -16,6 +16,7 @@ from typing import Any, Generic, Literal, NoReturn, TypeVar, get_args, overload
 
 from msgspec import Struct
 
+from activebroker.core.combinations import Feature, refusal
 from activebroker.core.errors import InvalidFilter
 from activebroker.filters.pickling import pickler
 from activebroker.filters.pickling.identity import identity
@@ -192,13 +193,15 @@ class Replicas:
             own, was = self._all.get(name), each._shared
             same = own is not None and own._shared.consistency == was.consistency
             if own is None or not same or identity(own._shared.initial) != identity(was.initial):
-                raise InvalidFilter(
-                    f"The new filter needs the shared object {name!r} with the same initial value "
-                    "and consistency as before. Keep it, and add another one."
-                )
+                needs = f"The filter needs the shared object {name!r} unchanged; it may add others"
+                raise refusal(needs, Feature.UPGRADE, Feature.OTHER_SHARED_OBJECTS)
             own._agreed, own.value = copied((each._agreed, each.value))
         if max(leases[0]) != max(leases[1]):
-            raise InvalidFilter("A filter with shared objects cannot begin to use a lease.")
+            raise refusal(
+                "The filter cannot begin to use a lease",
+                Feature.UPGRADE,
+                Feature.OTHER_SHARED_OBJECTS,
+            )
         self._made, self._unconfirmed = old._made, list(old._unconfirmed)
 
     def take(self) -> Update | None:

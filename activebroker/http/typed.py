@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from activebroker.core.errors import AccessDenied, Cause, UnknownChannel
+from activebroker.core.combinations import Feature, check
+from activebroker.core.errors import UnknownChannel
 from activebroker.events import ANY
 from activebroker.fabric import Channel, Fabric
 
@@ -22,10 +23,7 @@ def known_channel(fabric: Fabric, name: str) -> Channel:
 def typed_channel(fabric: Fabric, name: str) -> Channel:
     """A channel whose events can be read and written without pickle. This blocks."""
     if (channel := known_channel(fabric, name)).type is ANY:
-        raise AccessDenied(
-            f"Channel {name!r} is untyped: its events are pickles, which the HTTP port does not "
-            "handle. Use a channel of a class with fields, or of Json.",
-            cause=Cause.NOT_ALLOWED,
-            channel=name,
+        check(
+            f"The HTTP port does not handle {name!r}", Feature.HTTP, Feature.UNTYPED, channel=name
         )
     return channel

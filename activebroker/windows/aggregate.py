@@ -10,6 +10,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 
+from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import ChannelTypeConflict, InvalidFilter, suggestion
 from activebroker.events import ANY, EventType
 from activebroker.filters.event_time.operator import Context, Evaluation, Inputs, Operator
@@ -219,10 +220,7 @@ class Aggregate(Operator):
                     "leave out partial=True."
                 )
         if self.watermark.idle_timeout is not None:
-            raise InvalidFilter(
-                "With partial=True a busy supplier is silent until its window ends, so an "
-                "idle_timeout would close windows without it. Leave out one of the two."
-            )
+            check("The options of Aggregate conflict", Feature.PARTIAL, Feature.IDLE_TIMEOUT)
 
     def _condition(self, binding: BoundAggregate, context: Context) -> Condition | None:
         if self.where is None:
@@ -293,11 +291,11 @@ class PartialAggregate(Half):
     def _after(self, old: Operator, inputs: Inputs, lineage: Lineage) -> Operator:
         made = super()._after(old, inputs, lineage)
         if old is not self and made.layout() != old.layout():
-            raise InvalidFilter(
+            subject = (
                 "This channel merges partial results, so its next version must have the same "
-                "window, key and time, and define its aggregates as before. Give a new definition "
-                "a new name, or derive a new channel."
+                "window, key and time, and a new name for each new definition of an aggregate"
             )
+            check(subject, Feature.UPGRADE, Feature.OTHER_WINDOWS)
         if "merged_at" in vars(old):  # by which `derive` finds a kept channel without a name
             vars(made)["merged_at"] = vars(old)["merged_at"]
         return made

@@ -6,8 +6,10 @@ import ast
 import inspect
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 
 from activebroker.core import errors
+from activebroker.core.combinations import ERRORS, REFUSALS
 from tools.reference.api import PACKAGES, source_of
 from tools.reference.docstrings import DOCS, inline, table
 
@@ -39,6 +41,9 @@ def render() -> str:
             "## Causes",
             "The names in the second column are keys of `details`.",
             table(("cause", "meaning"), _causes()),
+            "## Common mistakes",
+            "See also the [features that do not combine](combinations.md).",
+            Path(__file__).with_name("mistakes.md").read_text(encoding="utf-8").strip(),
         ]
     )
 
@@ -60,8 +65,10 @@ def _causes() -> Iterator[tuple[str, str]]:
 
 
 def _causes_by_class() -> dict[str, set[str]]:
-    """From the calls `SomeError(..., cause=Cause.NAME)` in the source."""
+    """From the table of combinations, and the calls `SomeError(..., cause=Cause.NAME)`."""
     found: dict[str, set[str]] = defaultdict(set)
+    for row in (row for row in REFUSALS if row.cause):
+        found[ERRORS.get(row.these[0], errors.InvalidFilter).__name__].add(str(row.cause))
     files = (path for package in PACKAGES for path in (DOCS.parent / package).rglob("*.py"))
     texts = (path.read_text(encoding="utf-8") for path in files)
     nodes = (node for text in texts if "Cause." in text for node in ast.walk(ast.parse(text)))

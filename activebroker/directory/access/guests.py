@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from activebroker.core.combinations import Feature, objection
 from activebroker.core.names import member_of
 from activebroker.directory.engine.context import Context
 from activebroker.directory.model.channels import Channel, Derived
@@ -31,10 +32,7 @@ def why_not(context: Context, node: str, spec: StageSpec, is_named: bool) -> str
     if not is_named:
         return "the broker of an invited member runs only what is put there by its name"
     if spec.envelope is not None and not _is_predicate(channel, spec, spec.envelope):
-        return (
-            "the broker of an invited member runs only relays, that member's filters, and plain "
-            f"filters with an exact predicate that read no log. {ELSEWHERE}"
-        )
+        return objection(Feature.MEMBERS_BROKER, Feature.FOREIGN_CODE) or NOT_OWN
     invited = context.invited[member_of(node)]
     for each in (channel.parent, channel) if isinstance(channel, Derived) else (channel,):
         if not invited.may(BROKER, each.name):

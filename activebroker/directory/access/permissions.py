@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import (
     AccessDenied,
     Cause,
@@ -111,12 +112,8 @@ class Permissions:
             return
         for node in (each.node for each in known.stages.values()):
             if is_foreign(node, known.envelope):
-                raise AccessDenied(
-                    f"The filter of channel {known.name!r} runs at {node!r}, the broker of an "
-                    "invited member, which is given no code. Move it to another place first.",
-                    cause=Cause.NOT_ALLOWED,
-                    channel=known.name,
-                )
+                runs = f"Channel {known.name!r} runs at {node!r}. Move it to another place first"
+                check(runs, Feature.MEMBERS_BROKER, Feature.FOREIGN_CODE, channel=known.name)
 
 
 class _Check:
@@ -157,7 +154,7 @@ class _Check:
             case Rule.PUBLISH:
                 self._channel(name, PUBLISH)
                 if isinstance(body, OpenSupplier) and body.source:
-                    raise self._no("add sources")
+                    self._may("add sources", Feature.SOURCE)
             case Rule.SUBSCRIBE:
                 return self._subscribe(body)
             case Rule.DERIVE:
@@ -197,16 +194,18 @@ class _Check:
         if (channel := self._channels.get(name)) is None:
             raise UnknownChannel(f"There is no channel {name!r}.", channel=name)
         if has_pickles(channel.type):
-            raise self._untyped(name)
+            self._may(f"use the untyped channel {name!r}", Feature.UNTYPED, channel=name)
         return channel
 
-    def _untyped(self, name: str) -> AccessDenied:
-        remedy = "Its events are pickles, which run code. Use a class with fields, or Json."
-        return self._no(f"use the untyped channel {name!r}", remedy, channel=name)
+    def _may(self, what: str, feature: Feature, **details: Any) -> None:
+        member = self._invited.name
+        check(
+            f"Member {member!r} may not {what}", Feature.MEMBER, feature, member=member, **details
+        )
 
     def _check_type(self, name: str, type: TypeDescription) -> None:
         if has_pickles(type):
-            raise self._untyped(name)
+            self._may(f"use the untyped channel {name!r}", Feature.UNTYPED, channel=name)
         # A node that knows a fingerprint does not look at the description.
         known = TypeRegistry().resolve(type)
         if known is JSON and type.name != JSON.name:
@@ -238,8 +237,10 @@ class _Check:
         for each in _envelopes(body):
             if each.author != self._invited.name:
                 raise self._no("ship the code of another author")
+            if each.several:
+                self._may("derive several filters as one", Feature.EACH, channel=name)
             if each.lineage.partitioned:
-                raise self._no("run a filter on several brokers", "Name one broker.")
+                self._may("run a filter on several brokers", Feature.KEY_GROUPS)
             if (
                 each.idle_after is not None
                 and not SHORTEST_TIMER <= each.idle_after <= LONGEST_TIMER
@@ -260,7 +261,7 @@ class _Check:
                     channel=body.name,
                 )
             if body.order == CAUSAL:
-                raise self._no("create a channel with causal order", "That needs the fabric's key.")
+                self._may("create a channel with causal order", Feature.SEQUENCER)
         if body.type is not None:
             self._check_type(body.name, body.type)
 
@@ -276,11 +277,11 @@ class _Check:
 
     def _derive(self, body: Derive) -> None:
         if body.log is not None or body.sink is not None:
-            raise self._no("add logs or sinks", "That needs the fabric's key.")
+            self._may("add logs or sinks", Feature.SINK if body.log is None else Feature.LOG)
         if body.lease is not None and not 0 <= body.lease <= LONGEST_TIMER:
             raise self._no(f"have a lease of {body.lease} s", "For ever is keep=True.")
         if body.partitioning is not None:
-            raise self._no("run a filter on several brokers", "Name one broker.")
+            self._may("run a filter on several brokers", Feature.KEY_GROUPS)
         for parent in (body.channel, *dict(body.branches), *body.since):
             self._channel(parent, DERIVE)
         self._check_code(body.name or f"{body.channel}.{body.envelope.name}", body)

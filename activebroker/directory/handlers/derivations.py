@@ -8,6 +8,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import (
     Cause,
     InvalidFilter,
@@ -227,7 +228,4 @@ def _check_partitioning(context: Context, parent: Channel, wanted: Partitioning)
             f"{MAX_KEY_GROUPS}; got {wanted.groups}."
         )
     if parent.root.order == CAUSAL:
-        raise InvalidFilter(
-            f"Channel {parent.root.name!r} has causal order, which key groups do not keep: name "
-            "one broker."
-        )
+        check(f"Channel {parent.root.name!r} has a sequencer", Feature.KEY_GROUPS, Feature.CAUSAL)

@@ -14,13 +14,12 @@ from typing import Any
 from msgspec.structs import replace
 
 from activebroker.core import decoding
+from activebroker.core.combinations import Feature, check
 from activebroker.core.encoding import encoded
 from activebroker.core.errors import (
     ActiveBrokerError,
-    Cause,
     Closed,
     InvalidOption,
-    MoveRefused,
     NameTaken,
 )
 from activebroker.core.timeouts import BROKER_RETURN_TIMEOUT, SOURCE_RESTART_TIMEOUT
@@ -163,13 +162,9 @@ class Sources:
         source = self._named(body.name)
         if body.place:
             if not source.stored.spec.portable:
-                raise MoveRefused(
-                    f"Source {source.name!r} stays at {source.stored.at!r}: it is bound to that "
-                    "machine or process. Close it, and add it at another broker.",
-                    cause=Cause.NOT_PORTABLE,
-                    channel=source.channel.name,
-                    node=source.stored.at,
-                )
+                at, name = source.stored.at, source.channel.name
+                stays = f"Source {source.name!r} stays at {at!r}"
+                check(stays, Feature.MOVE, Feature.LOCAL_CONNECTOR, channel=name, node=at)
             self._store(source, at=broker_named(self._members, body.place))
         elif body.place is not None:
             source.holder = None

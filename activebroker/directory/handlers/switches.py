@@ -10,6 +10,7 @@ what an end hook makes of them later, until a supplier of that name opens.
 
 from __future__ import annotations
 
+from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import (
     ActiveBrokerError,
     Cause,
@@ -22,7 +23,7 @@ from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.steps import Ask, Attempt, Calls, Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Junction, Made, Root
-from activebroker.directory.model.names import channel_named
+from activebroker.directory.model.names import channel_named, merges_above
 from activebroker.directory.model.rights import restricted, right_of
 from activebroker.directory.model.roles import Log
 from activebroker.protocol.orders import (
@@ -91,10 +92,8 @@ class _Switch:
     def _check(self) -> None:
         old, new, body = self._old, self._new, self._body
         if old.root.order == CAUSAL:  # a switch cuts each supplier's stream at a point of its own
-            raise InvalidSubscription(
-                f"Channel {old.root.name!r} has causal order, which a switch would not keep: "
-                "subscribe anew."
-            )
+            has = f"Channel {old.root.name!r} has an order which a switch would not keep"
+            check(has, Feature.SWITCH, Feature.CAUSAL)
         inlet = old.inlets.get(body.inlet)
         if inlet is None or inlet.node != body.node or body.new_inlet in new.inlets:
             raise Closed(
@@ -107,20 +106,19 @@ class _Switch:
                 "Subscribe anew."
             )
         if isinstance(old.root, Junction):
-            raise InvalidSubscription(
-                f"Channel {old.name!r} comes of a filter with several parents or brokers, where "
-                "subscriptions do not switch: subscribe anew."
+            check(
+                f"Subscriptions to {old.name!r} do not switch", Feature.SWITCH, *merges_above(old)
             )
         for each in self._filters:
             if each.own_stream:
-                raise InvalidSubscription(
-                    f"Channel {each.name!r} has the results of a window or a pattern, which are of "
-                    "no supplier, so subscriptions do not switch there: subscribe anew."
+                check(
+                    f"Subscriptions do not switch at {each.name!r}", Feature.SWITCH, Feature.WINDOW
                 )
             if isinstance(each, Log):
-                raise InvalidSubscription(
-                    f"Channel {each.name!r} is a log, where subscriptions do not switch: subscribe "
-                    "anew, with since.",
+                check(
+                    f"Channel {each.name!r} is a log",
+                    Feature.SWITCH,
+                    Feature.LOG,
                     cause=Cause.IS_LOG,
                 )
 

@@ -6,10 +6,10 @@ from bisect import bisect_left
 from collections.abc import Collection
 from itertools import count
 
+from activebroker.core.combinations import Feature, check, present
 from activebroker.core.errors import (
     Cause,
     Closed,
-    InvalidFilter,
     InvalidOption,
     InvalidSubscription,
     UnknownChannel,
@@ -20,7 +20,7 @@ from activebroker.core.names import fitted
 from activebroker.directory.model.channels import Channel, Derived, Junction, Root
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.parts import CONSUMER, FIXED_PLACES, SPARK, SUPPLIER, Outlet
-from activebroker.directory.model.roles import Log, Partitioned, Sequencer, Sink
+from activebroker.directory.model.roles import Log, Merger, Partitioned, Sequencer, Sink
 from activebroker.filters import Envelope
 from activebroker.protocol.specs import CAUSAL, Member, Since
 
@@ -122,56 +122,51 @@ def place_named(
 
 def check_place(envelope: Envelope, parent: Channel, at: str) -> None:
     """Raise InvalidFilter if a filter of this kind cannot run at a place, below this parent."""
-    joins = isinstance(parent, Junction)
-    if parent.root.order == CAUSAL and at == SPARK:
-        raise InvalidFilter(
-            f"Channel {parent.root.name!r} has causal order, which Spark jobs do not keep: choose "
-            "a broker, or let Spark's executors reach the fabric."
-        )
-    if isinstance(parent, Root) and parent.order == CAUSAL and at == SUPPLIER:
-        raise InvalidFilter(
-            f"The sequencer of channel {parent.name!r} is one for all suppliers, and so cannot "
-            "run at 'supplier': choose a broker, or 'consumer'.",
-            cause=Cause.IS_SHARED,
-        )
-    if envelope.shared and at == SUPPLIER:
-        what = "has several parents" if joins else "is shared (one instance for all suppliers)"
-        raise InvalidFilter(
-            f"Filter {envelope.name} {what} and so cannot run at 'supplier': choose 'consumer', "
-            "'spark' or a broker.",
-            cause=Cause.IS_SHARED,
-        )
-    if at == SPARK and (joins or envelope.shares):
-        raise InvalidFilter(
-            f"Filter {envelope.name} has several parents or shared objects, and cannot run as "
-            "Spark jobs: choose a broker, or let Spark's executors reach the fabric."
-        )
-    if at == SPARK and envelope.several:
-        raise InvalidFilter(
-            "The filters of derive_each cannot run as Spark jobs: choose a broker, or let Spark's "
-            "executors reach the fabric."
-        )
-    if envelope.intercepts and (isinstance(parent.root, Junction) or _has_results(parent)):
-        raise InvalidFilter(
-            f"Filter {envelope.name} has intercept hooks, which are not called below a window, a "
-            "pattern, or a filter with several parents or brokers: derive it from a channel above "
-            "that filter."
+    name, causal = f"Filter {envelope.name}", parent.root.order == CAUSAL
+    features = present(
+        {
+            Feature.SEQUENCER: causal and isinstance(parent, Root),
+            Feature.CAUSAL: causal,
+            Feature.JOIN: isinstance(parent, Junction),
+            Feature.SHARED: envelope.shared,
+            Feature.SHARED_OBJECTS: envelope.shares,
+            Feature.EACH: envelope.several,
+        }
+    )
+    if at == SUPPLIER:
+        one = f"{name} is shared by all suppliers"
+        if Feature.SEQUENCER in features:
+            one = f"The sequencer of channel {parent.name!r} is one for all suppliers"
+        check(f"{one}, and cannot run at 'supplier'", Feature.AT_SUPPLIER, *features)
+    if at == SPARK:
+        why = ": its channel has an order which Spark jobs do not keep" * causal
+        check(f"{name} cannot run as Spark jobs{why}", Feature.SPARK_JOBS, *features)
+    if envelope.intercepts:
+        check(
+            f"The hooks of {envelope.name} would not be called",
+            Feature.INTERCEPTS,
+            *merges_above(parent),
         )
 
 
-def _has_results(channel: Channel) -> bool:
-    return isinstance(channel, Derived) and bool(channel.own_stream or _has_results(channel.parent))
+def merges_above(channel: Channel) -> list[Feature]:
+    """The features by which a channel has other streams than those of a root's suppliers."""
+    features = [Feature.JOIN] if isinstance(channel.root, Junction) else []
+    while isinstance(channel, Derived):
+        if isinstance(channel, Merger):
+            return [Feature.KEY_GROUPS]
+        features += [Feature.WINDOW] if channel.own_stream else []
+        channel = channel.parent
+    return features
 
 
 def broker_named(members: dict[str, Member], name: str, *others: str) -> str:
     """The name, if it is a broker's. Raises UnknownPlace, which may suggest one of `others`."""
     member = members.get(name)
     if member is not None and member.is_guest:
-        raise UnknownPlace(
-            f"{name!r} is the broker of an invited member, which runs only relays and some "
-            "filters. Name a broker that has the fabric's key.",
-            cause=Cause.NO_BROKER,
-            node=name,
+        duty = Feature.MEMBERS_BROKER, Feature.BROKER_DUTY
+        check(
+            f"{name!r} cannot run it", *duty, error=UnknownPlace, cause=Cause.NO_BROKER, node=name
         )
     if member is None or not member.is_broker:
         guests = (each.name for each in members.values() if each.is_guest and others)

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
+from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import (
     Cause,
     InvalidFilter,
@@ -132,12 +133,8 @@ class Moves:
             return
         channel = source_named(self._graph, body.channel)
         if body.others:
-            raise MoveRefused(
-                f"Channel {channel.name!r} has no key groups, and so runs at one place. Derive it "
-                "with a list of brokers, as in at=['atlanta'], to add others later.",
-                cause=Cause.KEY_GROUPS,
-                channel=channel.name,
-            )
+            has = f"Channel {channel.name!r} has no key groups"
+            check(has, Feature.RESCALE, Feature.TOO_FEW_KEY_GROUPS, channel=channel.name)
         body = replace(body, to=place_of(channel, body.to))
         yield from self._move(channel, body)
         assert isinstance(channel, Derived)
@@ -225,20 +222,18 @@ class Moves:
         InvalidFilter."""
         name = channel.name
         if isinstance(channel, Log):
-            raise MoveRefused(
-                f"Channel {name!r} is a log: it stays at {channel.home!r}, where its disk is.",
+            stays = f"Channel {name!r} is a log: it stays at {channel.home!r}"
+            check(
+                stays,
+                Feature.MOVE,
+                Feature.LOG,
                 cause=Cause.IS_LOG,
                 channel=name,
                 node=channel.home,
             )
         if channel.pinned:
-            raise MoveRefused(
-                f"Sink {name!r} stays at {channel.pinned!r}: it is bound to that machine or "
-                "process. Close it, and add it at another broker.",
-                cause=Cause.NOT_PORTABLE,
-                channel=name,
-                node=channel.pinned,
-            )
+            stays = f"Sink {name!r} stays at {channel.pinned!r}"
+            check(stays, Feature.MOVE, Feature.LOCAL_CONNECTOR, channel=name, node=channel.pinned)
         if isinstance(channel, Sink):
             nodes, engine = [broker_named(self._members, body.to)], SINK
         else:
@@ -248,12 +243,8 @@ class Moves:
             nodes = self._supplier_nodes(channel)
         for child in self._graph.children(channel):
             if child.at == SUPPLIER and not child.closed:
-                raise MoveRefused(
-                    f"Channel {child.name!r} is derived from {name!r} at 'supplier', in the "
-                    f"process that runs {name!r}: move {child.name!r} first.",
-                    cause=Cause.FILTER_BESIDE,
-                    channel=child.name,
-                )
+                stays = f"Channel {name!r} stays unless you move {child.name!r} first"
+                check(stays, Feature.MOVE, Feature.FILTER_BESIDE, channel=child.name)
         return nodes, engine
 
     def _supplier_nodes(self, channel: Derived) -> list[str]:
@@ -261,19 +252,12 @@ class Moves:
         feeds = [outlet for outlet, _ in self._graph.feeds(channel)]
         stays = f"Channel {channel.name!r} stays where it was"
         if any(outlet.source for outlet in feeds):
-            raise MoveRefused(
-                f"{stays}: its parent has a source, which needs its filters to have checkpoints. "
-                "Move it to the source's broker.",
-                cause=Cause.HAS_SOURCE,
-                channel=channel.name,
-            )
+            stays += ": its parent has a source"
+            check(stays, Feature.MOVE_TO_SUPPLIER, Feature.SOURCE, channel=channel.name)
         if relay := next(filter(None, map(self._graph.relay_at, feeds)), None):
-            raise MoveRefused(
-                f"{stays}: supplier {relay.supplier!r} has handed it over to {relay.at!r} and "
-                "cannot take it back.",
-                cause=Cause.RELAYED,
-                channel=channel.name,
-                node=relay.at,
+            stays += f": supplier {relay.supplier!r} has handed it over to {relay.at!r}"
+            check(
+                stays, Feature.MOVE_TO_SUPPLIER, Feature.RELAY, channel=channel.name, node=relay.at
             )
         if not feeds:
             raise UnknownPlace(
@@ -336,12 +320,8 @@ class Moves:
                     return branch.outlet
         by = [each for each in self._graph.relays_of(channel, own.supplier) if each.newcomers]
         if by and not served:
-            raise MoveRefused(
-                f"Supplier {own.supplier!r} has handed its fan-out to {by[0].at!r} already.",
-                cause=Cause.RELAYED,
-                channel=channel.name,
-                node=by[0].at,
-            )
+            has = f"Supplier {own.supplier!r} has handed its fan-out to {by[0].at!r} already"
+            check(has, Feature.OFFLOAD_ALL, Feature.RELAY, channel=channel.name, node=by[0].at)
         if consumers is None:
             return own
         unknown = [name for name in consumers if name not in served]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
+from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import Cause, MoveRefused
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.parts import FIXED_PLACES
@@ -15,13 +16,11 @@ def rescaled(channel: Partitioned, brokers: Sequence[str]) -> dict[Derived, str]
     """The steps to move, in order, each with its broker. `channel` is the merger, for the whole
     filter, or a single other step. Raises MoveRefused."""
     groups = channel.branches if isinstance(channel, Merger) else ()
-    if brokers[0] in FIXED_PLACES or len(brokers) > max(1, len(groups)):
-        raise MoveRefused(
-            f"Channel {channel.name!r} has {len(groups)} key groups, which run at "
-            "brokers: name that many brokers at most, or derive a new channel.",
-            cause=Cause.KEY_GROUPS,
-            channel=channel.name,
-        )
+    has = f"Channel {channel.name!r} has {len(groups)} key groups, which run at brokers"
+    if len(brokers) > max(1, len(groups)):
+        check(has, Feature.RESCALE, Feature.TOO_FEW_KEY_GROUPS, channel=channel.name)
+    if brokers[0] in FIXED_PLACES:
+        raise MoveRefused(f"{has}: name brokers.", cause=Cause.KEY_GROUPS, channel=channel.name)
     owners, entry = {each.name: each.at for each in groups}, channel.entry
     moves: dict[Derived, str] = {} if channel.at in brokers else {channel: brokers[0]}
     if entry.at in owners.values() and entry.at not in brokers and not entry.definition.replay:

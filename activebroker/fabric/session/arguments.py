@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from activebroker.core.combinations import Feature, check
 from activebroker.core.encoding import exactly
 from activebroker.core.errors import InvalidName, InvalidOption, check_text
 from activebroker.protocol.messages import CallBody
@@ -18,6 +19,13 @@ def check_request(body: CallBody) -> None:
         value = getattr(body, field)
         if field in NAMES and not (value is None and (type(body), field) in OPTIONAL):
             if field == "at" and isinstance(value, list | tuple):
+                if isinstance(body, Derive) and body.envelope.several:
+                    check(
+                        f"at={value!r} is a list",
+                        Feature.KEY_GROUPS,
+                        Feature.EACH,
+                        error=InvalidName,
+                    )
                 raise InvalidName(
                     f"at: expected a non-empty string, one place; got {value!r}. Only "
                     "derive takes a list of brokers."

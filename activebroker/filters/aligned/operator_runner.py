@@ -6,7 +6,8 @@ from typing import Any
 
 import numpy as np
 
-from activebroker.core.errors import EventRefused, InvalidFilter, LateEvent
+from activebroker.core.combinations import Feature, check
+from activebroker.core.errors import EventRefused, LateEvent
 from activebroker.events import Batch
 from activebroker.filters.aligned.aligner import Released
 from activebroker.filters.aligned.evaluator import Evaluator, inputs_of, operator_of
@@ -176,7 +177,5 @@ def check_successor(old: Payload, new: Payload) -> None:
     keys = [list(map(operator_of(each).key_fields, inputs_of(each))) for each in (old, new)]
     is_alike = before.operator_name == after.operator_name and keys[0] == keys[1]
     if conflict := after._conflict(before) if is_alike else "has another kind or key":
-        raise InvalidFilter(
-            f"The new {after.operator_name} {conflict}, and so cannot take over the state. Derive "
-            "a new channel."
-        )
+        new_one = f"The new {after.operator_name} {conflict}, and so cannot take over the state"
+        check(new_one, Feature.UPGRADE, Feature.OTHER_WINDOWS)

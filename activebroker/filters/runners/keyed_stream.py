@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from datetime import datetime, timedelta
 from typing import Any
 
+from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import InvalidFilter, TooManyKeys
 from activebroker.events import Event
 from activebroker.filters.event_time.jumps import confirmed
@@ -468,10 +469,8 @@ class KeyedStream:
         same_time = cls.moves_clock() and cls.time == before.time and old.newest is not None
         timers = any(each._keyed_timers for each in old.instances.values())
         if timers and cls.time != before.time and cls.on_timer is not KeyedFilter.on_timer:
-            raise InvalidFilter(
-                f"{cls.__qualname__} uses a different time field, and so cannot take over the "
-                f"timers of {before.__qualname__}. Derive a new channel."
-            )
+            uses = f"{cls.__qualname__} uses a different time field than the timers that are set"
+            check(uses, Feature.UPGRADE, Feature.OTHER_TIME)
         self._numbers = old._numbers
         self.event = None if old.event is None else old.event.replace(None)
         if same_time:

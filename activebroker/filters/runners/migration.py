@@ -15,6 +15,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import InvalidFilter
 from activebroker.filters.attributes import note_start, state_of
 from activebroker.filters.filter import CURRENT, FIFOFilter
@@ -53,9 +54,14 @@ class Migration:
         for state in states:
             settings = self._settings(state, fresh, self._attributes)
             if names := _own(state).keys() - settings - self._old.cls.__not_state__:
-                raise InvalidFilter(
+                subject = (
                     f"{self._after.name} {change}, and so cannot take over the state of "
-                    f"{self._before.name} ({', '.join(sorted(names))}). Derive a new channel."
+                    f"{self._before.name} ({', '.join(sorted(names))})"
+                )
+                check(
+                    subject,
+                    Feature.UPGRADE,
+                    Feature.OTHER_KIND if self._new.stateless else Feature.OTHER_KEY,
                 )
 
     def carried(self, states: Sequence[State]) -> list[State]:

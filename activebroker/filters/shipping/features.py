@@ -11,16 +11,14 @@ from activebroker.filters.shared import shared_objects
 
 
 def features_of(cls: type[FIFOFilter]) -> list[Feature]:
-    keyed = issubclass(cls, KeyedFilter)
     return present(
         {
-            Feature.KEYED: keyed,
+            Feature.KEYED: issubclass(cls, KeyedFilter),
             Feature.WINDOW: issubclass(cls, Operator),
             Feature.SHARED: cls.shared,
             Feature.SHARED_OBJECTS: shared_objects(cls),
             Feature.OUTPUT: cls.output is not None,
-            Feature.ON_IDLE: cls.idle_after is not None
-            or (keyed and cls.on_idle is not FIFOFilter.on_idle),
+            Feature.ON_IDLE: cls.idle_after is not None,
             Feature.INTERCEPTS: intercepts(cls),
             Feature.STOP_ON_ERROR: cls.on_error == "stop",
         }

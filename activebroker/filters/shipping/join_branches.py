@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from msgspec import structs
 
+from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import InvalidFilter
 from activebroker.events import ANY, EventType
 from activebroker.filters.declarations import intercepts, parameters
@@ -28,11 +29,11 @@ def pack_join(
 
     Raises as `pack` does; UnknownField for a field that the events of no parent have.
     """
-    if spec.cls is FunctionFilter or intercepts(spec.cls):
-        raise InvalidFilter(
-            f"{spec.name} cannot have several parents: that takes a FIFOFilter class without "
-            "intercept hooks."
-        )
+    subject = f"{spec.name} cannot have several parents"
+    if spec.cls is FunctionFilter:
+        raise InvalidFilter(f"{subject}: that takes a FIFOFilter class.")
+    if intercepts(spec.cls):
+        check(subject, Feature.JOIN, Feature.INTERCEPTS)
     output = spec.output_type(dict(parents))
     found = [extraction_of(spec, type_, channel=name) for name, type_ in parents]
     types = [type_ for _, type_ in parents]

@@ -11,6 +11,7 @@ from typing import Any
 
 from msgspec import structs
 
+from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import FilterNotPicklable, InvalidFilter, PayloadRefused
 from activebroker.core.limits import MAX_FILTER_VERSIONS
 from activebroker.events import EventType
@@ -136,10 +137,8 @@ def _check_alignment(old: Envelope, new: Envelope) -> None:
     if old.lineage.partitioned:  # the rounds that are under way are of one kind
         is_other = (old.alignment, old.shared) != (new.alignment, new.shared)
     if is_other:
-        raise InvalidFilter(
-            f"{new.name} and {old.name} do not take events in the same order, or are windows or "
-            "patterns of different kinds. Derive a new channel."
-        )
+        subject = f"{new.name} and {old.name} differ in kind, or in the order of their events"
+        check(subject, Feature.UPGRADE, Feature.OTHER_KIND)
 
 
 def spec_of(envelope: Envelope, key: bytes) -> FilterSpec:

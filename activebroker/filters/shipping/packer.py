@@ -9,9 +9,9 @@ from typing import Any
 
 import msgspec
 
+from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import (
     FilterNotPicklable,
-    InvalidFilter,
 )
 from activebroker.events import (
     ANY,
@@ -83,10 +83,8 @@ def pack(
         extraction = replace(extraction, **OF_OPERATORS)
     modes = {each.consistency for each in shared_objects(spec.cls).values()}
     if modes and intercepts(spec.cls):
-        raise InvalidFilter(
-            f"{spec.name} has both shared objects and intercept hooks: derive two filters, one "
-            "from the other."
-        )
+        both = f"{spec.name} has both shared objects and intercept hooks"
+        check(both, Feature.SHARED_OBJECTS, Feature.INTERCEPTS)
     # On several brokers, the partitioner alone decides in which order the parents' events come.
     interleaves = parents and not spec.lineage.partitioned
     commits = bool(interleaves or modes) or not is_deterministic(spec.cls) or spec.lineage.commits

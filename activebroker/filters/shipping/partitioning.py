@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from activebroker.core.errors import InvalidFilter
+from activebroker.core.combinations import Feature, check, present
 from activebroker.filters.declarations import intercepts, is_stateless
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.filter import FIFOFilter
 from activebroker.filters.keyed import KeyedFilter, watermark_of
+from activebroker.filters.shipping.features import features_of
 from activebroker.filters.shipping.signed_envelope import Envelope
 
 _HOOKS = ("on_start", "on_end", "on_idle")
@@ -52,28 +53,14 @@ def _keys_of(operator: Operator) -> dict[str, tuple[str, ...]]:
 def check_partitioned(cls: type[FIFOFilter], operator: Operator | None, envelope: Envelope) -> None:
     """Raise InvalidFilter unless a filter can run on several brokers, as its lineage says."""
     declared = watermark_of(cls) if operator is None else operator.watermark
-    if operator is not None and not all(_keys_of(operator).values()):
-        why = "it has no key. Give it one"
-    elif declared is not None and declared.close_on_idle:
-        why = "only each key group would know its last window or timer. Remove close_on_idle"
-    elif declared is not None and declared.max_jump is not None and envelope.alignment is None:
-        why = (
-            "its partitioner keeps no state for max_jump. Remove that, set shared = True and a time"
-        )
-    elif envelope.shares:
-        why = "it has shared objects. Keep them in a second filter"
-    elif envelope.on_error == "stop":
-        why = 'other key groups would run past the event that stops it. Use on_error = "skip"'
-    elif not issubclass(cls, KeyedFilter | Operator) and remembers(cls, envelope):
-        why = (
-            "it may have state or hooks, and has no key. Make it a KeyedFilter, declare "
-            "stateless = True if that holds"
-        )
-    elif (before := envelope.lineage.partitioned) != scheme_of(cls, operator):
-        raise InvalidFilter(
-            f"The channel's events are partitioned {before}, and {envelope.name} needs them "
-            f"{scheme_of(cls, operator)}. Derive a new channel."
-        )
-    else:
-        return
-    raise InvalidFilter(f"{envelope.name} cannot run on several brokers: {why}, or name one place.")
+    has_key = all(_keys_of(operator).values()) if operator else issubclass(cls, KeyedFilter)
+    features = {
+        Feature.UNKEYED_STATE: not has_key and remembers(cls, envelope),
+        Feature.CLOSE_ON_IDLE: declared and declared.close_on_idle,
+        Feature.KEYED_MAX_JUMP: declared and declared.max_jump and envelope.alignment is None,
+    }
+    subject = f"{envelope.name} cannot run on several brokers"
+    check(subject, Feature.KEY_GROUPS, *features_of(cls), *present(features))
+    if (before := envelope.lineage.partitioned) != (now := scheme_of(cls, operator)):
+        subject = f"The events are partitioned {before}, and {envelope.name} needs them {now}"
+        check(subject, Feature.UPGRADE, Feature.OTHER_PARTITIONING)

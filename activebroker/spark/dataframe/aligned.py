@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
+from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import InvalidArgument, InvalidFilter
 from activebroker.events import EventType
 from activebroker.events.paths import FieldPath, path_of
@@ -121,10 +122,8 @@ def _timing(spec: FilterSpec, type: EventType) -> _Timing:
 
 def _check(name: str, watermark: Watermark, streams: bool, supplied: bool, ordered: bool) -> None:
     if not streams and ordered and watermark.max_jump is not None:
-        raise InvalidArgument(
-            f"The max_jump of {name} does not work with order_by in a batch. Leave out order_by: "
-            "then the rows are sorted by time, and a wrong timestamp makes none of them late."
-        )
+        subject = f"The max_jump of {name} does not work with order_by"
+        check(subject, Feature.DATAFRAME, Feature.ORDERED_MAX_JUMP, error=InvalidArgument)
     if streams and watermark.suppliers and not supplied:
         raise InvalidArgument(
             f"{name} would wait for its suppliers for ever: give apply supplier=, the column that "

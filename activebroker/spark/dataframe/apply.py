@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING, Literal
 
 import pyarrow as pa
 
-from activebroker.core.errors import InvalidArgument, InvalidFilter, UnknownField
+from activebroker.core import combinations
+from activebroker.core.combinations import Feature
+from activebroker.core.errors import InvalidArgument, UnknownField
 from activebroker.events import EventType
 from activebroker.filters import (
     FIFOFilter,
@@ -167,11 +169,8 @@ def apply(
 
 def _check_streaming(name: str, keeps_state: bool, counts: bool, ordered: bool) -> None:
     if keeps_state:
-        raise InvalidFilter(
-            f"Filter {name} may remember events, and a streaming DataFrame gives it a new instance "
-            "for each micro-batch. If its state is by key, make it an activebroker.KeyedFilter, "
-            "whose state is kept. If it remembers nothing that matters, give it `stateless = "
-            "True`. Else run it on a channel (derive), or in foreachBatch."
+        combinations.check(
+            f"Filter {name} may remember events", Feature.STREAMING_DATAFRAME, Feature.UNKEYED_STATE
         )
     if counts:
         log.warning(

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
+from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import InvalidFilter
 from activebroker.events import EventType
 from activebroker.events.paths import path_of
@@ -87,10 +88,8 @@ def apply_keyed(
     parts = dividing(df, type, key_fields(cls))
     if (declared := watermark_of(cls)) is not None and declared.max_jump is not None:
         if df.isStreaming:
-            raise InvalidFilter(
-                f"The max_jump of {spec.name} works in a streaming query only with shared = True. "
-                "Set that, or drop the rows with wrong timestamps before apply."
-            )
+            subject = f"The max_jump of {spec.name} works in a query only with shared = True"
+            check(subject, Feature.DATAFRAME, Feature.STREAMED_MAX_JUMP)
         # Whether a jump is confirmed depends on the stream's next row, whatever its key is.
         time, parts = None, []
     if not order:

@@ -1,0 +1,175 @@
+"""Each row of the table of combinations refuses a call of the public API, and is in the manual."""
+
+from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import cached_property
+
+import pytest
+from members_for_tests import ANYWHERE, Setting
+
+import activebroker as ab
+from activebroker.core.combinations import REFUSALS, combine, conflicts, objection
+from activebroker.core.combinations import Feature as F
+from activebroker.windows import Aggregate, Count, Tumbling
+from tests.support.brokers_for_tests import until
+from tools.reference import MARK, combinations
+from tools.reference.docstrings import DOCS
+
+BROKERS = ["atlanta", "dallas"]
+
+
+@dataclass
+class Hit:
+    user: str
+    at: int
+
+
+class Counts(ab.FIFOFilter):
+    count = 0
+
+    def enqueue(self, event):
+        self.count += 1
+        super().enqueue(event)
+
+
+class Keyed(Counts, ab.KeyedFilter):
+    key, time = "user", "at"
+
+
+class Hooked(Counts):
+    def on_load(self, load): ...
+
+
+def having(cls, **attributes):
+    return type("Variant", (cls,), attributes)
+
+
+def window(**options):
+    return Aggregate(Tumbling(10), key="user", time="at", n=Count(), **options)
+
+
+class Scene:
+    """What the attempts need, each made on first use."""
+
+    def __init__(self, request, stack):
+        self.get, self.stack = request.getfixturevalue, stack
+
+    @cached_property
+    def hits(self):
+        return self.get("fabric").channel("hits", Hit)
+
+    @cached_property
+    def causal(self):
+        return self.get("fabric").channel("causal", Hit, order="causal")
+
+    @cached_property
+    def log(self):
+        return self.hits.log(self.get("tmp_path"), at="atlanta")
+
+    @cached_property
+    def served(self):
+        return Setting(self.stack, replicated=False)
+
+    def of_member(self, type=Hit):
+        self.served.owner.channel("hits", type)
+        return self.served.member(["derive", "admin"], "*").channel("hits")
+
+    def at_members_broker(self):
+        owner = self.served.owner
+        token = owner.invite(role="broker", channels="*")
+        edge = ab.serve("edge", ANYWHERE, token, join_address=self.served.address)
+        self.stack.callback(edge.stop)
+        owner.channel("hits", Hit).derive(Counts, at=edge.name)
+
+    def move_to_source(self):
+        (path := self.get("tmp_path") / "hits.jsonl").write_text('{"user": "a", "at": 1}\n')
+        derived, got = self.hits.derive(Counts, at="dallas"), []
+        derived.subscribe(got.append)
+        self.hits.add_source(path, at="atlanta", follow=True)
+        until(lambda: got, "the source has a supplier")
+        derived.move("supplier")
+
+    def offload_twice(self):
+        with self.hits.supplier() as supplier:
+            for broker in BROKERS:
+                supplier.offload(broker)
+
+    def move_parent(self):
+        parent = self.hits.derive(Counts, at="atlanta")
+        parent.derive(Counts)
+        parent.move("dallas")
+
+    def query(self, filter):
+        from activebroker.spark import apply
+
+        rows = self.get("spark").readStream.format("rate").load()
+        apply(rows.selectExpr("string(value) AS user", "value AS at"), filter)
+
+
+ATTEMPTS = {
+    (F.AT_SUPPLIER, F.SHARED): lambda s: s.hits.derive(having(Counts, shared=True)),
+    (F.MOVE_TO_SUPPLIER, F.SOURCE): Scene.move_to_source,
+    (F.OFFLOAD_ALL, F.RELAY): Scene.offload_twice,
+    (F.MOVE, F.FILTER_BESIDE): Scene.move_parent,
+    (F.MOVE, F.LOG): lambda s: s.log.move("dallas"),
+    (F.RESCALE, F.TOO_FEW_KEY_GROUPS): lambda s: s.hits.derive(Keyed).move(BROKERS),
+    (F.UPGRADE, F.OTHER_KIND): lambda s: s.hits.derive(window()).upgrade(Counts),
+    (F.UPGRADE, F.OTHER_PARTIAL): lambda s: s.hits.derive(window(partial=True)).upgrade(window()),
+    (F.KEY_GROUPS, F.CAUSAL): lambda s: s.causal.derive(Keyed, at=BROKERS),
+    (F.INTERCEPTS, F.WINDOW): lambda s: s.hits.derive(window()).derive(Hooked),
+    (F.INTERCEPTS, F.KEY_GROUPS): lambda s: s.hits.derive(Keyed, at=BROKERS, groups=2).derive(
+        Hooked
+    ),
+    (F.SWITCH, F.LOG): lambda s: s.log.subscribe().switch(s.hits),
+    (F.PUBLISH_ONCE, F.CAUSAL): lambda s: s.causal.publish_once([], supplier="a", number=0),
+    (F.KEYED, F.INTERCEPTS): lambda s: s.hits.derive(having(Keyed, on_load=Hooked.on_load)),
+    (F.INTERCEPTS, F.SHARED_OBJECTS): lambda s: s.hits.derive(having(Hooked, n=ab.Shared(0))),
+    (F.PARTIAL, F.IDLE_TIMEOUT): lambda s: window(partial=True, idle_timeout=1),
+    (F.KEY_GROUPS, F.STOP_ON_ERROR): lambda s: s.hits.derive(
+        having(Keyed, on_error="stop"), at=BROKERS
+    ),
+    (F.KEY_GROUPS, F.UNKEYED_STATE): lambda s: s.hits.derive(Counts, at=BROKERS),
+    (F.KEY_GROUPS, F.EACH): lambda s: s.hits.derive_each({"a": Keyed}, at=BROKERS),
+    (F.EACH, F.OUTPUT): lambda s: s.hits.derive_each({"a": having(Counts, output=dict)}),
+    (F.EACH, F.INTERCEPTS): lambda s: s.hits.derive_each({"a": Hooked}),
+    (F.EACH, F.MIXED_ORDERS): lambda s: s.hits.derive_each(
+        {"a": Keyed, "b": having(Keyed, shared=True)}
+    ),
+    (F.MEMBER, F.UNTYPED): lambda s: s.of_member(object),
+    (F.MEMBER, F.LOG): lambda s: s.of_member().log(s.get("tmp_path"), at="hub"),
+    (F.MEMBER, F.EACH): lambda s: s.of_member().derive_each({"a": Counts}),
+    (F.MEMBERS_BROKER, F.FOREIGN_CODE): Scene.at_members_broker,
+}
+ON_SPARK = {
+    (F.SPARK_JOBS, F.EACH): lambda s: s.hits.derive_each({"a": Counts}, at="spark"),
+    (F.STREAMING_DATAFRAME, F.UNKEYED_STATE): lambda s: s.query(Counts),
+    (F.DATAFRAME, F.STREAMED_MAX_JUMP): lambda s: s.query(
+        having(Keyed, watermark=ab.Watermark(max_jump=5))
+    ),
+}
+
+
+def name_of(pair):
+    return "-".join(feature.name for feature in pair)
+
+
+@pytest.mark.parametrize("pair", ATTEMPTS, ids=name_of)
+def test_the_call_fails_with_the_words_of_its_row(request, pair):
+    with ExitStack() as stack, pytest.raises(ab.ActiveBrokerError) as refused:
+        (ATTEMPTS | ON_SPARK)[pair](Scene(request, stack))
+    assert not combine(*pair) and objection(*pair) in str(refused.value)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pair", ON_SPARK, ids=name_of)
+def test_so_it_does_on_spark(request, spark, pair):
+    test_the_call_fails_with_the_words_of_its_row(request, pair)
+
+
+def test_each_row_has_an_attempt():
+    assert {row for pair in ATTEMPTS | ON_SPARK for _, _, row in conflicts(pair)} == set(REFUSALS)
+
+
+def test_the_manual_has_the_table():
+    page = (DOCS / "reference" / "combinations.md").read_text(encoding="utf-8")
+    assert page.partition(MARK)[2].strip() == combinations.render(), "run python -m tools.reference"
