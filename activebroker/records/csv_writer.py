@@ -76,7 +76,7 @@ class CsvWriter:
             elif value is not None:
                 raise Unfit(
                     f"the header has no column {key!r}; write JSON Lines, or declare an event "
-                    "type that has all fields"
+                    "type that has all fields and begin a new file"
                 )
         return cells
 

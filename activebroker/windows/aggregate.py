@@ -13,12 +13,11 @@ import numpy as np
 from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import ChannelTypeConflict, InvalidFilter, suggestion
 from activebroker.events import ANY, EventType
-from activebroker.filters.event_time.operator import Context, Evaluation, Inputs, Operator
+from activebroker.filters.event_time.operator import Added, Context, Evaluation, Inputs, Operator
 from activebroker.filters.event_time.settings import Watermark
 from activebroker.filters.event_time.timescale import Time, TimeScale
 from activebroker.filters.pickling.identity import is_equal
 from activebroker.filters.shipping.filter_spec import event_type_of
-from activebroker.filters.shipping.lineage import Lineage
 from activebroker.windows.condition import Condition, analysis_of, as_part_of, extraction_of, stored
 from activebroker.windows.evaluation import Aggregation, BoundAggregate
 from activebroker.windows.fields import Field
@@ -65,7 +64,7 @@ class Aggregate(Operator):
 
     _analysis: tuple[str, bool] | None = None  # of `where`: its predicate, and if that is exact
     # `Lineage.parts`, after an upgrade. It is the channel's, so `derive` does not compare it.
-    _history: dict[str, int] | None = None
+    _history: Added | None = None
     __not_identity__ = ("_history",)
 
     def __init__(self, window: Shape, /, **arguments: Any) -> None:
@@ -131,18 +130,17 @@ class Aggregate(Operator):
         window = type(self.window).__name__, *map(Fraction, astuple(self.window))
         return tuple(map(str, window)), self.time
 
-    def _added(self) -> dict[str, int]:
+    def _added(self) -> Added:
         return self._history or dict.fromkeys(self.aggregates, 0)
 
     def _state_owners(self) -> tuple[str, ...]:
         names = tuple(name for name, each in self.aggregates.items() if isinstance(each, Fold))
         return names if len(names) > 1 else ()
 
-    def _after(self, old: Operator, inputs: Inputs, lineage: Lineage) -> Aggregate:
+    def _after(self, old: Operator, inputs: Inputs, parts: Added, number: int) -> Aggregate:
         if not isinstance(old, Aggregate):
             return self
-        before = dict(lineage.parts) if lineage.parts else old._added()
-        lacking = [name for name in before if not before[name] and name not in self.aggregates]
+        lacking = [name for name in parts if not parts[name] and name not in self.aggregates]
         if lacking and (self.partial or ANY not in inputs.values()):
             raise ChannelTypeConflict(
                 f"The new Aggregate lacks {lacking[0]!r}, which readers of this channel rely on: "
@@ -150,8 +148,8 @@ class Aggregate(Operator):
                 "Keep it, or derive a new channel."
             )
         made = copy.copy(self)
-        made._history = {name: added for name, added in before.items() if name in self.aggregates}
-        made._history |= {name: lineage.number for name in self.aggregates if name not in before}
+        made._history = {name: added for name, added in parts.items() if name in self.aggregates}
+        made._history |= {name: number for name in self.aggregates if name not in parts}
         return made
 
     def _conflict(self, old: Any) -> str:
@@ -235,13 +233,13 @@ class Half(Operator):
 
     whole: Aggregate
 
-    def _added(self) -> dict[str, int]:
+    def _added(self) -> Added:
         return self.whole._added()
 
-    def _after(self, old: Operator, inputs: Inputs, lineage: Lineage) -> Operator:
+    def _after(self, old: Operator, inputs: Inputs, parts: Added, number: int) -> Operator:
         made = copy.copy(self)
         if isinstance(old, Half):
-            made.whole = self.whole._after(old.whole, inputs, lineage)
+            made.whole = self.whole._after(old.whole, inputs, parts, number)
         return made
 
     def _conflict(self, old: Any) -> str:
@@ -288,8 +286,8 @@ class PartialAggregate(Half):
     def layout(self) -> Any:
         return self.key_fields(""), self.whole.layout()
 
-    def _after(self, old: Operator, inputs: Inputs, lineage: Lineage) -> Operator:
-        made = super()._after(old, inputs, lineage)
+    def _after(self, old: Operator, inputs: Inputs, parts: Added, number: int) -> Operator:
+        made = super()._after(old, inputs, parts, number)
         if old is not self and made.layout() != old.layout():
             subject = (
                 "This channel merges partial results, so its next version must have the same "

@@ -266,3 +266,28 @@ def test_windows_and_rules_outlive_their_workers(broker, invited):
                 worker.kill()
         shop.publish_batch([Order(n) for n in range(15, 21)])
         assert next(windows).content.n == 10 and not len(tens.errors)
+
+
+@pytest.mark.slow
+def test_windows_in_blocks_outlive_their_workers_and_gain_an_aggregate(broker):
+    def by_number(**more):
+        return Aggregate(Tumbling(10**9), key="number", n=Count(), **more)
+
+    with ab.connect(broker[1], KEY) as fabric:
+        orders = fabric.channel("orders", Order)
+        counts = orders.derive(by_number(), at="atlanta")
+        with orders.supplier("shop") as shop:
+            for step in (1, 100, 1000, 2500):
+                shop.publish_batch([Order(n) for n in range(0, 10_000, step)])
+                shop.flush(acknowledged=True)
+                if step == 100:
+                    counts.upgrade(by_number(again=Count()))
+                for worker in [e for each in broker[0].process.children() for e in each.children()]:
+                    with suppress(psutil.NoSuchProcess):
+                        worker.kill()
+            shop.publish(Order(10_000))
+        with counts.subscribe(timeout=PATIENCE) as events:
+            orders.close()
+            found = {e.content.number: (e.content.n, e.content.again) for e in events}
+    wanted = {n: (sum(n % step == 0 for step in (1, 100, 1000, 2500)), None) for n in range(10_000)}
+    assert found == wanted | {10_000: (1, 1)}

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from activebroker.core.errors import ChannelTypeConflict
 from activebroker.core.limits import MAX_TYPE_VERSIONS
-from activebroker.directory.model.channels import Channel
+from activebroker.directory.model.channels import Channel, Derived
 from activebroker.events import TypeDescription, differences, schema_of
 from activebroker.events.versions import RULE, holds_all
 
@@ -41,7 +41,9 @@ def add_version(channel: Channel, type: TypeDescription) -> None:
 
 def widest(channel: Channel) -> TypeDescription:
     """The version for a process without a class: the channel's first one, unless a later one can
-    hold values that it cannot."""
+    hold values that it cannot. Of a window, that with the aggregates which it has now."""
+    if isinstance(channel, Derived) and channel.envelope.lineage.parts and not channel.hidden:
+        return channel.envelope.output
     found = channel.type
     for each in channel.versions:
         if each.fingerprint != found.fingerprint:

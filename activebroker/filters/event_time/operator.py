@@ -21,11 +21,11 @@ from activebroker.filters.event_time.ordered import Ordered
 from activebroker.filters.event_time.settings import Span, Watermark, length
 from activebroker.filters.event_time.timescale import Time, Times, TimeScale
 from activebroker.filters.filter import FIFOFilter
-from activebroker.filters.shipping.lineage import Lineage
 from predicate_extract import TRUE, Extraction
 
 Key = str | Sequence[str] | None  # one field, several, or none: all events have the same key
 Inputs = Mapping[str, EventType]  # by parent, in the order of `derive`; a single one is ""
+Added = dict[str, int]  # by part of the state: the upgrade that has added it, or 0
 
 
 class Results(Protocol):
@@ -155,11 +155,11 @@ class Operator(FIFOFilter[Any]):
         """The names of those parts of its state, in order, that `layout` cannot tell apart."""
         return ()
 
-    def _after(self, old: Operator, inputs: Inputs, lineage: Lineage) -> Operator:
-        """The operator to ship in its place as the next version of `old`."""
+    def _after(self, old: Operator, inputs: Inputs, parts: Added, number: int) -> Operator:
+        """The operator to ship in its place as upgrade `number` of `old`, which has `parts`."""
         return self
 
-    def _added(self) -> dict[str, int]:
+    def _added(self) -> Added:
         """The parts of its state that users name; see `Lineage.parts`."""
         return {}
 

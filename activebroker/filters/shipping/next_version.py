@@ -126,7 +126,7 @@ def _with_parts(
                 "Without the old code, the aggregates cannot be told apart: deploy the same ones "
                 f"first, and then upgrade them. {error}"
             ) from error
-    new = new._after(old, inputs, spec.lineage)
+    new = new._after(old, inputs, dict(spec.lineage.parts) or old._added(), spec.lineage.number)
     lineage = structs.replace(spec.lineage, parts=tuple(new._added().items()))
     return replace(spec, instance=new, lineage=lineage), new._conflict(old) if lineage.parts else ""
 

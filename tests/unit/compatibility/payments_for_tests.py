@@ -1,6 +1,6 @@
 """A durable fabric that runs half a stream at each start, in the current directory:
 
-    python payments_for_tests.py first | second
+    python payments_for_tests.py first | second | upgraded
 
 Open windows, partial matches, keyed state, key groups, a consumer group, a dead letter, a file
 source and a file sink span the two halves. Each folder in `fabrics/` is what a release left after
@@ -164,5 +164,25 @@ def second_half():
     print("continued")
 
 
+def upgraded_half():
+    """The second half, before which two windows gain a second count."""
+    window = {"key": "card", "time": "at", "suppliers": ["shop"], "again": Count(), "n": Count()}
+    upgrades = {
+        "tumbling": Aggregate(Tumbling(500), **window, most=Max("cents")),
+        "hopping": Aggregate(Hopping(600, 200), **window, cents=Sum("cents")),
+    }
+    with ab.Fabric(brokers=["a", "b"], data="data") as fabric:
+        payments, derived = deploy(fabric)
+        assert all(derived[name].upgrade(new) for name, new in upgrades.items())
+        with payments.supplier("shop") as shop:
+            shop.publish_batch([*map(payment, range(HALF, ALL)), Payment("last", 10**6, 1_000)])
+        for name in upgrades:
+            rows = [(*row, row[3] if row[1] > 3 * HALF else None) for row in expected()[name]]
+            with derived[name].subscribe(since=0, timeout=60) as events:
+                found = [astuple(event.content) for _, event in zip(rows, events, strict=False)]
+            assert sorted(found) == sorted(rows), name
+    print("continued")
+
+
 if __name__ == "__main__":
-    {"first": first_half, "second": second_half}[sys.argv[1]]()
+    {"first": first_half, "second": second_half, "upgraded": upgraded_half}[sys.argv[1]]()

@@ -13,10 +13,11 @@ PYTHON = "python{}.{}".format(*sys.version_info)
 
 @pytest.mark.slow(sample=2)
 @pytest.mark.parametrize("stored", sorted((HERE / "fabrics").iterdir()), ids=lambda path: path.name)
-def test_the_second_half_of_a_stream_continues_the_first(stored, tmp_path):
+@pytest.mark.parametrize("half", ["second", "upgraded"])
+def test_the_second_half_of_a_stream_continues_the_first(stored, half, tmp_path):
     if not stored.name.endswith(PYTHON):
         pytest.skip("the stored filters are bytecode of another Python")
     shutil.copytree(stored, tmp_path, dirs_exist_ok=True)
-    command = [sys.executable, str(HERE / "payments_for_tests.py"), "second"]
+    command = [sys.executable, str(HERE / "payments_for_tests.py"), half]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout) == (0, "continued\n"), done.stderr

@@ -3,12 +3,16 @@
 import ast
 import tracemalloc
 from pathlib import Path
+from random import Random
 
+import msgspec
 import pytest
+from block_store_for_tests import BlockStore
 from patterns_for_tests import Driver, Tick, condition, ids
 
 from activebroker.core.errors import PatternOverflow, PayloadRefused, TooManyKeys
 from activebroker.patterns import Pattern
+from derivation.protocol import InBlocks
 
 
 def ticks(kinds, first=0, key=lambda number: 0):
@@ -111,3 +115,42 @@ def test_only_a_pattern_of_the_same_shape_continues_the_state_of_another():
     assert layout == begun(within=5, max_partial=7).followed_by("b", condition("c")).layout()
     assert layout != begun(within=5).next("b", condition("b")).layout()
     assert layout != begun(within=6).followed_by("b", condition("b")).layout()
+
+
+def recovered(driver, store):
+    driver.evaluation = store.load(driver.pattern.evaluation(driver._context))
+    return driver
+
+
+IN_BLOCKS = STORED.with_name("state_format_2.msgpack")  # after an "a" for each of 20 keys
+
+
+def test_a_state_of_format_2_continues():
+    store, form = BlockStore(classes=[Tick]), tuple[InBlocks, dict[str, bytes]]
+    store.state, store.blocks = msgspec.msgpack.decode(IN_BLOCKS.read_bytes(), type=form)
+    driver = recovered(Driver(begun(within=100).followed_by("b", condition("b"))), store)
+    results = driver.feed(ticks("b" * 20, 20, lambda n: n % 20)).finish()
+    assert ids(results.contents) == [(("a", n), ("b", n + 20)) for n in range(20)]
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_checkpoints_in_blocks_change_no_match(seed):
+    random, store = Random(seed), BlockStore(200, [Tick])
+    pattern = begun(within=random.choice([40, 150])).followed_by("b", condition("b")).one_or_more()
+    pattern = (pattern.next if seed % 2 else pattern.followed_by)("c", condition("c"))
+    pattern = (pattern, pattern.skip_to_next(), pattern.timeouts())[seed % 3]
+    events = ticks(random.choices("aabcx", k=500), key=lambda _: random.randrange(25))
+    driver, at = Driver(pattern), 0
+    while at < len(events):
+        driver.feed(events[at : (at := at + random.choice([1, 3, 9, 30]))])
+        store.save(driver.evaluation, is_lost=(draw := random.random()) > 0.9)
+        if draw < 0.3:
+            recovered(driver, store)
+    assert driver.finish().contents == driver.reset().feed(events).finish().contents != []
+
+
+def test_a_checkpoint_costs_by_the_keys_that_changed():
+    driver, store = Driver(begun().followed_by("b", condition("b"))), BlockStore(4096, [Tick])
+    whole = store.save(driver.feed(ticks("a" * 3000, key=lambda n: n)).evaluation)
+    recovered(driver, store).feed(ticks("abab", 3000, lambda n: n * 701 % 3000))
+    assert store.save(driver.evaluation) < whole / 10

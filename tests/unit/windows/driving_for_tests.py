@@ -4,6 +4,7 @@ from itertools import groupby, pairwise
 
 import numpy as np
 import pyarrow as pa
+from block_store_for_tests import BlockStore
 
 from activebroker.events import ANY, Batch, Event, EventType, build_batch
 from activebroker.filters.event_time.operator import Context
@@ -25,7 +26,7 @@ class Run:
         self.context = Context(self.inputs, self.output, operator.scale(self.inputs), self)
         self.evaluation = operator.evaluation(self.context)
         self.results, self.ranks, self.lost, self.reports = [], [], [], []
-        self.count = 0
+        self.count, self.upgrades, self.store = 0, 0, None
 
     def add(self, content, time, number):
         assert self.output.untyped or self.output.fits(content)
@@ -78,6 +79,28 @@ class Run:
         self.evaluation = self.operator.evaluation(self.context)
         self.evaluation.restore(loads(state))
 
+    def disturb(self, random):
+        """Perhaps a move, a checkpoint in tiny blocks that may be lost, or a recovery."""
+        classes = [each.cls for each in self.inputs.values() if not each.untyped]
+        self.store = self.store or BlockStore(random.choice([100, 500, 2000]), classes)
+        if (draw := random.random()) < 0.05:
+            self.move()
+        elif draw < 0.5:
+            self.store.save(self.evaluation, is_lost=draw > 0.45)
+            if draw < 0.15:
+                self.evaluation = self.store.load(self.operator.evaluation(self.context))
+
+    def upgrade(self, operator, cls=None):
+        self.upgrades += 1
+        self.inputs = self.inputs if cls is None else {"": type_of(cls)}
+        assert not operator._conflict(self.operator)
+        self.operator = operator._after(
+            self.operator, self.inputs, self.operator._added(), self.upgrades
+        )
+        self.output = type_of(self.operator.output_class(self.inputs))
+        self.context = Context(self.inputs, self.output, self.context.scale, self)
+        self.move()
+
     def all(self, events, random=None):
         """Feed all events and finish; with `random`, in pieces and with moves between these."""
         cuts = []
@@ -86,8 +109,8 @@ class Run:
             cuts = [i for i in range(1, len(events)) if random.random() < share]
         for start, stop in pairwise([0, *cuts, len(events)] if events else []):
             self.feed(events[start:stop], columns=random is not None and random.random() < 0.5)
-            if random is not None and random.random() < 0.1:
-                self.move()
+            if random is not None:
+                self.disturb(random)
         self.evaluation.finish()
         assert self.ranks == sorted(self.ranks)
         assert self.evaluation.due() is None and self.evaluation.keys() == 0

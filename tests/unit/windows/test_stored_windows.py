@@ -5,8 +5,10 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from block_store_for_tests import BlockStore
 from driving_for_tests import Run, type_of
 
+from activebroker.filters.pickling.namespace import Namespace
 from activebroker.filters.state.format import dumps, loads
 from activebroker.windows import (
     Aggregate,
@@ -24,8 +26,10 @@ from activebroker.windows import (
     Sum,
     Tumbling,
 )
+from derivation.protocol import InBlocks
 
 STORED = Path(__file__).with_name("stored") / "format-1.msgpack"
+IN_BLOCKS = STORED.with_name("format-2.msgpack")
 
 
 @dataclass(frozen=True)
@@ -63,14 +67,6 @@ def halfway(operator, inputs, events):
     return found
 
 
-def write():
-    states = {
-        name: (case[0], halfway(*case).evaluation.snapshot()) for name, case in cases().items()
-    }
-    with STORED.open("xb") as file:
-        file.write(msgspec.msgpack.encode({name: dumps(each) for name, each in states.items()}))
-
-
 @pytest.mark.parametrize("name", ["tumbling", "hopping", "session", "partial", "final", "join"])
 def test_a_stored_operator_continues_its_stored_state(name):
     operator, inputs, events = cases()[name]
@@ -81,3 +77,37 @@ def test_a_stored_operator_continues_its_stored_state(name):
     assert stored.layout() == operator.layout() and resumed.evaluation.keys()
     found, wanted = resumed.all(events[22:]), Run(operator, inputs).all(events)
     assert found.ranks == wanted.ranks and found.results == wanted.results
+
+
+def upgraded(name):
+    """A run that has gained an aggregate, if it can; its checkpoints; and the events to come."""
+    operator, inputs, events = cases()[name]
+    run, store = Run(operator, inputs), BlockStore(100, [Payment])
+    run.feed(events[:19])
+    if isinstance(operator, Aggregate):
+        (more := cases()[name][0]).aggregates["added"] = Count()
+        run.upgrade(more)
+    for event in events[19:22]:
+        run.feed([event])
+        store.save(run.evaluation)
+    return run, store, events[22:]
+
+
+def write():
+    found = {name: upgraded(name) for name in cases()}
+    with Namespace([Payment]).in_use():
+        stored = {n: (dumps(r.operator), s.state, s.blocks) for n, (r, s, _) in found.items()}
+    with IN_BLOCKS.open("xb") as file:
+        file.write(msgspec.msgpack.encode(stored))
+
+
+@pytest.mark.parametrize("name", ["tumbling", "hopping", "session", "partial", "final", "join"])
+def test_a_state_in_blocks_continues(name):
+    (resumed, store, rest), wanted = upgraded(name), upgraded(name)[0]
+    form = dict[str, tuple[bytes, InBlocks, dict[str, bytes]]]
+    code, store.state, store.blocks = msgspec.msgpack.decode(IN_BLOCKS.read_bytes(), type=form)[
+        name
+    ]
+    with Namespace([Payment]).in_use():
+        resumed.evaluation = store.load(loads(code).evaluation(resumed.context))
+    assert resumed.evaluation.keys() and resumed.all(rest).results == wanted.all(rest).results
