@@ -71,6 +71,7 @@ from activebroker.protocol.members import AccessRequest, BreachSeen
 from activebroker.protocol.messages import (
     CheckpointTaken,
     CopyDiffered,
+    CutsMade,
     FlowRefused,
     OutletDrained,
     PeerSuspected,
@@ -446,6 +447,8 @@ class Directory:
         match body:
             case BreachSeen():
                 self._invitations.breached(body)
+            case CutsMade():
+                self._checkpoints.cuts_made(source, body)
             case CheckpointTaken():
                 self._checkpoints.taken(body)
             case LettersPosted():

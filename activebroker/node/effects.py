@@ -203,6 +203,8 @@ class RunStage(Struct, frozen=True):
     only: str = ""  # of the filters of `derive_each`, the one that gets the items
     spans: tuple[tuple[str, Offset], ...] = ()  # for a sink or a part: streams and offsets
     facts: Facts | None = None  # for an aligned filter, which also gets `spans`
+    cuts: tuple[bytes, ...] = ()  # for a partitioner, as is the next: see `RunContext`
+    counts: tuple[bytes, ...] = ()
 
 
 class DriveSource(Struct, frozen=True):

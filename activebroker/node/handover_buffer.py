@@ -7,6 +7,7 @@ from typing import Any
 
 from activebroker.events import TypeRegistry, describe, load
 from activebroker.matching import Chunk
+from activebroker.node.dataplane.flow.shared_batch import placement_of, positions_of
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.frame import Buffers
 from activebroker.protocol.messages import ChunkHead
@@ -23,8 +24,8 @@ def pack(items: Iterable[Item]) -> tuple[tuple[ChunkHead, ...], Buffers]:
             heads.append(ChunkHead(item.supplier, None, True, 0, item.upto))
             continue
         batch, parts = item.batch, item.buffers
-        type_ = describe(batch.type)
-        heads.append(ChunkHead(batch.supplier, type_, item.certain, len(parts), item.upto))
+        type_, at = describe(batch.type), placement_of(item)
+        heads.append(ChunkHead(batch.supplier, type_, item.certain, len(parts), item.upto, at))
         buffers += parts
     return tuple(heads), buffers
 
@@ -42,5 +43,6 @@ def unpack(
         parts = buffers[taken : taken + head.buffers]
         taken += head.buffers
         batch = load(registry.resolve(head.type), head.supplier, parts)
-        items.append(Chunk(batch, head.certain, head.upto))
+        positions = None if head.placement is None else positions_of(head.placement, len(batch))
+        items.append(Chunk(batch, head.certain, head.upto, positions=positions))
     return tuple(items)

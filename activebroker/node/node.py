@@ -103,6 +103,7 @@ from activebroker.protocol.messages import (
     Body,
     Call,
     CheckpointStored,
+    CutsStored,
     FailuresReported,
     Heard,
     ToDirectory,
@@ -295,6 +296,8 @@ class Node(Components):
                 self.outlets.receive(body)
             case TypeAnnounced(description):
                 self.registry.resolve(description)
+            case CutsStored(stage_id):
+                self.stages.cuts_stored(stage_id)
             case CheckpointStored(stage_id):
                 self.stages.checkpoint_stored(stage_id)
             case FromHome():

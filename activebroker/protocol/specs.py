@@ -237,6 +237,11 @@ def of_suppliers(offsets: Offsets, suppliers: Iterable[str]) -> Offsets:
     return {name: offsets[name] for name in suppliers if name in offsets}
 
 
+def cuts_after(cuts: Iterable[Cut], outputs: Offsets) -> tuple[Cut, ...]:
+    """The cuts of the rounds that a partitioner with these offsets has yet to make."""
+    return tuple(cut for cut in cuts if cut.upto > outputs.get(cut.supplier, NOWHERE))
+
+
 def merged(before: Checkpoint | None, new: Checkpoint, partial: bool = False) -> Checkpoint:
     """A checkpoint, with the saved output of the one before that is not acknowledged yet. One that
     is `partial` replaces only the suppliers that it has. The offsets of `before` may be reused."""

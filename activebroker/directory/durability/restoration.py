@@ -10,12 +10,13 @@ from activebroker.directory.engine.context import Context
 from activebroker.directory.model.channels import Channel, Derived, Root
 from activebroker.directory.model.derivation import Definition, NoCheckpoint, Placement
 from activebroker.directory.model.parts import SUPPLIER
-from activebroker.directory.model.roles import Log, Sequencer
+from activebroker.directory.model.roles import Log, Partitioner, Sequencer
 from activebroker.directory.persistence.format import (
     ABSENT,
     BASE,
     CHANNEL,
     CHECKPOINT,
+    CUT,
     LARGE_STATE,
     OFFSETS,
     RETURNED,
@@ -35,7 +36,7 @@ from activebroker.filters import Envelope
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.copies import CODE
 from activebroker.protocol.roles import BranchRole, LogRole, PartRole, Role, SinkRole
-from activebroker.protocol.specs import UNPLACED, Checkpoint, Had, Offsets, SavedOutput
+from activebroker.protocol.specs import UNPLACED, Checkpoint, Cut, Had, Offsets, SavedOutput
 from derivation.protocol import InBlocks, State
 
 
@@ -119,6 +120,9 @@ def _derived(
         empty = NoCheckpoint.FRESH if isinstance(channel, Log) else Checkpoint({}, {}, {})
         channel.recovery.start = _checkpoint(records, name) or empty
         channel.recovery.stopped = stored.stopped
+        if isinstance(channel, Partitioner):
+            cuts = (decode(value, type=Cut) for value in records.of(CUT, name).values())
+            channel.cuts = tuple(sorted(cuts, key=lambda cut: (cut.upto, cut.supplier)))
     else:
         channel.definition.restored = True  # it begins anew with its suppliers
     if channel.shared is not None:

@@ -20,7 +20,7 @@ from activebroker.directory.logs.replays import read_on
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.derivation import Next, NoCheckpoint
 from activebroker.directory.model.parts import CONSUMER, SPARK, Stage
-from activebroker.directory.model.roles import Log
+from activebroker.directory.model.roles import Log, Partitioner
 from activebroker.directory.model.stage_specs import stage_spec
 from activebroker.directory.recovery import dead_letters
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
@@ -146,6 +146,8 @@ class StoppedUpgrades:
         dead_letters.begun_anew(self._context, channel)
         before = channel.checkpoint or Checkpoint({}, {}, {})
         outputs = reduce(later, [*filter(None, had), channel.recovery.delivered], before.outputs)
+        if isinstance(channel, Partitioner):  # it catches up with each key group by its cuts
+            outputs = before.outputs
         channel.recovery.start = Checkpoint(before.state, before.inputs, outputs)
         channel.recovery.stopped = False
         read_on(channel, before.inputs)

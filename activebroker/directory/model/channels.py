@@ -270,6 +270,11 @@ class Derived(_Channel, Staged):
             self.type = envelope.output
 
     @property
+    def merges(self) -> bool:
+        """Whether its stage merges all suppliers' streams in an order that recovery repeats."""
+        return self.aligns
+
+    @property
     def aligns(self) -> bool:
         """Whether its stage merges the streams of all suppliers by time."""
         return self.envelope.alignment is not None and self.envelope.shared

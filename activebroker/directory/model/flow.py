@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from activebroker.core.names import member_of
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Relay
 from activebroker.directory.model.parts import Outlet
-from activebroker.directory.model.roles import Log
+from activebroker.directory.model.roles import Log, Partitioner
 from activebroker.protocol.specs import FlowSpec, Offsets, Since
 
 
@@ -61,4 +61,5 @@ class Flow:
             right=self.inlet.right,
             member=self.member,
             aligns=isinstance(made := self.inlet.makes, Derived) and bool(made.envelope.alignment),
+            cuts=isinstance(made, Partitioner) and not made.aligns,
         )

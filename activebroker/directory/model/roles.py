@@ -15,7 +15,7 @@ from activebroker.filters.partitioned.part import Part
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.roles import BranchRole, LogRole, PartRole, Role, SequencerRole, SinkRole
-from activebroker.protocol.specs import LOG, SINK, ConnectorSpec, LogSpec
+from activebroker.protocol.specs import LOG, SINK, ConnectorSpec, Cut, LogSpec
 from predicate_extract import Predicate
 
 
@@ -131,6 +131,15 @@ class Partitioner(Partitioned):
     """Gets what the filter's predicate selects, and makes a parcel of it for each key group."""
 
     hidden = "a partitioner of a filter on several brokers"
+    cuts: tuple[Cut, ...] = ()  # of the rounds since its checkpoint
+
+    @property
+    def role(self) -> Role:
+        return PartRole(self.part, self.cuts)
+
+    @property
+    def merges(self) -> bool:
+        return self.envelope.shared
 
 
 @dataclass(slots=True, eq=False)

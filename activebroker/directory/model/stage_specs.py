@@ -30,7 +30,7 @@ def stage_spec(
             gated=made.definition.gated,
             suppliers=announced_to(made) if made.aligns else {},
             repeats=made.recovery.repeats,
-            logged=made.aligns and reads_log(made),
+            logged=made.merges and reads_log(made),
         ),
         stream=stage.stream,
         sequenced=_began_sequenced(made),

@@ -26,6 +26,7 @@ from activebroker.protocol.status import Activity
 CHANNEL = "channel"
 CHECKPOINT, OFFSETS, STATE, LARGE_STATE = "checkpoint", "offsets", "state", "large state"
 SUBSCRIBER, ABSENT, RETURNED, SHARED = "subscriber", "absent", "returned", "shared"
+CUT = "cut"
 SOURCE, CURSOR = "source", "cursor"
 MEMBER, AUDIT = "member", "audit"  # of no channel: an `Invited` and an `AuditEntry`
 BASE = "base"  # the name of the record of shared objects that the numbered ones follow

@@ -12,12 +12,13 @@ from activebroker.core.encoding import encoded
 from activebroker.core.limits import MAX_ABSENT_SUPPLIERS
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Junction, Root
 from activebroker.directory.model.graph import Graph
-from activebroker.directory.model.roles import Log, Partitioned, Sink
+from activebroker.directory.model.roles import Log, Partitioned, Partitioner, Sink
 from activebroker.directory.persistence.format import (
     ABSENT,
     BASE,
     CHANNEL,
     CHECKPOINT,
+    CUT,
     LARGE_STATE,
     OFFSETS,
     RETURNED,
@@ -36,7 +37,7 @@ from activebroker.directory.persistence.table import Records
 from activebroker.filters import Envelope
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.copies import BLOCK, CODE
-from activebroker.protocol.specs import Checkpoint
+from activebroker.protocol.specs import Checkpoint, Cut
 from derivation.protocol import InBlocks
 
 RESERVED = 1_000_000  # numbers of streams, ahead of those in use: a second's worth of an era
@@ -112,6 +113,8 @@ class Recorder:
         self.update(channel)
         self.shared(channel)
         records, name = self._records, channel.name
+        if isinstance(channel, Partitioner):
+            records.replace(CUT, name, _records_of(channel.cuts))
         now = channel.checkpoint or Checkpoint({}, {}, {})
         saved = [Output(each.supplier, each.upto, each.type, each.buffers) for each in now.saved]
         records.replace(CHECKPOINT, name, {"": encode(saved)} if channel.checkpoint else {})
@@ -133,6 +136,11 @@ class Recorder:
         records.replace(STATE, name, small)
         records.replace(LARGE_STATE, name, large)
         records.replace(BLOCK, name, dict.fromkeys(blocks_of(now.state), b""))
+
+    def cuts(self, channel: Partitioner, cuts: Iterable[Cut]) -> None:
+        """A partitioner has made these cuts."""
+        for name, value in _records_of(cuts if channel in self._known else ()).items():
+            self._records.put(CUT, channel.name, name, value)
 
     def shared(self, channel: Derived) -> None:
         """A filter's shared objects may have changed."""
@@ -250,3 +258,7 @@ def _declaration(channel: Channel) -> Declaration:
     )
     versions = None if channel.versions is channel.parent.versions else tuple(channel.versions)
     return Declaration(channel.type, versions, derivation=derivation)
+
+
+def _records_of(cuts: Iterable[Cut]) -> dict[str, bytes]:
+    return {f"{cut.upto[0]} {cut.upto[1]} {cut.supplier}": encode(cut) for cut in cuts}

@@ -15,13 +15,13 @@ from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.derivation import Next, NoCheckpoint
 from activebroker.directory.model.parts import SUPPLIER
-from activebroker.directory.model.roles import Log
+from activebroker.directory.model.roles import Log, Partitioner
 from activebroker.directory.recovery import dead_letters
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.flows import BEGUN
-from activebroker.protocol.messages import CheckpointStored, CheckpointTaken
+from activebroker.protocol.messages import CheckpointStored, CheckpointTaken, CutsMade, CutsStored
 from activebroker.protocol.orders import ForgetSaved, ForgetSubscriber
-from activebroker.protocol.specs import Checkpoint, Member, merged
+from activebroker.protocol.specs import Checkpoint, Member, cuts_after, merged
 
 
 class CheckpointStore:
@@ -48,6 +48,17 @@ class CheckpointStore:
             self.waiting.setdefault(makes, {})[body.stage] = body
             self.accept(makes)
 
+    def cuts_made(self, node: str, body: CutsMade) -> None:
+        """A partitioner waits with some rounds. Unlike a checkpoint, their cuts count at once: they
+        replace nothing, so recovery may begin at any earlier place."""
+        channel, member = self._graph.channels.get(body.channel), self._context.members.get(node)
+        if not isinstance(channel, Partitioner) or member is None:
+            return
+        if body.stage > max(channel.recovery.born, channel.recovery.fenced):
+            channel.cuts += body.cuts
+            self._context.recorder.cuts(channel, body.cuts)
+            self._context.records.after_storing(partial(self._tell, member, CutsStored(body.stage)))
+
     def _migrated(self, channel: Derived, change: Next, body: CheckpointTaken) -> None:
         """The state of a filter that runs nowhere has been made for its new code."""
         if body.change == change.id and (member := self._context.members.get(change.node)):
@@ -55,7 +66,9 @@ class CheckpointStore:
             channel.recovery.start = replace(before, state=body.checkpoint.state, incremental=False)
             channel.take(change.envelope)
             self._context.recorder.checkpoint(channel)
-            self._context.records.after_storing(partial(self._tell, member, body.stage))
+            self._context.records.after_storing(
+                partial(self._tell, member, CheckpointStored(body.stage))
+            )
 
     def forget(self, name: str) -> None:
         """Drop the checkpoints that wait: the filter or the relay has ended, or begins anew."""
@@ -100,7 +113,9 @@ class CheckpointStore:
                 # Each stage of a filter at its suppliers has a part of the checkpoint.
                 whole = merged(made.checkpoint, taken.checkpoint, len(places) > 1)
                 made.recovery.start = whole
-                stored = partial(self._tell, self._context.members[node], stage)
+                if isinstance(made, Partitioner):
+                    made.cuts = cuts_after(made.cuts, whole.outputs)
+                stored = partial(self._tell, self._context.members[node], CheckpointStored(stage))
                 if isinstance(made, Derived):
                     self._goes_on(made, taken.change)
                     self._begin_subscribers(made, whole)
@@ -121,9 +136,9 @@ class CheckpointStore:
             if child.placement.returning:
                 self.accept(child.name)
 
-    def _tell(self, member: Member, stage: int) -> None:
+    def _tell(self, member: Member, stored: CheckpointStored | CutsStored) -> None:
         if self._context.members.get(member.name) == member:
-            self._context.tell(member.name, CheckpointStored(stage))
+            self._context.tell(member.name, stored)
 
     def _begin_subscribers(self, channel: Derived, checkpoint: Checkpoint) -> None:
         """Those that came while a log could not be opened begin at its first checkpoint since."""
@@ -152,6 +167,8 @@ class CheckpointStore:
         if any(stage.node not in self._context.members for stage in channel.stages.values()):
             return  # it was lost with one of them, and restarts elsewhere
         channel.placement.returning, channel.recovery.start = False, NoCheckpoint.MISSING
+        if isinstance(channel, Partitioner):
+            channel.cuts = ()
         channel.recovery.away, channel.recovery.delivered = {}, {}
         channel.recovery.stopped &= (
             len(channel.stages) == 1

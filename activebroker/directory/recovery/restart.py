@@ -151,7 +151,7 @@ class Restart:
         outlets = tuple(stage for _, stage in old)
         if isinstance(made, Derived):
             made.recovery.fenced = max((made.recovery.fenced, *outlets))
-            made.recovery.repeats = made.aligns
+            made.recovery.repeats = made.merges
             dead_letters.recovered(self._context, made)
             if made.shared is not None:
                 made.shared.remove(outlets)
@@ -373,7 +373,7 @@ class Restart:
 
 def _begins_with_output(made: Made) -> bool:
     """Whether a filter that restarts may make output before any event has come."""
-    aligned = isinstance(made, Derived) and made.envelope.alignment is not None
+    aligned = isinstance(made, Derived) and (made.merges or made.envelope.alignment is not None)
     return made.checkpoint is not None and (aligned or bool(made.checkpoint.saved))
 
 

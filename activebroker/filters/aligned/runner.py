@@ -117,7 +117,7 @@ class AlignedRunner(FilterRunner):
         for lane in self._lanes.values():
             lane.frozen &= facts.saves and not facts.thaws
             self._learn(lane.aligner, facts)
-            if not all(self._repeat(lane, cut, facts, result) for _, cut in cuts):
+            if not all(self._repeat(lane, cut, facts, result) for cut in cuts):
                 continue
             if self._decide(lane, facts):
                 lane.frozen = facts.saves
@@ -198,8 +198,7 @@ class AlignedRunner(FilterRunner):
         if lane.frozen:
             return False
         lacking = lane.aligner.lacking(cut := decoding.decode(data, type=MergeCut))
-        all_came = facts.closing or (facts.decides and not facts.logged)
-        if lacking and not all_came:
+        if lacking and not facts.all_came:
             silent = [] if facts.heard is None else [e for e in lacking if e not in facts.heard]
             idle = [each for each in silent if each in (facts.idle or ())]
             # News that a supplier is gone follows a flush of all others.

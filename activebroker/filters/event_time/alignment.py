@@ -35,6 +35,11 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     closing: bool = False  # no event will come any more
     by_supplier: bool = False  # no subscriber depends on the order between suppliers
 
+    @property
+    def all_came(self) -> bool:
+        """Whether the events that an earlier place had, and that are not here, are lost."""
+        return self.closing or (self.decides and not self.logged)
+
 
 class Standing(msgspec.Struct, frozen=True, kw_only=True):
     """Where a runner is after a piece of work."""

@@ -251,7 +251,7 @@ class KeyedCutter(RoundCutter):
                 ends[int(own[0])] = run.supplier
             elif len((some := self._runner.splitter.assign(run.batch, result)).batch):
                 assigned.append(some)
-                kept.append(own if some.rows is None else own[some.rows])
+                kept.append(some.kept(own))
         places, newest, before = np.concatenate(kept), [], self._time
         if self._timed:
             times = (time for some in assigned for time in some.times)
@@ -271,6 +271,7 @@ class KeyedCutter(RoundCutter):
             last,
         )
         common = replace(common, last=(seq, time), count=count, suppliers=suppliers)
+        newest = newest and [newest[place] for place in (*places.tolist(), -1)]
         return self._runner.splitter.split(common, assigned, places, newest)
 
     def _times(

@@ -27,11 +27,6 @@ class Part(msgspec.Struct, frozen=True):
     ordered: bool = True
     number: int = 0  # of a key group
 
-    def commits(self, filter_does: bool) -> bool:
-        """Whether its output is saved before it leaves. A recovered partitioner would cut other
-        rounds, and a merger without order would interleave the groups in another way."""
-        return {PARTITIONER: True, KEY_GROUP: filter_does, MERGER: not self.ordered}[self.role]
-
 
 class PartRunner(FilterRunner):
     """Runs one part of a partitioned filter."""

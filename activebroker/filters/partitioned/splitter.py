@@ -5,7 +5,7 @@ from __future__ import annotations
 import pickle
 from collections.abc import Iterator, Sequence
 from functools import cached_property
-from itertools import accumulate, pairwise
+from itertools import accumulate, chain, pairwise
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -23,7 +23,6 @@ from activebroker.filters.partitioned.key_hash import group_of
 from activebroker.filters.partitioned.parcels import (
     Parcel,
     Piece,
-    Round,
     Ticks,
     as_batch,
     packed_places,
@@ -50,6 +49,10 @@ class Assigned(NamedTuple):
     groups: Ints
     times: list[Any]
     rows: list[int] | None = None  # if events were lost: where the others were in their batch
+
+    def kept(self, numbers: Ints) -> Ints:
+        """Of a number for each row of that batch, those of these events."""
+        return numbers if self.rows is None else numbers[self.rows]
 
 
 class Share(NamedTuple):
@@ -119,13 +122,13 @@ class Splitter(PartRunner):
         for each in misfits:
             self._fail(result, each.error, batch.supplier, each.seq, each.content)
         batch = payload.own(batch)
-        if (keys := self._column_keys(batch)) is not None:
+        if not misfits and (keys := self._column_keys(batch)) is not None:
             return Assigned(batch, np.fromiter(map(self._groups.__getitem__, keys), np.int64), [])
-        rows = list(range(len(batch)))
+        rows = list(range(len(batch) + len(misfits)))
         batch, events, unreadable = batch.shared() if self._only_looks else batch.read()
         for each in unreadable:
             self._fail(result, each.error, batch.supplier, each.seq, each.content)
-        for each in reversed(unreadable):
+        for each in (*reversed(misfits), *reversed(unreadable)):
             del rows[each.row]
         good, keys, times, lost = self._keys.read(events)
         if not self._shared:  # else the aligner does
@@ -148,7 +151,7 @@ class Splitter(PartRunner):
             kept = [row for row, event in enumerate(events) if id(event) not in gone]
             batch, rows = batch.take(kept), [rows[row] for row in kept]
         groups = np.fromiter(map(known.__getitem__, keys), np.int64)
-        return Assigned(batch, groups, times, rows if failed or unreadable else None)
+        return Assigned(batch, groups, times, rows if failed or unreadable or misfits else None)
 
     def _column_keys(self, batch: Batch) -> list[Any] | None:
         """With a watermark the events are built, since one that cannot be must not advance it."""
@@ -158,30 +161,32 @@ class Splitter(PartRunner):
             return None
         return columns[0] if isinstance(cls.key, str) else list(zip(*columns, strict=True))
 
-    def parcels(self, assigned: Assigned, round: Round | None) -> list[tuple[int, Parcel]]:
-        """Of a round that has the events of one batch, in their order."""
-        batch, newest = assigned.batch, list(accumulate(assigned.times, max))
-        ticks = _ticks(batch, newest).packed() if needs_ticks(self._payload.cls) else b""
-        last = batch.last_seq, int(batch.times[-1])
-        common = Parcel(batch.supplier, round, last=last, count=len(batch), ticks=ticks)
-        return self.split(common, [assigned], np.arange(len(batch)), newest)
+    def parcels(
+        self, common: Parcel, assigned: Sequence[Assigned], places: Ints
+    ) -> list[tuple[int, Parcel]]:
+        """Of a round that has the events of one stream, in their order."""
+        newest = list(accumulate(chain.from_iterable(some.times for some in assigned), max))
+        if newest and needs_ticks(self._payload.cls):
+            common = replace(common, ticks=_ticks(assigned, places, newest).packed())
+        return self.split(common, assigned, places, newest)
 
     def replay(self, batch: Batch, result: RunResult) -> None:
         """Pass on dead letters, which are in no round."""
         if len((assigned := self.assign(batch, result)).batch):
-            result.forward(as_batch(batch.supplier, self.parcels(assigned, None)))
+            common, places = Parcel(batch.supplier, None), np.arange(len(assigned.batch))
+            result.forward(as_batch(batch.supplier, self.split(common, [assigned], places, [])))
 
     def split(
         self, common: Parcel, assigned: Sequence[Assigned], places: Ints, newest: list[Any]
     ) -> list[tuple[int, Parcel]]:
         """Add each group's events to what all parcels of a round have in common. `places` is by
-        row; `newest` is by place, and empty without a watermark."""
+        row; so is `newest`, which ends with the round's own, and is empty without a watermark."""
         batches, groups = [each.batch for each in assigned], [each.groups for each in assigned]
         parcels = []
         for pieces, rows, padding in shares_of(batches, groups, self.part.groups):
             own, seen = places[rows], b""
             if newest:
-                seen = pickle.dumps([*map(newest.__getitem__, own.tolist()), newest[-1]], 5)
+                seen = pickle.dumps([*map(newest.__getitem__, rows.tolist()), newest[-1]], 5)
             at = packed_places(own)
             parcels.append(replace(common, pieces=pieces, places=at, newest=seen, padding=padding))
         return list(enumerate(parcels))
@@ -208,7 +213,8 @@ class Splitter(PartRunner):
         vars(self).pop("_keys", None)  # a method `key` may read the parameters
 
 
-def _ticks(batch: Batch, newest: list[Any]) -> Ticks:
+def _ticks(assigned: Sequence[Assigned], places: Ints, newest: list[Any]) -> Ticks:
     rows = [0, *(row for row in range(1, len(newest)) if newest[row] is not newest[row - 1])]
-    seqs, times = batch.seqs[rows].tolist(), batch.times[rows].tolist()
-    return Ticks(rows, seqs, times, [newest[row] for row in rows])
+    seqs = np.concatenate([some.batch.seqs for some in assigned])[rows].tolist()
+    times = np.concatenate([some.batch.times for some in assigned])[rows].tolist()
+    return Ticks(places[rows].tolist(), seqs, times, [newest[row] for row in rows])

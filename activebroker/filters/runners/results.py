@@ -61,8 +61,8 @@ class RunContext(msgspec.Struct, frozen=True):
     spans: Sequence[tuple[str, tuple[int, int]]] = ()
     facts: Facts | None = None  # for an aligned filter, unless the items are dead letters
     only: str = ""  # of the filters of `derive_each`, the one that gets the items
-    # For a partitioner: the cuts that it has to repeat, in order, each with its output's supplier.
-    cuts: Sequence[tuple[str, bytes]] = ()
+    # For a partitioner: the cuts that it has to repeat, in order.
+    cuts: Sequence[bytes] = ()
     # And of each item, its rows' offsets as int64; empty if those are their sequence numbers.
     counts: Sequence[bytes] = ()
 

@@ -21,7 +21,7 @@ from activebroker.matching.rights import redacted
 from activebroker.node.dataplane.acknowledgements import Syncs
 from activebroker.node.dataplane.flow.log_outlet import LogOutlet
 from activebroker.node.dataplane.flow.outlet import Outlet
-from activebroker.node.dataplane.flow.shared_batch import Part, Shipment
+from activebroker.node.dataplane.flow.shared_batch import Part, Shipment, with_counts
 from activebroker.node.dataplane.flow.subscribers import Item, OutFlow
 from activebroker.node.dataplane.narrow_flows import NarrowFlows
 from activebroker.node.dataplane.plane import Arrival, NarrowArrival, Plane
@@ -378,15 +378,16 @@ class Outlets:
         spec = flow.spec
         if spec.right and isinstance(item, FlowEnded) and item.error is not None:
             item = structs.replace(item, error=redacted(item.error))
+        if spec.cuts and isinstance(item, Chunk):
+            item = with_counts(item, self._plane.outlets[spec.outlet].by_seq)
         if spec.target == self._context.here:
             self._plane.under_way.append(Arrival(spec.inlet, spec.id, item))
             return
         if not isinstance(item, Chunk):
             self._context.send(spec.target, item, ())
             return
-        shipment = self._shipment(
-            self._plane.outlets[spec.outlet], item, spec.target, 1, spec.right
-        )
+        kind = spec.right, spec.cuts and item.positions is not None
+        shipment = self._shipment(self._plane.outlets[spec.outlet], item, spec.target, 1, kind)
         shipment.parts.append((item, (spec.id, spec.inlet)))
 
     def _ship(self, outlet: Outlet, whole: Chunk, target: str, parts: list[Part]) -> None:
@@ -404,15 +405,15 @@ class Outlets:
         chunk: Chunk,
         target: str,
         flows: int,
-        right: str = "",
+        kind: tuple[str, bool] = ("", False),
         narrow: bool = False,
     ) -> Shipment:
-        """The shipment that takes rows of a chunk to so many more flows. Flows with different
-        rights share none: their inlets would share its memory."""
+        """The shipment that takes rows of a chunk to so many more flows. They are of one `kind`:
+        they have the same right, since their inlets share its memory, and `with_counts` or not."""
         shipments = self._leaving.setdefault(target, [])
         by_seq = outlet.by_seq and chunk.upto[1] < COUNTED
         origin = chunk.origin if by_seq and chunk.positions is None else None
-        batch = origin or outlet.id, chunk.upto, chunk.batch.supplier, chunk.batch.type, right
+        batch = origin or outlet.id, chunk.upto, chunk.batch.supplier, chunk.batch.type, kind
         # Share only the last batch: to join an earlier one could overtake what this flow has sent.
         last = shipments[-1] if shipments and not narrow else None
         if (

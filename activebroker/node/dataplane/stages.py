@@ -34,7 +34,7 @@ from activebroker.node.inputs import StageMeasured
 from activebroker.node.links.link import Link
 from activebroker.protocol.flows import Acknowledged, FlowEnded, StreamEnded
 from activebroker.protocol.letters import LettersPosted
-from activebroker.protocol.messages import CheckpointTaken, OutletDrained
+from activebroker.protocol.messages import CheckpointTaken, CutsMade, OutletDrained
 from activebroker.protocol.roles import (
     RelayRole,
 )
@@ -202,6 +202,11 @@ class Stages:
         stage.inlet.leaving.clear()
         self._plane.touch(stage.spec.id)
 
+    def cuts_stored(self, stage_id: int) -> None:
+        if (stage := self._plane.stages.get(stage_id)) is not None:
+            stage.output.cuts_stored()
+            self._plane.touch(stage_id)
+
     def checkpoint_stored(self, stage_id: int) -> None:
         """The directory has a stage's checkpoint: acknowledge the inputs before it."""
         if (stage := self._plane.stages.get(stage_id)) is not None:
@@ -302,6 +307,9 @@ class Stages:
         if stage.checkpointer.take_haste():
             stage.outlet.hurry()
         self._post(stage, gone=stage.outlet.ended)
+        if cuts := stage.output.take_cuts():
+            made = CutsMade(stage.spec.channel, stage.spec.id, cuts)
+            self._context.send(self._context.directory, made, ())
         if (checkpoint := stage.checkpointer.to_send()) is not None:
             change = stage.checkpointer.change
             taken = CheckpointTaken(

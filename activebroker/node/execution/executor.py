@@ -38,6 +38,7 @@ from activebroker.filters.aligned.keyed_consumer import AlignedKeyedRunner
 from activebroker.filters.aligned.operator_runner import OperatorRunner
 from activebroker.filters.aligned.runner import AlignedRunner
 from activebroker.filters.event_time.operator import Operator
+from activebroker.filters.partitioned.partitioner import Partitioner
 from activebroker.filters.partitioned.runners import part_runner
 from activebroker.filters.runners.failed_events import failed_rows
 from activebroker.filters.runners.migration import Migration
@@ -156,6 +157,8 @@ class Executor:
             self._runner = make(payload, envelope, self.spec)
             if isinstance(self._runner, AlignedRunner):
                 self._runner.table, self._runner.select = self._store.blocks, _wanted
+            elif isinstance(self._runner, Partitioner):
+                self._runner.table = self._store.blocks
             log = None
             if isinstance(self._runner, LogWriter) and isinstance(self.spec.role, LogRole):
                 # Whoever asks for a log gets an error if it cannot be opened. One that was there
@@ -252,7 +255,8 @@ class Executor:
                 return runner.idle()
             if work.end:
                 return runner.end_all()
-            return runner.run(work.items, RunContext(work.spans, work.facts, work.only))
+            context = RunContext(work.spans, work.facts, work.only, work.cuts, work.counts)
+            return runner.run(work.items, context)
 
         result, failed = self._attempt(run)
         # What an aligned filter had taken in is no longer known: nothing after that would be right.

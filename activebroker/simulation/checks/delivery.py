@@ -15,6 +15,7 @@ from activebroker.core.limits import FLOW_CREDIT_BYTES, MAX_RETAINED_BYTES
 from activebroker.filters.partitioned.part import MERGER
 from activebroker.matching import Chunk
 from activebroker.node.dataplane.flow.log_outlet import LogOutlet
+from activebroker.node.dataplane.stage.cut_commit import CutCommit
 from activebroker.node.dataplane.stage.log_stage import LogStage
 from activebroker.node.dataplane.stage.pace import WORK_BYTES
 from activebroker.node.dataplane.stage.stage import Stage
@@ -405,6 +406,8 @@ def _can_go_on(stage: Stage) -> bool:
         return False
     if stage.replica is not None:
         return False  # it may wait for its home
+    if isinstance(stage.output, CutCommit) and stage.output.unsent:
+        return not stage.output.awaits_directory
     return bool(stage.inbox) or stage.inlet.complete or stage.inlet.error is not None
 
 

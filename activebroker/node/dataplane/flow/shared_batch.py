@@ -7,14 +7,14 @@ from collections.abc import Mapping, Sequence
 from itertools import accumulate, pairwise
 
 import numpy as np
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from activebroker.core.errors import ProtocolError
 from activebroker.events import Batch
 from activebroker.events.positioned import Positions, as_array
 from activebroker.events.slices import SEVERAL, SHORT, Rows, merged, take_each
 from activebroker.events.small_batch import Ints
-from activebroker.matching import Chunk
+from activebroker.matching import COUNTED, Chunk
 from activebroker.protocol.flows import Events, Placement, Share
 
 To = tuple[int, int]  # a flow and its inlet
@@ -102,7 +102,7 @@ class Shipment(Struct):
 
     def _head(self, chunk: Chunk, to: Sequence[To], shares: tuple[Share, ...] = ()) -> Events:
         supplier, type_ = chunk.batch.supplier, chunk.batch.type.fingerprint
-        placement = None if chunk.positions is None else _placement(chunk.positions)
+        placement = placement_of(chunk)
         return Events(
             tuple(to), supplier, type_, chunk.certain, chunk.upto, shares, self.original, placement
         )
@@ -135,7 +135,15 @@ def _shares(parts: list[Part], places: Ints, count: int) -> tuple[Share, ...]:
     return tuple(shares)
 
 
-def _placement(positions: Positions) -> Placement:
+def with_counts(chunk: Chunk, by_seq: bool) -> Chunk:
+    """A chunk whose `positions` are its rows' offsets, or None if their sequence numbers are."""
+    counts = None if by_seq and chunk.upto[1] < COUNTED else chunk.rows
+    return chunk if counts is chunk.positions else structs.replace(chunk, positions=counts)
+
+
+def placement_of(chunk: Chunk) -> Placement | None:
+    if (positions := chunk.positions) is None:
+        return None
     first, span = int(positions[0]), int(positions[-1] - positions[0]) + 1
     if span == len(positions):
         return Placement(first)

@@ -66,7 +66,7 @@ class Subscriber:
         flow = self.flow
         if flow is None or self.retains or self.closed or self.since or self.right:
             return None
-        return flow if flow.credit > 0 and not flow.waiting else None
+        return flow if flow.credit > 0 and not (flow.waiting or flow.spec.cuts) else None
 
     def count(self, supplier: str, upto: Offset, events: int, nbytes: int) -> None:
         """It is given a batch."""

@@ -20,7 +20,6 @@ from collections.abc import Callable, Iterable, Mapping
 from enum import Enum, auto
 
 from activebroker.core.limits import FLOW_CREDIT_BYTES
-from activebroker.filters.partitioned.part import PARTITIONER
 from activebroker.filters.shared import Update
 from activebroker.node.dataplane.flow.inlet import Inlet
 from activebroker.node.dataplane.flow.outlet import Outlet
@@ -35,7 +34,6 @@ from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.letters import Replayed
 from activebroker.protocol.roles import (
     LogRole,
-    PartRole,
     RelayRole,
 )
 from activebroker.protocol.specs import NOWHERE, Checkpoint, Offsets, SavedOutput, of_suppliers
@@ -97,15 +95,18 @@ class Checkpointer(Activity):
         self._awaited: Offsets = {}  # inputs for which a user waits, and that are not done yet
         self._hurried = False  # a user waits for the next checkpoint
         self._haste = False  # the subscribers have yet to hear that a user waits
+        self._leads = False  # see `lead_subscribers`
         self._is_log = isinstance(spec.role, LogRole)
         # Output that is saved leaves after its checkpoint, and a log may not have it yet: how far
         # the one under way has made some, and the stored ones that wait, as (made, inputs).
-        # A partitioner waits in that way for its key groups, whose checkpoints are the filter's.
-        self._partitions = isinstance(spec.role, PartRole) and spec.role.part.role == PARTITIONER
-        self._user_waits = False  # for the checkpoint under way
         self._made: Offsets = {}
         self._unlogged: deque[tuple[Offsets, Offsets]] = deque()
         self._owed = 0  # checkpoints that have to be stored before the filter continues
+
+    def lead_subscribers(self) -> None:
+        """Hurry the subscribers for each checkpoint that is not just due by time. Key groups get
+        only a share of the bytes, so the suppliers would pause before their checkpoints are due."""
+        self._leads, self._least = True, ALIGNED_BYTES
 
     def begin_to_recover(self, sent: Offsets) -> None:
         """The sources retain events from now on; the first checkpoint has to cover what they had
@@ -176,7 +177,7 @@ class Checkpointer(Activity):
                 self._hasten()
 
     def _hasten(self) -> None:
-        self._haste = self._user_waits = True  # a checkpoint under way may wait for them, too
+        self._haste = True  # a checkpoint under way may wait for them, too
         if self._uncovered:
             self._hurried = self._urged = True
 
@@ -299,9 +300,9 @@ class Checkpointer(Activity):
             self._line.append(checkpoint)
         self.blocks = blocks_of(state)
         self._small = sum(len(e if isinstance(e, bytes) else e.snapshot) for e in state.values())
+        self._haste |= self._leads and bool(self._urged or change or self._uncovered >= self._least)
         self._uncovered = self._ticks = 0
         self._haste |= self._hurried  # the filter may have made more since
-        self._user_waits = self._hurried
         self._urged = self._hurried = False
 
     def state_bytes(self, sizes: Mapping[str, int]) -> int | None:
@@ -342,13 +343,12 @@ class Checkpointer(Activity):
         # A log has acknowledged more by now.
         inputs = of_suppliers(self.inputs, checkpoint.inputs) if self._is_log else checkpoint.inputs
         self._unlogged.append((self._made, inputs))
-        self._haste |= self._partitions and self._user_waits  # its output leaves only now
         return self.acknowledgements()
 
     def acknowledgements(self) -> list[Acknowledgement]:
         """Those that are due now, once."""
         due = []
-        while self._unlogged and self._outlet.is_stored(self._unlogged[0][0], self._partitions):
+        while self._unlogged and self._outlet.is_stored(self._unlogged[0][0]):
             due.append(self._unlogged.popleft()[1])
         if not due:
             return []

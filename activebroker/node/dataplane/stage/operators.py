@@ -7,17 +7,18 @@ from typing import assert_never
 
 from msgspec import structs
 
+from activebroker.events.positioned import as_array
 from activebroker.filters import Envelope, RunResult
 from activebroker.filters.event_time.progress import is_progress
 from activebroker.filters.partitioned.parcels import group_prefix
-from activebroker.filters.partitioned.part import KEY_GROUP, MERGER, PARTITIONER, Part
+from activebroker.filters.partitioned.part import KEY_GROUP, PARTITIONER, Part
 from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane.flow.inlet import supplier_of
 from activebroker.node.dataplane.stage.inbox import Item
 from activebroker.node.dataplane.stage.piece import Piece
 from activebroker.protocol import roles
 from activebroker.protocol.flows import StreamEnded
-from activebroker.protocol.specs import Offset, Offsets
+from activebroker.protocol.specs import Cut, Offset, Offsets
 from activebroker.protocol.stage_spec import StageSpec
 
 Spans = tuple[tuple[str, Offset], ...]
@@ -30,8 +31,10 @@ class Operator:
     exact = True  # the predicate alone decides, so that no code has to run
     stateless = True
     aligns = False  # it takes the events of all suppliers in time order
+    merges = False  # it makes one stream of them, in an order that recovery has to repeat
     reorders = False  # its runner says itself where streams end
     commits = False  # it would make other output of the same input after a recovery
+    cuts: tuple[Cut, ...] | None = None  # of earlier places, if its output depends on such
     has_fixed_time = False  # see `Pace`
     always_ends = False  # its end hook runs even if it has not had all events
     prefix = ""  # that it puts before the names of its streams
@@ -47,6 +50,10 @@ class Operator:
     def spans(self, piece: Piece) -> Spans:
         """The streams and offsets of a piece's items, if the runner needs them."""
         return _spans(piece.items) if self.reorders else ()
+
+    def counts(self, piece: Piece) -> tuple[bytes, ...]:
+        """The offsets of their rows, if the runner needs them."""
+        return ()
 
     def made(self, result: RunResult, piece: Piece, inputs: Offsets) -> list[Item]:
         """The output of a run, with its streams. The stage had come to `inputs` before."""
@@ -118,25 +125,43 @@ class Sink(Filter):
         return _spans(item for item in piece.items if isinstance(item, Chunk))
 
 
-class FilterPart(Filter):
-    """A partitioner, a key group or a merger."""
+class Partitioner(Filter):
+    """Its runner names the streams of its rounds."""
 
+    def __init__(self, spec: StageSpec, envelope: Envelope, cuts: tuple[Cut, ...]) -> None:
+        super().__init__(spec, envelope)
+        self.reorders, self.commits, self.cuts = True, False, cuts
+        self.merges = envelope.shared
+
+    def counts(self, piece: Piece) -> tuple[bytes, ...]:
+        known = (item.positions if isinstance(item, Chunk) else None for item in piece.items)
+        return tuple(
+            b"" if at is None or self.aligns else as_array(at).astype("int64").tobytes()
+            for at in known
+        )
+
+    def made(self, result: RunResult, piece: Piece, inputs: Offsets) -> list[Item]:
+        return _as_numbered(result, "")
+
+
+class KeyGroup(Filter):
     def __init__(self, spec: StageSpec, envelope: Envelope, part: Part) -> None:
         super().__init__(spec, envelope)
-        self.aligns &= part.role == PARTITIONER
-        self.commits = part.commits(envelope.commits)
-        self.prefix = group_prefix(part.number) if part.role == KEY_GROUP else ""
-        self._has_one_stream = envelope.shared and part.role == PARTITIONER
-        self.reorders = self._has_one_stream or part.role == MERGER
+        self.aligns = self.reorders = False
+        self.prefix = group_prefix(part.number)
 
     def spans(self, piece: Piece) -> Spans:
         return _spans(piece.items)
 
     def made(self, result: RunResult, piece: Piece, inputs: Offsets) -> list[Item]:
-        if self._has_one_stream:
-            return _as_numbered(result, "")
-        made = super().made(result, piece, inputs)
-        return [_renamed(item, self.prefix) for item in made] if self.prefix else made
+        return [_renamed(item, self.prefix) for item in super().made(result, piece, inputs)]
+
+
+class Merger(Filter):
+    def __init__(self, spec: StageSpec, envelope: Envelope, part: Part) -> None:
+        super().__init__(spec, envelope)
+        self.aligns, self.reorders = False, True
+        self.commits = not part.ordered  # recovery would interleave the groups in another way
 
 
 def operator_for(spec: StageSpec) -> Operator:
@@ -155,8 +180,10 @@ def operator_for(spec: StageSpec) -> Operator:
             return Log()
         case roles.SinkRole():
             return Sink(spec, envelope)
-        case roles.PartRole(part):
-            return FilterPart(spec, envelope, part)
+        case roles.PartRole(part, cuts):
+            if part.role == PARTITIONER:
+                return Partitioner(spec, envelope, cuts)
+            return (KeyGroup if part.role == KEY_GROUP else Merger)(spec, envelope, part)
         case _:
             assert_never(role)
 

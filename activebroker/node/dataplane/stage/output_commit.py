@@ -14,7 +14,6 @@ from collections.abc import Iterable
 from activebroker.events import TypeRegistry, describe, load
 from activebroker.filters.shared import Update
 from activebroker.matching import Chunk
-from activebroker.node.dataplane.flow.inlet import supplier_of
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.stage.activity import (
     AFTER_OUTPUT,
@@ -74,7 +73,7 @@ class OutputCommit(OutputPolicy):
         if checkpointer.holds or self.awaits_home or not self.unsent:
             return []
         if saves and self._saved:
-            after = {each.supplier: each.upto for each in self._numbered(buffers=False)}
+            after = dict(self._offsets_of(self.unsent))
             before = {name: self._outlet.offsets.get(name, NOWHERE) for name in after}
             self._rounds.append((before, after))
         else:
@@ -120,17 +119,11 @@ class OutputCommit(OutputPolicy):
             since.update(before)
         since = {name: at for name, at in since.items() if at != NOWHERE}
         self._saved = True
-        return since, tuple(self._numbered(buffers=True))
+        return since, tuple(self._as_saved())
 
-    def _numbered(self, buffers: bool) -> Iterable[SavedOutput]:
-        """What is unsent, with the offsets that the outlet will give it."""
-        offsets = of_suppliers(self._outlet.offsets, map(supplier_of, self.unsent))
-        for item in self.unsent:
-            name, count = supplier_of(item), item.batch.num_rows if isinstance(item, Chunk) else 1
-            counted = self._outlet.counted(offsets, name, item.upto[0], count)
-            offsets[name] = counted if self._outlet.counts(item.upto) else item.upto
+    def _as_saved(self) -> Iterable[SavedOutput]:
+        for item, at in zip(self.unsent, self._offsets_of(self.unsent), strict=True):
             if isinstance(item, StreamEnded):
-                yield SavedOutput(name, offsets[name])
+                yield SavedOutput(*at)
             else:
-                data = tuple(map(bytes, item.buffers)) if buffers else ()
-                yield SavedOutput(name, offsets[name], describe(item.batch.type), data)
+                yield SavedOutput(*at, describe(item.batch.type), tuple(map(bytes, item.buffers)))

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from activebroker.filters.shared import Update
 from activebroker.matching import Chunk
+from activebroker.node.dataplane.flow.inlet import supplier_of
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.stage.activity import Activity
 from activebroker.node.dataplane.stage.checkpointer import Checkpointer
 from activebroker.node.dataplane.stage.inbox import Item
+from activebroker.protocol.specs import Cut, Offset, of_suppliers
 
 
 class OutputPolicy(Activity):
-    """At once, since recovery would make the same output again. See also `OutputCommit`."""
+    """At once, since recovery would make the same output again. See also `OutputCommit` and
+    `CutCommit`."""
 
     commits = False  # output waits for a checkpoint
     unsent: Sequence[Item] = ()
@@ -30,6 +33,20 @@ class OutputPolicy(Activity):
         """The output that was held back and may leave now; the caller emits it."""
         return []
 
+    def cuts_to_repeat(self) -> tuple[bytes, ...]:
+        """For the next run: where an earlier place has cut the input."""
+        return ()
+
+    def note_cuts(self, items: list[Item], cuts: Sequence[bytes]) -> None:
+        """Before `made`: where the run has cut its input for each item of its output."""
+
+    def take_cuts(self) -> tuple[Cut, ...]:
+        """The cuts that the directory has to store, once."""
+        return ()
+
+    def cuts_stored(self) -> None:
+        """The directory has stored them."""
+
     def give_up_home(self) -> None:
         """The fabric is lost. Events still go to their subscribers; updates go nowhere."""
 
@@ -40,3 +57,13 @@ class OutputPolicy(Activity):
             else:
                 self._outlet.end_stream(item.supplier, item.upto)
                 self._checkpointer.urge()  # the supplier's process waits for it
+
+    def _offsets_of(self, items: Sequence[Item]) -> Iterator[tuple[str, Offset]]:
+        """The supplier of each item, and the offset that the outlet will give it."""
+        outlet = self._outlet
+        offsets = of_suppliers(outlet.offsets, map(supplier_of, items))
+        for item in items:
+            name, count = supplier_of(item), item.batch.num_rows if isinstance(item, Chunk) else 1
+            counted = outlet.counted(offsets, name, item.upto[0], count)
+            offsets[name] = counted if outlet.counts(item.upto) else item.upto
+            yield name, offsets[name]

@@ -23,6 +23,7 @@ from activebroker.node.dataplane.flow.window import STEPS
 from activebroker.node.dataplane.stage.activity import Task
 from activebroker.node.dataplane.stage.checkpointer import Checkpointer
 from activebroker.node.dataplane.stage.counters import StageCounters
+from activebroker.node.dataplane.stage.cut_commit import CutCommit
 from activebroker.node.dataplane.stage.dead_letter_outbox import LetterOutbox, lost_in
 from activebroker.node.dataplane.stage.dead_letter_replay import LetterReplay, as_published
 from activebroker.node.dataplane.stage.filter_change import FilterChanger
@@ -40,7 +41,7 @@ from activebroker.node.dataplane.stage.shared_replica import Replica
 from activebroker.node.dataplane.stage.states import BUSY, StageState
 from activebroker.node.dataplane.stage.switch_marks import SwitchMarks
 from activebroker.node.dataplane.stage.termination import Termination, Then
-from activebroker.node.dataplane.stage.watermarks import TimeOrder
+from activebroker.node.dataplane.stage.watermarks import RecordedOrder, TimeOrder
 from activebroker.node.effects import Effect, RunStage, SnapshotStage
 from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
 from activebroker.protocol.roles import RelayRole
@@ -59,6 +60,8 @@ class Stage:
         self.order = InputOrder()
         self.operator = operator_for(spec)
         self.output = OutputPolicy(checkpointer, outlet)
+        if self.operator.cuts is not None:
+            self.output = CutCommit(checkpointer, outlet, self.operator.cuts)
         self.handover = Handover(inlet, inbox, outlet, checkpointer)
         self.changer = FilterChanger(inlet, inbox, outlet, checkpointer, self.scheduler)
         self.replay = LetterReplay(spec, checkpointer, outlet)
@@ -88,10 +91,11 @@ class Stage:
         if envelope.shares and self.replica is None:
             self.replica = Replica(spec.id, envelope.shares == "by lease")
         self.order.changed()
-        if operator.aligns and not isinstance(self.order, TimeOrder):
-            self.order = TimeOrder(spec, checkpointer, self.inbox, is_upgrade=self.state in BUSY)
+        if (operator.aligns or operator.merges) and not isinstance(self.order, TimeOrder):
+            kind = TimeOrder if operator.aligns else RecordedOrder
+            self.order = kind(spec, checkpointer, self.inbox, is_upgrade=self.state in BUSY)
         # No flush could tell when a recovered filter has read a log as far as it had before.
-        if operator.commits or (operator.aligns and spec.input.logged):
+        if operator.commits or (operator.aligns and spec.input.logged and operator.cuts is None):
             commit = self.replay.commit or OutputCommit(checkpointer, outlet, None)
             self.output = self.replay.commit = commit
             commit.replica = self.replica
@@ -240,7 +244,7 @@ class Stage:
             return replay  # one checkpoint does for all runs
         if self.replay.has_output:
             output.emit(self.replay.release())
-        if not output.commits or self.state is StageState.HOLDING:
+        if not (output.commits or output.unsent) or self.state is StageState.HOLDING:
             return None
         output.emit(output.release())
         if self.replica is None or (news := self.replica.take_news()) is None:
@@ -252,7 +256,8 @@ class Stage:
         """Take a checkpoint, if one is due."""
         # Subscribers have waited during a hand-over: one piece of work goes before a snapshot.
         resumes, self.handover.resumes = self.handover.resumes, False
-        if self.checkpointer.due and not (resumes and self.inbox) and not self._ends_next():
+        is_due = self.checkpointer.due and self.scheduler.allows(Task.CHECKPOINT)
+        if is_due and not (resumes and self.inbox) and not self._ends_next():
             self.checkpointer.begin()
             if not self.operator.stateless and not self.checkpointer.fails:
                 self.scheduler.enter(StageState.SNAPSHOTTING)
@@ -343,9 +348,15 @@ class Stage:
             self.counters.took(events_in(item.batch), in_python=True)
             if self.hooks is not None:
                 self.hooks.saw(item)
-        spans, facts = self.operator.spans(piece), self.order.facts(piece)
-        large = bool(self.checkpointer.blocks)
-        return RunStage(self.spec.id, tuple(items), large=large, spans=spans, facts=facts)
+        return RunStage(
+            self.spec.id,
+            tuple(items),
+            large=bool(self.checkpointer.blocks),
+            spans=self.operator.spans(piece),
+            facts=self.order.facts(piece),
+            cuts=self.output.cuts_to_repeat(),
+            counts=self.operator.counts(piece),
+        )
 
     # --- the driver's answers -----------------------------------------------------------------
 
@@ -360,6 +371,7 @@ class Stage:
         self.inbox.pay_all()
         if piece.nbytes:
             self._pace.measure(piece.events, piece.nbytes, sum(map(size_of, made)), seconds)
+        self.output.note_cuts(made, result.cuts)
         self.output.made(made, result.update)
         checkpointer.covered(piece.upto, piece.nbytes)
         self._piece = Piece()

@@ -158,6 +158,7 @@ class TimeOrder(InputOrder):
             reopened=tuple(self._reopened),
             stream=self._spec.stream or self._spec.id,
             decides=decides,
+            logged=self._spec.input.logged,
             saves=self._checkpointer.in_use,
             thaws=self._saves,
             heard=heard,
@@ -301,3 +302,12 @@ class TimeOrder(InputOrder):
 
     def _forget(self, silence: float) -> None:
         self._heard = {name: at for name, at in self._heard.items() if self._now - at <= silence}
+
+
+class RecordedOrder(TimeOrder):
+    """The order of arrival, at the partitioner of a shared filter without a time. A recovered one
+    repeats the order of its earlier place, and so has to learn which suppliers are gone."""
+
+    def done(self, result: RunResult) -> tuple[Offsets, Offsets] | None:
+        super().done(result)
+        return None

@@ -1,0 +1,67 @@
+"""The output of a partitioner, which depends on its events and on where it has cut them.
+
+Recovery brings the events again, but in other batches. So a round leaves when the directory has its
+cut, and a later place repeats the cuts since the last checkpoint. This is the pessimistic logging
+of Elnozahy et al., "A survey of rollback-recovery protocols in message-passing systems" (2002).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from activebroker.filters.shared import Update
+from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.stage.activity import AFTER_OUTPUT, INPUT, Task, blocks
+from activebroker.node.dataplane.stage.checkpointer import Checkpointer
+from activebroker.node.dataplane.stage.inbox import Item
+from activebroker.node.dataplane.stage.output_policy import OutputPolicy
+from activebroker.protocol.specs import Cut, cuts_after
+
+
+class CutCommit(OutputPolicy):
+    """`recorded` are the cuts of earlier places."""
+
+    def __init__(self, checkpointer: Checkpointer, outlet: Outlet, recorded: Iterable[Cut]) -> None:
+        super().__init__(checkpointer, outlet)
+        self.unsent: list[Item] = []
+        self._recorded = tuple(recorded)
+        self._untold: tuple[Cut, ...] = ()
+        self._unanswered = 0  # messages with cuts
+        checkpointer.lead_subscribers()
+
+    def cuts_to_repeat(self) -> tuple[bytes, ...]:
+        self._recorded = cuts_after(self._recorded, self._outlet.offsets)
+        return tuple(cut.data for cut in self._recorded)
+
+    def note_cuts(self, items: list[Item], cuts: Sequence[bytes]) -> None:
+        if items and self._checkpointer.in_use:
+            known = {(cut.supplier, cut.upto) for cut in self._recorded}
+            rounds = zip(self._offsets_of(items), cuts, strict=True)
+            self._untold = tuple(Cut(*at, data) for at, data in rounds if at not in known)
+
+    def made(self, items: list[Item], update: Update | None) -> None:
+        self.unsent += items
+        self.emit(self.release())
+
+    def take_cuts(self) -> tuple[Cut, ...]:
+        cuts, self._untold = self._untold, ()
+        self._unanswered += bool(cuts)
+        return cuts
+
+    def cuts_stored(self) -> None:
+        self._unanswered -= 1
+
+    @property
+    def awaits_directory(self) -> bool:
+        return self._checkpointer.in_use and bool(self._untold or self._unanswered)
+
+    def release(self) -> list[Item]:
+        if self.awaits_directory:
+            return []
+        items, self.unsent = self.unsent, []
+        return items
+
+    @blocks(*INPUT, *AFTER_OUTPUT, Task.CHECKPOINT, Task.REPLAY, Task.REST)
+    def has_output(self) -> bool:
+        """Rounds wait until the directory has their cuts."""
+        return bool(self.unsent)
