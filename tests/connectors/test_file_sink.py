@@ -8,6 +8,7 @@ import os
 import shutil
 import subprocess
 import sys
+from dataclasses import asdict, dataclass
 from itertools import count
 from pathlib import Path
 
@@ -18,6 +19,7 @@ import pytest
 from brokers_for_tests import until
 from file_calls_for_tests import Row, Writing, append, lines, packed, read, write
 
+import activebroker as ab
 from activebroker.core.errors import ConnectorFailed, InvalidOption
 from activebroker.io.files import output, sidecar, staged
 
@@ -365,3 +367,28 @@ def test_a_full_disk_raises_and_loses_nothing(tmp_path):
     script = f'{mount} && exec "$1" -c "$2" "$0"'
     env = os.environ | {"PYTHONPATH": str(Path(__file__).parent)}
     subprocess.run([*unshare, script, tmp_path, sys.executable, FULL], check=True, env=env)
+
+
+@dataclass(frozen=True)
+class Wrapped:
+    row: Row
+
+
+@dataclass(frozen=True)
+class Sparse:
+    one: Wrapped | None
+    listed: list[Row | None]
+
+
+def test_parquet_takes_none_for_an_object_with_required_fields(tmp_path):
+    row = Row(1, "a")
+    contents = [Sparse(Wrapped(row), [row, None]), Sparse(None, [])]
+    with ab.Fabric() as fabric:
+        channel = fabric.channel("sparse", Sparse)
+        sink = channel.add_sink(tmp_path / "out.parquet")
+        with channel.supplier() as supplier:
+            supplier.publish_batch(contents)
+        channel.close()
+        sink.wait(60)
+    written = pq.read_table(tmp_path / "out.parquet").to_pylist()
+    assert written == list(map(asdict, contents))

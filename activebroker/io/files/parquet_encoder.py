@@ -83,6 +83,7 @@ class ParquetEncoder(Encoder):
             if schema == self._own
             else schema.remove_metadata()
         )
+        schema = pa.schema(map(_writable, schema), schema.metadata)
         with pq.ParquetWriter(
             file, schema, compression=compression, write_page_checksum=True
         ) as to:
@@ -164,6 +165,18 @@ def _widened(schema: pa.Schema, other: pa.Schema) -> pa.Schema:
         raise ValueError(f"more than {MOST_COLUMNS} columns")
     always = set(schema.names) & set(other.names) if len(schema) else set(other.names)
     return pa.schema([each if each.name in always else each.with_nullable(True) for each in both])
+
+
+def _writable(field: pa.Field, may_be_absent: bool = False) -> pa.Field:
+    """The fields of a struct that is None are null, which the writer refuses in required ones."""
+    type, nullable = field.type, field.nullable or may_be_absent
+    if pa.types.is_struct(type):
+        type = pa.struct([_writable(each, nullable) for each in type])
+    elif pa.types.is_map(type):
+        type = pa.map_(type.key_field, _writable(type.item_field), type.keys_sorted)
+    elif pa.types.is_list(type):
+        type = pa.list_(_writable(type.value_field))
+    return field.with_type(type).with_nullable(nullable)
 
 
 def _conformed(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
