@@ -60,6 +60,7 @@ class Hello(msgspec.Struct, frozen=True):
     data: DataId | None = None  # of its fabric, if that has data directories
     head: Head | None = None  # of a broker that waits for its fabric: what it has
     details: tuple[tuple[str, Detail], ...] = ()  # of the refusal
+    orphaned: bool = False  # it is a broker without a data directory, and has lost its fabric
 
     def refusing(self, why: Refusal | None) -> Hello:
         details = why[2] if why is not None and len(why) == 3 else ()

@@ -201,7 +201,8 @@ class Quorum:
         asked = [each for each in dict.fromkeys(addresses) if each and each != own]
         with ThreadPoolExecutor(max(1, len(asked))) as pool:
             answers = dict(zip(asked, pool.map(hello, asked), strict=True))
-        return {address: each for address, each in answers.items() if each is not None}
+        # An orphan is no way in: it waits for the brokers with the data to found the fabric again.
+        return {address: each for address, each in answers.items() if each and not each.orphaned}
 
     def _waits(self, hellos: Iterable[Hello] | None = None) -> str:
         head = self.data.head

@@ -129,6 +129,8 @@ class Keeper:
         assert isinstance(transport, ZeroMQTransport)
         if node.barred is not None:
             raise node.barred
+        if self._quorum is None and transport.hello is not None:
+            transport.hello = structs.replace(transport.hello, orphaned=bool(node.orphaned))
         if self._quorum is not None:
             self._look_with_data(self._quorum, transport)
         elif self._may_be_invited and transport.invitation is not None:

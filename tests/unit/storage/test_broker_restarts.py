@@ -47,6 +47,31 @@ def test_programs_go_on_over_a_restart_with_nothing_lost_or_repeated(tmp_path, n
             assert places(fabric, "totals") == [names[-1]]
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("names", [THREE[:1], THREE])
+def test_a_surviving_broker_without_data_does_not_keep_the_fabric_from_resuming(tmp_path, names):
+    with Brokers(tmp_path, *names, "diskless") as brokers:
+        join = ",".join(brokers.addresses.values())
+
+        def start(name, data):
+            brokers.running[name] = Broker(name, brokers.addresses[name], brokers.key, data, join)
+
+        brokers.start(*names)
+        start("diskless", None)
+        until(lambda: brokers.running["diskless"].keeper)
+        with brokers.connect() as fabric:
+            fabric.channel("orders", Order).derive(Sum, name="sums", at="diskless", keep=True)
+            assert pay(fabric, 1) == [1]
+            until(lambda: copies(fabric) == dict.fromkeys(names, "current"))
+        brokers.kill(*names)
+        for name in names:
+            start(name, tmp_path / name)
+        until(lambda: all(each.keeper for each in brokers.running.values()), 60)
+        with brokers.connect() as fabric:
+            assert pay(fabric, 2) == [3]
+            until(lambda: "diskless" in [each["name"] for each in fabric.status()["members"]])
+
+
 def test_old_data_that_returns_first_undoes_nothing(three):
     three.kill("atlanta")
     with three.connect() as fabric:
