@@ -13,6 +13,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from activebroker.core.errors import Cause, Unreachable
+from activebroker.core.names import is_relay
 from activebroker.core.timeouts import DEPARTURE_TIMEOUT, SUBSCRIBER_RETURN_TIMEOUT
 from activebroker.events import Batch, EventType, load
 from activebroker.filters.event_time.progress import as_events
@@ -246,10 +247,12 @@ class Departure:
         for outlet in self._plane.outlets.values():
             there = served.setdefault(outlet.channel, {})
             for name, subscriber in outlet.subscribers.items():
-                if not subscriber.closed:
+                if not (subscriber.closed or is_relay(name)):  # no relay comes back
                     began = there.setdefault(name, {})
                     if outlet.supplier is not None and subscriber.began is not None:
                         began[outlet.supplier] = subscriber.began
+            for name, at in outlet.relayed.items():
+                there.setdefault(name, {})[outlet.supplier or ""] = at
             for name, log in self._outlets.syncs.logs_of(outlet).items():  # also behind relays
                 there.setdefault(name, {}).setdefault(outlet.supplier or "", log.began)
         return served

@@ -65,6 +65,7 @@ from activebroker.protocol.orders import (
     OpenFlow,
     OpenOutlet,
     Order,
+    RelayNotice,
     ReleaseInlet,
     ReportLog,
     ReportNode,
@@ -225,6 +226,10 @@ class Orders:
                 self._outlets.finish_flow(outlet, flow, after)
             case ForgetSubscriber(outlet, subscriber):
                 self._outlets.forget_subscriber(outlet, subscriber)
+            case RelayNotice(outlet, subscriber, began):
+                if outlet in self._plane.outlets:
+                    self._plane.outlets[outlet].note_relayed(subscriber, began)
+                    self._plane.touch(outlet)
             case ReportSent(outlet, subscriber):
                 return self._outlets.sent_to(outlet, subscriber)
             case ReportOffsets(outlet):

@@ -61,6 +61,14 @@ class CloseFlow(Request, frozen=True):
     subscriber: str
 
 
+class RelayNotice(Request, frozen=True):
+    """A relay serves a new subscriber of a supplier, from an offset on."""
+
+    outlet: int
+    subscriber: str
+    began: Offsets
+
+
 class ForgetSubscriber(Request, frozen=True):
     """A subscriber is gone for good: retain nothing for it at an outlet that no longer serves
     it."""
@@ -381,6 +389,7 @@ Order = (
     | ReportLog
     | LocateInLog
     | LogNotice
+    | RelayNotice
     | FilterNotice
     | ClosingNotice
     | AwaitLogEnd

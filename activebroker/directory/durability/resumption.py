@@ -61,6 +61,7 @@ class Resumption:
         for channel, inlets in restored.items():
             if isinstance(channel, Root):
                 self._routing.adopt(channel, channel.routing)
+                self._routing.resuming.add(channel.name)
                 continue
             self._leases.orphan(channel)
             if inlets:
@@ -138,6 +139,8 @@ class Resumption:
                 yield from self._teardown.discard(self._graph.ending_with(channel))
 
     def _await_no_more(self) -> Change[None]:
+        self._routing.resuming.clear()
+        self._routing.changed(None)
         awaited, self._awaited = self._awaited, {}
         for channel, inlets in awaited.items():
             for inlet in inlets:  # the next restart does not wait for one that has not come back

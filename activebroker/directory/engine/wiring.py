@@ -18,7 +18,14 @@ from activebroker.directory.model.lost_subscriptions import has_waited_for
 from activebroker.directory.model.parts import Stage
 from activebroker.directory.model.stage_specs import stage_spec
 from activebroker.protocol.messages import CallBody, ExpectFlow, Greet
-from activebroker.protocol.orders import CloseFlow, Deploy, ForgetSubscriber, OpenFlow, Undeploy
+from activebroker.protocol.orders import (
+    CloseFlow,
+    Deploy,
+    ForgetSubscriber,
+    OpenFlow,
+    RelayNotice,
+    Undeploy,
+)
 from activebroker.protocol.specs import NOWHERE, Offsets, later, of_suppliers
 
 NEVER = (sys.maxsize, 0)  # an offset after all others
@@ -118,6 +125,9 @@ class Wiring:
             subscribers[subscriber] = later(
                 subscribers.get(subscriber, later(whole, flow.inlet.had)), at or {}
             )
+            if relay is not None and relay.own.node in self.members:
+                notice = RelayNotice(relay.own.id, subscriber, subscribers[subscriber])
+                self._context.ask(relay.own.node, notice)
         self._context.recorder.subscribers(channel, inlets)
 
     def remove_inlet(self, channel: Channel, inlet: int) -> Change[None]:

@@ -55,6 +55,9 @@ class Routing:
         self._roots: dict[str, Root] = {}
         self.coming: dict[int, tuple[Subscribe, float]] = {}  # by inlet: waits until when
         self._stirred: dict[str, None] = {}
+        # Channels whose subscriptions may still come back after a restart. Their trees wait, since
+        # only a supplier itself can resend to these.
+        self.resuming: set[str] = set()
 
     def adopt(self, root: Root, policy: str | None) -> None:
         """Route a new channel by a policy; None: by the fabric's."""

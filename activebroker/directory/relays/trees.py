@@ -63,7 +63,8 @@ class Trees:
         self._trees = {id: each for id, each in self._trees.items() if id in each[0].outlets}
         routed = [(root, own) for root in self._routing.stirred() for own in root.outlets.values()]
         for root, own in (*self._trees.values(), *routed):
-            if own.id not in self._growing and self._lacks(root, own):
+            waits = own.id in self._growing or root.name in self._routing.resuming
+            if not waits and self._lacks(root, own):
                 self._growing.add(own.id)
                 yield root, self._grow_unasked(root, own)
 

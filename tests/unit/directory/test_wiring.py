@@ -10,7 +10,7 @@ from activebroker.core.errors import DeadlineExceeded, Unreachable
 from activebroker.directory.model.derivation import Next
 from activebroker.matching import Interest, union
 from activebroker.protocol.messages import ExpectFlow, Greet
-from activebroker.protocol.orders import OpenFlow, SetPredicate
+from activebroker.protocol.orders import OpenFlow, RelayNotice, SetPredicate
 from activebroker.protocol.specs import Offsets
 
 AT: Offsets = {"A": (1, 7)}
@@ -113,6 +113,7 @@ def test_a_relay_is_sent_what_its_subscribers_want_together(fabric: Fabric, trad
     assert fabric.asked == [
         ("a", SetPredicate(trade.own.id, relay.name, union([HIGH, LOW]))),
         ("b2", OpenFlow(flow.spec(since=AT))),  # before that there were holes
+        ("a", RelayNotice(1, "inlet 902", {"A": (1, 7)})),
     ]
     assert fabric.told == [("c", ExpectFlow(flow.spec(), recovers=True))]
     fabric.asked.clear()

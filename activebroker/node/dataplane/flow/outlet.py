@@ -80,6 +80,9 @@ class Outlet(Retention):
         self.stream = id if stream is None else stream
         self.begins: Offset | None = None
         self.before: dict[str, Offset] = {}
+        # The subscribers that relays serve, and where the stream was when each came. Relays end
+        # with their fabric, and the supplier then has to resend to these itself.
+        self.relayed: dict[str, Offset] = {}
         self.channel = channel
         self.advanced: dict[str, None] = {}  # suppliers, since its stage's last checkpoint
         self.emitted = Tally()
@@ -124,6 +127,7 @@ class Outlet(Retention):
         that the outlet does not serve; an outlet that has not `begun` will serve it.
         """
         self.awaited.pop(spec.subscriber, None)
+        self.relayed.pop(spec.subscriber, None)
         self.send_progress(spec.subscriber)
         subscriber = self.subscribers.get(spec.subscriber)
         since = dict(spec.since)
@@ -285,6 +289,10 @@ class Outlet(Retention):
         }
         self.offsets[self.supplier] = at
 
+    def note_relayed(self, subscriber: str, began: Offsets) -> None:
+        self.awaited.pop(subscriber, None)
+        self.relayed[subscriber] = max(began.get(self.supplier or "", NOWHERE), (self.stream, 0))
+
     def serve_source(self, seq: int | None) -> None:
         """Let it be a source's; one that reads again from a sequence number, if that is given."""
         self.is_source = True
@@ -320,6 +328,8 @@ class Outlet(Retention):
             subscriber.flow, subscriber.closed = None, True
             if finished:
                 self.beside.pop(subscriber.name, None)
+            elif self.supplier is not None and subscriber.began is not None and not self.ended:
+                self.relayed[subscriber.name] = subscriber.began  # unless a flow to it opens next
             if (finished and not retains) or not subscriber.unacknowledged:
                 del self.subscribers[subscriber.name]
         if (flow := self.flows.get(flow_id)) is None or flow.ending:
@@ -372,6 +382,10 @@ class Outlet(Retention):
         self.progress.pop(subscriber, None)
         if (gone := self.subscribers.pop(subscriber, None)) is not None and gone.flow is not None:
             self.flows.pop(gone.flow.spec.id, None)
+
+    def forget(self, subscriber: str) -> None:
+        self.relayed.pop(subscriber, None)
+        super().forget(subscriber)
 
     def drop_served(self, flow_id: int) -> None:
         """The subscriber that this flow served last is gone for good; the flow may have ended."""
