@@ -60,26 +60,26 @@ class Feature(StrEnum):
 F = Feature
 Pair = tuple[Feature, Feature]
 
-PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.1) | {
-    F.DATA: 0.4,
-    F.REPLICATION: 0.2,
-    F.RESTART: 0.25,
-    F.REJOINING: 0.3,
-    F.ROUTING: 0.2,
-    F.WORKERS: 0.2,
-    F.SOURCE: 0.2,
-    F.RELAY: 0.2,
-    F.SINK: 0.3,
-    F.AT_SUPPLIER: 0.25,
-    F.KEY_GROUPS: 0.25,
-    F.JOIN: 0.15,
-    F.EVENT_TIME: 0.15,
-    F.WINDOW: 0.15,
-    F.MOVE: 0.5,
-    F.UPGRADE: 0.3,
-    F.RECONFIGURE: 0.25,
-    F.SWITCH: 0.15,
-    F.DEAD_LETTERS: 0.15,
+# The rarest pairs meet in about ten of 5,000 jobs. Each further feature makes a job dearer.
+PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.065) | {
+    F.DATA: 0.35,
+    F.REPLICATION: 0.12,
+    F.RESTART: 0.2,
+    F.REJOINING: 0.2,
+    F.ROUTING: 0.15,
+    F.WORKERS: 0.1,
+    F.SOURCE: 0.15,
+    F.RELAY: 0.15,
+    F.CAUSAL: 0.1,
+    F.SINK: 0.15,
+    F.AT_SUPPLIER: 0.15,
+    F.KEY_GROUPS: 0.2,
+    F.JOIN: 0.1,
+    F.MOVE: 0.4,
+    F.UPGRADE: 0.25,
+    F.RECONFIGURE: 0.2,
+    F.SWITCH: 0.1,
+    F.DEAD_LETTERS: 0.12,
 }
 NEEDS: dict[Feature, tuple[Feature, ...]] = {
     F.REPLAY: (F.LOG,),

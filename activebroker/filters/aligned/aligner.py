@@ -17,6 +17,7 @@ import msgspec
 import numpy as np
 
 from activebroker.core import decoding
+from activebroker.core.streams import suffix_of
 from activebroker.events import Batch
 from activebroker.events.small_batch import Ints, SmallBatch
 from activebroker.filters.aligned.cuts import MergeCut, Position, divided, position_after
@@ -172,6 +173,9 @@ class Aligner:
         coming, merge.knocking = dict.fromkeys(expected, 0) | merge.knocking, {}
         for name, stream in coming.items():
             self.join(name, stream)
+            # Nothing follows replayed dead letters, so time must not wait for their stream.
+            if suffix_of(name) and self.counts(name):
+                self.leave([name])
         if coming:
             self._find_placeholders()
             came = [*coming, *merge.suppliers]

@@ -125,8 +125,12 @@ class Faults:
             case "garble":
                 world.note("fault", name, f"sends nonsense for {seconds:g} s")
                 host.garbles_until = max(host.garbles_until, world.env.now + seconds)
-            case "pause":
-                if name == HUB and not replicated:
+            case "pause" | "freeze":
+                if fault.do == "freeze":
+                    world.again |= dict.fromkeys(names)
+                    for other in names:
+                        world.silence.excuse(other, world.env.now + seconds)
+                elif name == HUB and not replicated:
                     seconds = min(seconds, SHORT)
                 if host.paused:
                     return

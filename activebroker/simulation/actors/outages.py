@@ -6,6 +6,7 @@ import random
 from dataclasses import replace
 from functools import partial
 
+from activebroker.core.timeouts import LOST_AFTER
 from activebroker.protocol.requests import Leave
 from activebroker.simulation.actors.committed_output import STEPS
 from activebroker.simulation.model.scenario import (
@@ -20,6 +21,7 @@ from activebroker.simulation.model.scenario import (
 from activebroker.simulation.world.world import World
 
 APART = (0.0, 0.05, 1.0)  # seconds, at most, between the ends of brokers, and between their starts
+SURVIVES = LOST_AFTER + 2.0
 GOOD_BYE = 3.0  # seconds for which a broker that is stopped waits for the directory's answer
 # The model has no filter whose state begins anew, and no channel that one program closes while
 # another one opens it again.
@@ -43,8 +45,11 @@ class Outage:
             "fault", "network", f"all brokers are {'killed' if self._fault.both else 'stopped'}"
         )
         self._excuse_all()
-        for name in self._brokers:
-            after = world.random.uniform(0.0, self._apart)
+        for number, name in enumerate(self._brokers):
+            # A survivor runs on without a directory, and then stops its node to join anew.
+            after = world.random.uniform(0.0, self._apart) + SURVIVES * (
+                self._fault.host >> number & 1
+            )
             world.soon(after, partial(self._strike, name))
         world.soon(self._apart, lambda _: self._look())
 

@@ -222,6 +222,20 @@ class Allowance:
                 return Excuse.NO_PLACE
         return None
 
+    def given_up(self, cause: str) -> bool:
+        """Whether the filter of a job may have ended, and with it all below it."""
+        world = self._world
+        if cause in (Cause.QUARANTINE, Cause.NO_PLACE) and world.killers:
+            return self.use(Excuse.DEADLY)
+        if cause == Cause.QUARANTINE:
+            return self.use(Excuse.UNLUCKY if self._unlucky() else None)
+        if cause == Cause.NO_PLACE and world.deaths and self._nowhere(world.env.now):
+            return self.use(Excuse.NO_PLACE)
+        logs = (each.name for each in self._channels if each.content.filter is All)
+        if any(disk.unread for name in logs for disk in world.disks_of(name)):
+            return self.use(Excuse.DAMAGED)
+        return self.use(Excuse.AT_EDGE if any(not each.inlet for each in world.costly) else None)
+
     def _lost_with_relay(self, root: Channel) -> bool:
         """Whether a supplier has died and a broker that may have had its relay: nobody can send
         those events again, and the subscription says so at its end."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import lru_cache
 
 from msgspec.structs import replace
 
@@ -11,7 +12,7 @@ from activebroker.core.combinations import combine
 from activebroker.core.errors import Cause, NameTaken
 from activebroker.core.names import PARTIAL
 from activebroker.directory.model.parts import CONSUMER, SUPPLIER
-from activebroker.events import EventType, TypeRegistry, load
+from activebroker.events import EventType, TypeDescription, TypeRegistry, load
 from activebroker.filters.event_time.settings import Watermark
 from activebroker.filters.shared import News, Replicas
 from activebroker.filters.state.format import loads
@@ -20,13 +21,14 @@ from activebroker.protocol.requests import Derive, DescribeFilter, Move, ReadSha
 from activebroker.protocol.specs import LogSpec, Partitioning, Since
 from activebroker.simulation.features import Feature
 from activebroker.simulation.jobs import code
-from activebroker.simulation.jobs.filters import MAX_JUMP, READING, UNWANTED, Adapter
+from activebroker.simulation.jobs.filters import MAX_JUMP, READING, UNWANTED, Adapter, HostCrash
 from activebroker.simulation.jobs.oracle import STREAMS
 from activebroker.simulation.jobs.programs import AGAIN, LOOK, OWNER, Programs, Script, succeeded
 from activebroker.simulation.model.expected_contents import Content
 from activebroker.simulation.model.filters import All, payload_of
 from activebroker.simulation.model.job import ALIGNED, JOINS, LEFT, OPERATORS, RIGHT, Job, Link
 from activebroker.simulation.model.scenario import Step
+from activebroker.simulation.world.seats import WorkerCrash
 from activebroker.simulation.world.user_records import Channel
 from activebroker.simulation.world.users import pick
 from activebroker.windows.partial import STATE
@@ -46,7 +48,7 @@ class Chain:
         # By kind, the latest version that was asked for, and the latest whose call has returned.
         self.asked, self.confirmed = Counter[str](), Counter[str]()
         self.at_supplier: set[str] = set()  # the kinds that were ever asked to run there
-        self.replayed = self.mended = False  # letters may have been replayed; all have been
+        self.replayed = False  # letters may have been
         self.letters: dict[str, list[str]] = {}  # in the end, by kind: their traces
         self.total: int | None = None  # in the end: the value of the shared object
         self._programs, self._users, self._world = programs, programs.users, programs.world
@@ -71,10 +73,15 @@ class Chain:
             (self.name_at(depth), RIGHT) if link.kind in JOINS else (),
             watermark if link.kind in ALIGNED else None,
             code.CONSISTENCIES[link.place % 3] if link.kind == "objects" else None,
-            link.fails,
+            self._failure(link),
             link.groups > 0,
             link.partial,
         )
+
+    def _failure(self, link: Link) -> type[Exception] | None:
+        if link.fails and self._world.options.dying and not link.groups:
+            return WorkerCrash
+        return (HostCrash if self.job.kills else ValueError) if link.fails else None
 
     def name_at(self, depth: int) -> str:
         if not depth:
@@ -227,7 +234,7 @@ class Chain:
 
     # --- dead letters and shared objects ------------------------------------------------------
 
-    def replay(self, step: Step) -> Script[bool]:
+    def replay(self, step: Step) -> Script[None]:
         """Repair the filter that fails, with a `choice` by an upgrade; replay its letters."""
         for link in (each for each in self.links[: self.depth] if each.fails):
             if not self.confirmed[link.kind]:
@@ -236,12 +243,13 @@ class Chain:
             replay = ReplayLetters(link.kind, self._world.options.patience)
             if succeeded(answer := (yield from self._programs.attempt(replay))):
                 self._programs.took_effect(Feature.DEAD_LETTERS, answer.result.succeeded)
-                return self.confirmed[link.kind] > 0
-        return False
 
-    def read_results(self) -> Script[None]:
+    def read_letters(self) -> Script[None]:
         for link in self.links[: self.depth]:
             self.letters[link.kind] = yield from self._read_letters(link.kind)
+
+    def read_results(self) -> Script[None]:
+        yield from self.read_letters()
         if self.job.has("objects", upto=self.depth):
             base, entries, envelope = yield from self._programs.insist(ReadShared("objects"))
             replicas = Replicas(payload_of(envelope).cls)
@@ -258,11 +266,16 @@ class Chain:
             traces += (trace for each in page.letters for trace in _traces_in(each, page))
 
 
+@lru_cache(64)
+def _type_of(description: TypeDescription) -> EventType:
+    return TypeRegistry().resolve(description)
+
+
 def _traces_in(letter: Letter, page: Page) -> list[str]:
     """Its event is a reading, or the partial result of a pane."""
     if not letter.type:
         return [f"no event: {letter.error}"]
-    type = TypeRegistry().resolve(page.types[letter.type])
+    type = _type_of(page.types[letter.type])
     (row,) = load(type, "", [letter.event]).columns.to_pylist()
     if "trace" in row:
         return [row["trace"]]

@@ -113,7 +113,9 @@ class Checker:
                 return row.supplier, row.trace
             return row.supplier if is_ordered else (row.supplier, row.group)
 
-        came, due = grouped(got, lane), grouped(self._expected[reader.depth].rows, lane)
+        is_right = reader.consumer is not None and reader.consumer.channel.name == RIGHT
+        rows = self._published(RIGHT) if is_right else self._expected[reader.depth].rows
+        came, due = grouped(got, lane), grouped(rows, lane)
         for key in due | came:
             if wrong := self._lane(reader, came.get(key, []), due.get(key, [])):
                 yield wrong
@@ -190,7 +192,7 @@ class Checker:
             may = expected.late if self._awaits_all(depth) else set(expected.inputs)
             must = expected.late - expected.unwanted if self._has_known_times(depth) else set()
         else:
-            may = set() if chain.mended else expected.poisoned
+            may = expected.poisoned
             must = set() if chain.asked[link.kind] else expected.poisoned
         wrong = [trace for trace, count in letters.items() if count > 1 or trace not in may]
         if wrong := [trace for trace in wrong if not self._is_lossy(trace)]:

@@ -49,7 +49,7 @@ class Code(NamedTuple):
     parents: tuple[str, ...]  # of a join
     watermark: Watermark | None
     consistency: Any
-    fails: bool
+    failure: type[Exception] | None
     partitioned: bool
     partial: bool
 
@@ -126,7 +126,8 @@ def _filter(code: Code, version: int) -> Any:
     """What a user would pass to `derive`, or to `derive_each`."""
     if code.kind in OPERATORS:
         return _operator(code, version)
-    own: dict[str, Any] = {"kind": code.kind, "gate": first_gate(code.kind), "fails": code.fails}
+    own: dict[str, Any] = {"kind": code.kind, "gate": first_gate(code.kind)}
+    own |= {"fails": True, "failure": code.failure} if code.failure else {}
     if code.watermark is not None:
         own |= {"shared": True, "lateness": LATENESS, "watermark": code.watermark}
     elif code.kind == "arrival":

@@ -54,9 +54,14 @@ class Reading:
 READING = EventType.of(Reading)
 
 
+class HostCrash(Exception):
+    """Kills the process that runs the filter, as often as `Job.kills` says."""
+
+
 class Select(FIFOFilter):
     parameters = ("version",)
     kind, gate, fails = "", 0, False  # each link has a subclass that sets these
+    failure: type[Exception] = ValueError
 
     def __init__(self, version: int = 0) -> None:
         self.version = version
@@ -64,7 +69,7 @@ class Select(FIFOFilter):
     def enqueue(self, event: Event) -> None:
         gate = event.content.gate
         if self.fails and self.version == 0 and gate == self.gate + POISON:
-            raise ValueError("planted")
+            raise self.failure("planted")
         if gate <= self.gate + self.version or gate > self.gate + UNWANTED:
             self.take(event)
 

@@ -63,6 +63,7 @@ def draw_job(
         keeps=F.NUMBERED in features and (is_aligned or rng.random() < 0.5),
         replays=F.REPLAY in features,
         jumps=F.MAX_JUMP in features,
+        kills=rng.choice((1, 2, 4)) if options.supervised else 0,
         sink=F.SINK in features,
         in_programs=rng.random() < 0.15,
     )
@@ -91,7 +92,8 @@ def _options(rng: random.Random, features: frozenset[Feature]) -> Options:
         lease=60.0 * has(F.LEASE),
         rejoining=restarts or has(F.REJOINING),
         restarts=restarts,
-        noticed=pick((0.0, 0.05, 0.05, 0.05)),
+        noticed=0.0 if rng.random() < 0.15 else 0.05,
+        supervised=pick((0.0, 0.0, 0.0, 0.0, 0.5)) * has(F.DEAD_LETTERS),
         block=pick((24, 200)) * has(F.LARGE_STATE),
         routing=pick(list(ROUTERS)[1:]) if has(F.ROUTING) else "direct",
         zones=pick((1, 2, 3)) if has(F.ROUTING) else 1,
@@ -107,7 +109,7 @@ def _options(rng: random.Random, features: frozenset[Feature]) -> Options:
         guest=has(F.MEMBERS) and has(F.RELAY),
         dying=pick((0.05, 0.2)) * has(F.WORKERS),
         cost=pick((0.01, 0.05)) * has(F.SLOW),
-        burst=3 if has(F.SLOW) else 1,
+        burst=2 if has(F.SLOW) else 1,
     )
 
 
@@ -126,7 +128,7 @@ class _Chain:
             self._add(pick(("window", "window", "session")), partial=has(F.PARTIAL))
         if has(F.INTERVAL_JOIN):
             self._add("interval_join")
-        elif has(F.JOIN):
+        elif has(F.JOIN) or (has(F.CAUSAL) and has(F.ROUTING)):  # only its other root is routed
             self._add("keyed_join" if has(F.EVENT_TIME) and rng.random() < 0.7 else "join")
         if has(F.EVENT_TIME):
             self._give(lambda e: e.kind in ALIGNED, "aligned", idles=has(F.IDLE_TIMEOUT))
@@ -180,7 +182,7 @@ class _Schedule:
     def __init__(self, rng: random.Random, features: frozenset[Feature], options: Options) -> None:
         self._rng, self._has, self._options = rng, features.__contains__, options
         self._turn = 12 * options.slowest + options.sync + 0.02  # about what a request takes
-        self._length = 4 * self._turn + rng.choice((0.2, 1.5))
+        self._length = 4 * self._turn + rng.choice((0.2, 0.2, 1.5))
         self._steps: list[Step] = []
         self._faults: list[Fault] = []
 
@@ -208,7 +210,7 @@ class _Schedule:
         return tuple(sorted(self._steps, key=lambda step: step.at)), tuple(self._faults)
 
     def _publish(self, at: float, over: float, times: int) -> None:
-        first, size = self._rng.randrange(64), self._rng.choice((1, 2, 4, 6))
+        first, size = self._rng.randrange(64), self._rng.choice((1, 2, 3, 5))
         self._steps.append(Step(max(0.0, at), "publish", 0, first, size, 0, times, over))
 
     def _draw_faults(self, moment: Callable[[], float]) -> None:
@@ -224,7 +226,7 @@ class _Schedule:
         def broker() -> int:
             return LEADER if options.replicated and rng.random() < 0.4 else rng.randrange(brokers)
 
-        survivors = pick((0, 0, 0, 2, 4))
+        survivors = pick((2, 4, 6)) * (rng.random() < 0.2)
         if add(has(F.RESTART), "outage", survivors, 0.0, 0.5, 3.0) and add(0.15, "outage", 0, 0.5):
             self._faults[-1] = replace(self._faults[-1], at=rng.uniform(4.0, 14.0))
         for chance in (0.5, 0.12):
@@ -238,10 +240,12 @@ class _Schedule:
                     at = max(0.0, crash.at - self._turn)
                     self._faults.append(replace(crash, at=at, do="cut", seconds=2.0, both=False))
         add(0.08, "crash", brokers + rng.randrange(programs), 0.05, 0.5)
-        add(0.3 * has(F.REJOINING), "pause", brokers + rng.randrange(programs), 12.0)
+        add(0.25 * has(F.REJOINING), "pause", brokers + rng.randrange(programs), 12.0)
         add(0.4, pick(("pause", "cut", "slow")), rng.randrange(64), 0.1, 0.5, 2.0)
         add(0.04, pick(("pause", "cut")), rng.randrange(64), 14.0)
         add(0.06, "leave", broker(), 0.5, 3.0)
+        add(0.015, "freeze", 0, 8.0, 14.0)
+        add(0.03, pick(("garble", "fail")), rng.randrange(64), 0.5)
         add(0.02, "claim", rng.randrange(64), 0.0)
         add(0.15 * has(F.DATA), "data", rng.randrange(options.data or 1), 0.3, 2.0, 8.0)
         add(0.15 * (options.data > 2), "wipe", rng.randrange(3), 0.05, 3.0)

@@ -23,16 +23,15 @@ from activebroker.simulation.features import Feature
 from activebroker.simulation.jobs.allowance import Losses
 from activebroker.simulation.jobs.chain import Chain
 from activebroker.simulation.jobs.checker import Checker
-from activebroker.simulation.jobs.filters import as_reading
 from activebroker.simulation.jobs.programs import LOOK, Programs, Script
-from activebroker.simulation.jobs.publishers import LAST_TIME, Publishers, hosts_by_supplier
-from activebroker.simulation.jobs.readers import Reader, Readers
+from activebroker.simulation.jobs.publishers import Publishers, hosts_by_supplier
+from activebroker.simulation.jobs.readers import Readers
 from activebroker.simulation.model.job import ALIGNED, JOINS, MEMBER, WINDOWS
-from activebroker.simulation.model.machines import waits_for_a_place
+from activebroker.simulation.model.machines import given_up, waits_for_a_place
 from activebroker.simulation.model.scenario import Scenario, Step
 from activebroker.simulation.model.systems import Store
 from activebroker.simulation.world.users import Users, pick
-from activebroker.simulation.world.world import Stuck
+from activebroker.simulation.world.world import Over, Stuck
 
 F = Feature
 PATIENCE = 120.0  # virtual seconds for each phase, once nothing fails
@@ -59,6 +58,10 @@ BY_COUNTS = {
 }
 
 
+class FilterGivenUp(Exception):
+    """A filter of the job does not continue, so its events end early."""
+
+
 class Play:
     def __init__(self, users: Users, scenario: Scenario, allowance: Allowance) -> None:
         assert scenario.job is not None
@@ -71,11 +74,13 @@ class Play:
         self._groups = Groups(users)
         self._losses = Losses(self._world, chain, allowance)
         self._restless_from = math.inf  # filters that follow the clock may never let all be quiet
+        self._given_up: dict[str, str] = {}
         self._has_rest = False  # the links that start in the past have been asked for
 
     def run(self, faults: Faults) -> None:
         world, scenario = self._world, self._scenario
         world.inspect = delivery.forgotten
+        world.kills = self._job.kills
         self._invite()
         self._complete(self._set_up())
         stages = (each for host in world.alive() for each in host.node.plane.stages.values())
@@ -90,6 +95,14 @@ class Play:
         if any(each.idles or each.kind == "idle" for each in self._job.links):
             longest = max((each.seconds for each in scenario.faults), default=0.0)
             self._restless_from = world.env.now + longest + LOST_AFTER
+        self._watch()
+        try:
+            self._finish()
+        except FilterGivenUp:
+            self._check_remains()
+            raise Over from None
+
+    def _finish(self) -> None:
         self._wait(self._is_calm)
         self._complete(self._repair())
         self._complete(self._last_events())
@@ -200,7 +213,7 @@ class Play:
         is_held = self._job.has(*ALIGNED) and any(map(self._losses.is_cut, publishers.all))
         if publishers.all[0] in publishers.open and not is_held:
             for reader in self._readers.all:
-                while reader.has_stayed and not _has_last(reader):
+                while reader.has_stayed and not reader.has_last():
                     yield LOOK
 
     def _close(self) -> Script[None]:
@@ -212,6 +225,11 @@ class Play:
             yield LOOK
         while self._job.sink and not self._readers.store.finished:
             yield LOOK
+
+    def _watch(self, _: object = None) -> None:
+        self._given_up = given_up(self._world.directory)
+        if not self._given_up:
+            self._world.later(LOOK, self._watch)
 
     def _is_calm(self) -> bool:
         world = self._world
@@ -226,13 +244,28 @@ class Play:
 
     def _wait(self, reached: Callable[[], bool]) -> None:
         try:
-            self._world.run_until(reached, PATIENCE)
+            self._world.run_until(lambda: bool(self._given_up) or reached(), PATIENCE)
         except Stuck as stuck:
             scripts = [getattr(each, "__name__", "") for each in self._programs.running]
             errors = [f"{w}: {a.error!r}" for w, _, a in self._users.requests[-2:] if a.error]
             raise Stuck(
                 f"{scripts} wait for {self._users.waiting()} {errors[-1:]}; {stuck}"
             ) from None
+        if self._given_up:
+            raise FilterGivenUp
+
+    def _check_remains(self) -> None:
+        """There has to be a reason, and what has come so far has to be right."""
+        world, causes, self._given_up = self._world, self._given_up, {}
+        for channel, cause in causes.items():
+            if not self._losses.allowance.given_up(cause):
+                world.violated("given up", f"the filter of {channel} has ended ({cause})")
+        self._programs.running.clear()
+        world.run_for(3.0)  # for the dead letters
+        self._programs.start(self._chain.read_letters())
+        self._wait(lambda: not self._programs.running)
+        checker = Checker(world, self._chain, self._publishers, self._losses, False)
+        world.violations += checker.violations(self._readers.all)
 
     def _check(self) -> None:
         world, readers = self._world, self._readers.all
@@ -240,7 +273,7 @@ class Play:
         checker = Checker(world, self._chain, self._publishers, self._losses, True)
         world.violations += checker.violations(readers)
         last = [each for each in readers if each.depth == len(self._job.links) and each.has_stayed]
-        if not checker.lossy and any(map(_has_last, last)):
+        if not checker.lossy and any(each.has_last() for each in last):
             world.counts["jobs without any loss"] += 1
             world.met = frozenset(world.features | self._features())
 
@@ -282,8 +315,3 @@ class Play:
         world.violations += left()
         for host in (*world.alive(), *world.ended):
             world.violations += delivery.membership(host)
-
-
-def _has_last(reader: Reader) -> bool:
-    batches = reversed(list(reader.batches()))
-    return any(as_reading(each).n >= LAST_TIME for batch in batches for each in batch.contents())

@@ -33,20 +33,25 @@ class Programs:
         if has:
             self.world.features.add(feature)
 
-    def start(self, script: Script[Any], _: object = None) -> None:
+    def start(self, script: Script[Any]) -> None:
         self.running[script] = None
+        self._resume(script)
+
+    def _resume(self, script: Script[Any]) -> None:
+        if script not in self.running:
+            return
         if (awaited := next(script, None)) is None:
             del self.running[script]
         elif isinstance(awaited, tuple):
             self._await(script, *awaited)
         else:
-            self.world.later(awaited, lambda _: self.start(script))
+            self.world.later(awaited, lambda _: self._resume(script))
 
     def _await(
         self, script: Script[Any], host: Host, answer: Answered, pause: float = 0.005
     ) -> None:
         if answer.done or not host.alive:
-            self.start(script)
+            self._resume(script)
         else:
             longer = min(LOOK, 1.5 * pause)
             self.world.later(pause, lambda _: self._await(script, host, answer, longer))

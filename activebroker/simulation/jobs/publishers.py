@@ -200,10 +200,7 @@ class Publishers:
         """Events that all filters want, far enough apart to take the first through every window."""
         count = 1 + 3 * sum(each.kind in ALIGNED for each in self._job.links)
         for own in self.open:
-            if own.name != BATCHES or len(self.open) == 1:
-                self._send(
-                    own, [(LAST_TIME // UNIT + 20 * n + 4, 0, 0) for n in range(count)], True
-                )
+            self._send(own, [(LAST_TIME // UNIT + 20 * n + 4, 0, 0) for n in range(count)], True)
 
     @property
     def open(self) -> list[Publisher]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from activebroker.core.combinations import Feature as Property
@@ -18,7 +18,7 @@ from activebroker.protocol.specs import Since
 from activebroker.simulation.features import Feature
 from activebroker.simulation.jobs import code
 from activebroker.simulation.jobs.chain import Chain
-from activebroker.simulation.jobs.filters import Mirror
+from activebroker.simulation.jobs.filters import WRONG_TIME, Mirror, as_reading
 from activebroker.simulation.jobs.programs import (
     AGAIN,
     OWNER,
@@ -27,9 +27,9 @@ from activebroker.simulation.jobs.programs import (
     is_ready,
     succeeded,
 )
-from activebroker.simulation.jobs.publishers import connector
+from activebroker.simulation.jobs.publishers import LAST_TIME, connector
 from activebroker.simulation.model.filters import KEY
-from activebroker.simulation.model.job import MEMBER, MEMBERS_HOST
+from activebroker.simulation.model.job import JOINS, MEMBER, MEMBERS_HOST, RIGHT
 from activebroker.simulation.model.scenario import SINK_NAMES, Step
 from activebroker.simulation.model.systems import Store
 from activebroker.simulation.world.user_records import Consumer
@@ -45,8 +45,20 @@ class Reader:
     name: str
     depth: int
     since: float
-    batches: Callable[[], Iterable[Batch]]
+    batches: Callable[[], list[Batch]]
     consumer: Consumer | None = None
+    _before_last: int = 0  # so many batches are known to have none of the last events
+
+    def has_last(self) -> bool:
+        """Whether it has something of the events that were published after all faults."""
+        for batch in self.batches()[self._before_last :]:
+            time = next((each for each in ("n", "end") if each in batch.type.field_names), None)
+            readings = () if time else map(as_reading, batch.contents())
+            times = batch.columns[time].to_pylist() if time else [each.n for each in readings]
+            if any(LAST_TIME <= each < WRONG_TIME for each in times):
+                return True
+            self._before_last += 1
+        return False
 
     @property
     def has_stayed(self) -> bool:
@@ -77,6 +89,8 @@ class Readers:
             yield from self._subscribe(MEMBERS_HOST, chain.depth, name=own)
         if world.options.routing != "direct":  # only subscriptions to a root are routed
             yield from self._subscribe(self._last_host, 0)
+            if self._job.has(*JOINS):
+                yield from self._subscribe(self._last_host, 0, name=RIGHT)
         if switches:
             allowed = [combine(Property.SWITCH, *each.properties) for each in chain.links]
             self._switching = yield from self._subscribe(OWNER, [*allowed, False].index(False))
@@ -166,7 +180,7 @@ class Readers:
             self._programs.took_effect(Feature.SWITCH)
 
         host.switches[inlet], chain.switched = switched, reader.depth
-        body = SwitchChannel(old, consumer.inlet, new, inlet, "", self._world.options.brief)
+        body = SwitchChannel(old, consumer.inlet, new, inlet, "", self._world.options.patience)
         consumer.switching = not succeeded((yield from self._programs.ask(host, body)))
 
     def move_sink(self, step: Step) -> Script[None]:

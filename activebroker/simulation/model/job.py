@@ -88,6 +88,7 @@ class Job:
     keeps: bool = False  # numbered batches do not end their stream
     replays: bool = False  # the links below the log are derived later, and start in the past
     jumps: bool = False  # some timestamps are wrong, and aligned filters have a `max_jump`
+    kills: int = 0  # so many times, the filter that fails kills its process instead
     sink: bool = False
     in_programs: bool = False  # the source and the sink do not run at brokers
 

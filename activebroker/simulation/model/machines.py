@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping
 
+from activebroker.core.errors import Cause
 from activebroker.core.timeouts import LOST_AFTER
 from activebroker.directory.directory import Directory
 from activebroker.directory.durability.copies import Copies
@@ -185,6 +186,20 @@ def waits_for_a_place(hub: Node) -> bool:
     """Whether a filter runs nowhere, as the directory at `hub` knows."""
     assert hub.directory is not None
     return hub.directory._scheduler.any_waits
+
+
+def given_up(hub: Node) -> dict[str, str]:
+    """The filters that do not continue by themselves, each with the cause."""
+    assert hub.directory is not None
+    found: dict[str, str] = {}
+    for each in hub.directory.graph.channels.values():
+        if isinstance(each, Derived) and each.stopped:
+            found[each.name] = Cause.FILTER_FAILED
+        elif each.closed and each.cause not in (Cause.CLOSED, Cause.REVOKED):
+            found[each.name] = each.cause
+        elif "died" in hub.directory._scheduler.parked.get(each.name, ""):
+            found[each.name] = Cause.QUARANTINE
+    return found
 
 
 def changing(hub: Node) -> list[str]:

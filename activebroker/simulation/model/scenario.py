@@ -84,6 +84,7 @@ FaultKind = Literal[
     "outage",
     "data",
     "wipe",
+    "freeze",
 ]
 FRAME_FAULTS = ("drop", "repeat", "delay", "overtake")  # what happens to single frames
 HOST_FAULTS = ("crash", "restart", "pause", "cut", "slow")
@@ -188,8 +189,10 @@ class Fault:
     has crashed does.
 
     An "outage" ends all brokers, which start again after `seconds`: with `both` they are killed,
-    else stopped. `other` picks how far apart in time. It needs the option `restarts`. With data
-    directories the bits of `host` are brokers that survive, and with `again` one may stay away.
+    else stopped. `other` picks how far apart in time. It needs the option `restarts`. The bits of
+    `host` are brokers that survive. With data directories and `again`, one may stay away.
+
+    A "freeze" suspends the hub for those seconds, even if all others give the directory up.
 
     A "data" makes a broker's data directory full or failing for those seconds; `other` picks. A
     "wipe" crashes a broker, which is back with an empty one; unless that loses the majority.

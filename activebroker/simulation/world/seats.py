@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import ClassVar
 
 from activebroker.core.errors import FilterCrashed
 from activebroker.filters import Envelope
@@ -13,7 +14,18 @@ from activebroker.node.execution.supervisor import Died
 from activebroker.simulation.world.timeline import Course
 
 
-class _Fetching(Store):
+class WorkerCrash(Exception):
+    """A filter raises it to end its worker. The seat then discards what the job has done."""
+
+    cells: ClassVar[memoryview | None] = None  # of the job in hand
+    mark: ClassVar[int | None] = None  # at which that has crashed
+
+    def __init__(self, text: str) -> None:
+        if WorkerCrash.cells is not None and WorkerCrash.mark is None:
+            WorkerCrash.mark = WorkerCrash.cells[MARK]
+
+
+class _RemoteStore(Store):
     fetch: Callable[[str], bytes]
 
     def get(self, name: str) -> bytes:
@@ -34,7 +46,7 @@ class DyingSeat:
         block_bytes: int,
     ) -> None:
         self._world, self._stage, self._spared = world, stage, spared
-        self._store = _Fetching(size=block_bytes)
+        self._store = _RemoteStore(size=block_bytes)
         self._residents = Residents(unpack, {"python": python_runner}, self._store)
         self._residents.executors = executors
         self.lives = 0  # deaths that are left for the work in hand
@@ -56,7 +68,11 @@ class DyingSeat:
         idle = world.random.random() < 0.3
         if not (dies and idle):
             self._store.fetch = fetch
+            WorkerCrash.cells, WorkerCrash.mark = cells, None
             outcome = self._residents.carry_out(job, cells, lambda: None)
+            if WorkerCrash.mark is not None:
+                world.counts["workers killed by events"] += 1
+                raise Died(FilterCrashed("planted"), WorkerCrash.mark)
             if not dies:
                 return outcome
         self.lives -= 1

@@ -49,6 +49,7 @@ class Course:
         self.systems: dict[str, Any] = {}  # what sources and sinks connect to, by their names
         self.threads: list[object] = []  # of sources: collected, a dead one would run on a little
         self.released = 0  # bytes: the most that an aligned filter has made at once
+        self.kills = 0  # how many more processes the filters of a job kill
         self.slow: set[str] = set()  # channels whose filters take the option `cost` for an event
         self.revoked: set[str] = set()  # hosts of members, which do not try to join again
         self.features: set[Feature] = set()  # of a job, as they take effect

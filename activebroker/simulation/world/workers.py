@@ -146,7 +146,7 @@ class Workers:
             except Hangs:
                 return []
             failures = [failure for answer in answers for failure in _failures(answer)]
-            if any(failure.error == f"RuntimeError: {KILLS}" for failure in failures):
+            if any(map(self._kills, failures)):
                 self._world.counts["hosts killed by filters"] += 1
                 self._host.killed_by_filter(executor.spec.channel)
                 return []
@@ -154,6 +154,12 @@ class Workers:
             return list(map(_placeless, answers))
 
         self._work(work.stage, carry_out, seconds=self._cost(work))
+
+    def _kills(self, failure: Failure) -> bool:
+        if self._world.kills and failure.error == "HostCrash: planted":
+            self._world.kills -= 1
+            return True
+        return failure.error == f"RuntimeError: {KILLS}"
 
     def _cost(self, work: Work) -> float:
         """The time of a slow filter. In a key group it goes by the bytes of its parcels."""

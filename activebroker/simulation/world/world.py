@@ -296,7 +296,7 @@ class World(Surroundings):
         The hub is spared by one that has killed before. That another one kills, nobody can know.
         """
         directory = self.directory.directory
-        if directory is not None and directory.context.is_vital(host.name):
+        if directory and directory.context.is_vital(host.name) and not self.options.data:
             # With replicas, it may have come there while the directory could do without the broker.
             if channel in self.killers and not self.options.replicated:
                 self.violated(
@@ -310,6 +310,8 @@ class World(Surroundings):
         self.kill(host.name)
         if self.options.supervised and host.member.is_broker:
             self.soon(self.options.supervised, lambda _: self.start(host.name))
+        elif host.name in self.homes:
+            self.soon(AGAIN, lambda _: self.start(host.name))
 
     def make_home(self, name: str) -> bool:
         """A broker is to have a log, and so has to come back. Returns whether it will."""
