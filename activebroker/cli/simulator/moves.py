@@ -202,7 +202,8 @@ def _many(
 
     jobs = jobs or usable_cores()
     total, interrupted = Tally(), False
-    began, pool = monotonic(), run_pool(seeds, jobs, partial(simulate_seed, **features))
+    one = partial(simulate_seed, forced=features["forced"], barred=features["barred"])
+    began, pool = monotonic(), run_pool(seeds, jobs, one)
     try:
         with _progress(out, seeds) as (progress, task), closing(pool) as tallies:
             for tally in tallies:

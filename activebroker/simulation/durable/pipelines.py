@@ -215,7 +215,7 @@ class Pipelines:
         topic, supplier = self.topic, f"{SOURCE}/{partition}"
         good = (n for n in range(first, topic.lengths[partition]) if not topic.is_bad(n))
         events = [Event(item(n), ITEM.name, supplier, topic.seq(n), 0) for n in good]
-        batches = [build_batch(ITEM, events)] if events else []
+        batches: Sequence[Batch] = [build_batch(ITEM, events)] if events else []
         for cls in pipeline.filters:
             envelope = envelope_of(cls)
             runner = make_runner(payload_of(envelope), envelope, "")

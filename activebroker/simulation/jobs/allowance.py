@@ -38,7 +38,7 @@ class Losses:
     def may_lack(self, origin: Origin) -> bool:
         excuse = self.excuse(own := origin.publisher)
         if excuse is Excuse.CUT:
-            return origin.index >= own.acknowledged
+            return origin.number >= own.acknowledged
         return excuse is not None and not origin.is_last
 
     def may_restart(self, own: Publisher) -> bool:

@@ -79,7 +79,7 @@ class Origin(NamedTuple):
     """A published event, with the versions of the filters at that moment."""
 
     publisher: Publisher
-    index: int
+    number: int
     at: float
     confirmed: Counter[str]
     asked: Counter[str]
