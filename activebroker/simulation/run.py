@@ -15,7 +15,7 @@ from activebroker.simulation.actors.committed_output import STEPS, Committed
 from activebroker.simulation.actors.consumer_groups import Groups
 from activebroker.simulation.actors.faults import Faults
 from activebroker.simulation.actors.numbered_batches import NumberedBatches
-from activebroker.simulation.actors.reconnects import Rejoining
+from activebroker.simulation.actors.reconnects import Reconnector
 from activebroker.simulation.actors.returning_suppliers import Returns
 from activebroker.simulation.actors.switches import Switches
 from activebroker.simulation.actors.upgrades import Upgrades
@@ -29,7 +29,7 @@ from activebroker.simulation.durable.checkers import Durability
 from activebroker.simulation.durable.faults import DurableFaults
 from activebroker.simulation.durable.members import GUEST, hosts_of_members, play_members
 from activebroker.simulation.durable.pipelines import play_pipelines
-from activebroker.simulation.durable.replays import Replaying
+from activebroker.simulation.durable.replays import PastFilter
 from activebroker.simulation.durable.world import DurableWorld
 from activebroker.simulation.jobs.play import Play
 from activebroker.simulation.model.outcome import Outcome
@@ -102,7 +102,7 @@ def run(scenario: Scenario, record: bool = True) -> Outcome:
 def _play_job(world: World, scenario: Scenario) -> None:
     world.begin()
     users = Users(world, scenario.options)
-    world.rejoin = Rejoining(users).departed
+    world.rejoin = Reconnector(users).departed
     faults, allowance, durability = _by_data(world, users, scenario)
     Play(users, scenario, allowance).run(faults)
     world.violations += durability.nothing_left() if durability else ()
@@ -120,7 +120,7 @@ def _play(world: World, scenario: Scenario) -> None:
     failing = dead_letters.Letters(users)
     timed = event_time.Timed(users)
     upgrades = Upgrades(users, committed.names)
-    world.rejoin = Rejoining(users).departed
+    world.rejoin = Reconnector(users).departed
     faults, allowance, durability = _by_data(world, users, scenario)
     users.open_roots()
     world.inspect = delivery.forgotten
@@ -133,7 +133,7 @@ def _play(world: World, scenario: Scenario) -> None:
         world.refusing.add(BROKER_NAMES[options.brokers - 1])
     for step in scenario.steps:
         who = Switches(users) if step.do == "switch" else committed if step.do in STEPS else users
-        do = Replaying(users).do if step.do == "derive past" else who.do
+        do = PastFilter(users).do if step.do == "derive past" else who.do
         do = Returns(users, acknowledgements).do if step.do == "return" else do
         do = failing.do if step.do in dead_letters.STEPS else do
         do = timed.do if step.do in event_time.STEPS else do

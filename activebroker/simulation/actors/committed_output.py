@@ -43,7 +43,7 @@ STEPS = ("derive committing", "move committing", "close committing")
 
 
 @dataclass(eq=False)
-class Committing:
+class CommittedFilter:
     """A filter, and one consumer; there may be a filter between them."""
 
     name: str
@@ -58,7 +58,7 @@ class Committing:
 class Committed:
     def __init__(self, users: Users) -> None:
         self._users = users
-        self._all: list[Committing] = []
+        self._all: list[CommittedFilter] = []
         users.on_close = self._closing
 
     def do(self, step: Step, _: object = None) -> None:
@@ -83,7 +83,7 @@ class Committed:
         """Of the channels whose filters commit."""
         return [name for each in self._all for name in each.names[:1]]
 
-    def _place(self, one: Committing, number: int) -> str:
+    def _place(self, one: CommittedFilter, number: int) -> str:
         places = ["consumer", *self._users.brokers] + ["supplier"] * 4 * (one.filter is not Join)
         parent = one.channels[0].parent
         assert parent is not None
@@ -104,7 +104,7 @@ class Committed:
             Channel(name, Content(Unmarked, each.content, since=users.reached(each)), each)
             for each in parents
         ]
-        one = Committing(name, filter, channels)
+        one = CommittedFilter(name, filter, channels)
         self._all.append(one)
         logs = [each for each in parents if users.options.replays and each.content.filter is All]
         since = {each.name: Since() for each in logs}
@@ -134,7 +134,7 @@ class Committed:
         request = Derive(names[0], name, envelope, at, host.name, branches=branches, since=since)
         users.ask(f"derives {name} of {' and '.join(names)} at {at}", host, request, derived)
 
-    def _subscribe(self, owner: Host, one: Committing) -> None:
+    def _subscribe(self, owner: Host, one: CommittedFilter) -> None:
         users = self._users
         inlet = users.new_inlet()
         host = pick([each for each in users.world.alive() if each.has_users], inlet) or owner
@@ -224,7 +224,7 @@ class Committed:
             for consumer in one.consumers:
                 consumer.left = True
 
-    def _unmark(self, one: Committing, intake: Intake) -> list[tuple[str, int, str]]:
+    def _unmark(self, one: CommittedFilter, intake: Intake) -> list[tuple[str, int, str]]:
         """Give each parent's consumer its events. Returns their suppliers, numbers and marks."""
         marks = []
         for consumer in one.consumers:
@@ -245,12 +245,12 @@ class Committed:
             consumer.intake.batches.append(build_batch(ITEM, events))
         return marks
 
-    def _is_known(self, one: Committing) -> bool:
+    def _is_known(self, one: CommittedFilter) -> bool:
         """A fabric that has resumed knows nothing of a channel that was closed before."""
         was_closed = any(each.closed_early for each in one.channels)
         return not was_closed or one.name in served(self._users.world.directory)
 
-    def _final(self, one: Committing) -> tuple[histories.Update, ...]:
+    def _final(self, one: CommittedFilter) -> tuple[histories.Update, ...]:
         home, replicas = home_of(self._users.world.directory, one.name), Replicas(one.filter)
         replicas.hear(News(home.base, tuple((False, entry) for _, entry in home.entries)))
         final: tuple[histories.Update, ...] = replicas.values["updates"][0]

@@ -83,7 +83,7 @@ FILTERS: tuple[type[FIFOFilter], ...] = (Choosy, ChoosyCount, ChoosyLoop, Choosy
 
 
 @dataclass(eq=False)
-class Failing:
+class FaultyFilter:
     """A filter that fails, perhaps one below it, and a consumer."""
 
     name: str
@@ -110,7 +110,7 @@ def _ignore(_: object) -> None:
 class Letters:
     def __init__(self, users: Users) -> None:
         self._users, self._world = users, users.world
-        self._all: list[Failing] = []
+        self._all: list[FaultyFilter] = []
         self._asked: list[tuple[Host, Answered]] = []
 
     def do(self, step: Step, _: object = None) -> None:
@@ -131,7 +131,7 @@ class Letters:
             move = Move(name, to, host.name, users.options.patience)
             users.ask(f"moves {name} to {to}", host, move)
 
-    def _place(self, one: Failing, number: int) -> str:
+    def _place(self, one: FaultyFilter, number: int) -> str:
         place = pick([*self._users.brokers, *self._users.brokers, "consumer", "supplier"], number)
         assert place is not None
         place = self._users.lasting(place, self._users.channels[0])
@@ -140,7 +140,7 @@ class Letters:
 
     def _derive(self, host: Host, step: Step) -> None:
         users, filter = self._users, FILTERS[step.choice % len(FILTERS)]
-        one = Failing(f"{filter.__name__}{users.new_inlet() % 1000}", filter)
+        one = FaultyFilter(f"{filter.__name__}{users.new_inlet() % 1000}", filter)
         self._all.append(one)
         chain = [("x", one.name, filter, step.place)]
         if step.times > 1:
@@ -161,7 +161,7 @@ class Letters:
         free = (each for each in self._world.alive() if each.has_users and not each.paused)
         return [each for each in free if not each.member.is_broker]
 
-    def _subscribe(self, host: Host, one: Failing) -> None:
+    def _subscribe(self, host: Host, one: FaultyFilter) -> None:
         users = self._users
         self._world.made.update(dict.fromkeys(one.names))
         one.inlet = users.new_inlet()
@@ -183,7 +183,7 @@ class Letters:
     def _mend(
         self,
         host: Host,
-        one: Failing,
+        one: FaultyFilter,
         groups: tuple[int, ...],
         then: Callable[[Any], None] = _ignore,
     ) -> None:
@@ -193,7 +193,7 @@ class Letters:
         self._ask(f"lets {one.name} fail on {groups}", host, body, then)
 
     def _replay(
-        self, host: Host, one: Failing, patience: float, then: Callable[[Any], None] = _ignore
+        self, host: Host, one: FaultyFilter, patience: float, then: Callable[[Any], None] = _ignore
     ) -> None:
         self._ask(
             f"replays the letters of {one.name}", host, ReplayLetters(one.name, patience), then
@@ -212,13 +212,13 @@ class Letters:
         world, asker = self._world, self._world.asker
         for one in (each for each in self._all if each.host):
 
-            def replayed(_: object, one: Failing = one) -> None:
+            def replayed(_: object, one: FaultyFilter = one) -> None:
                 one.mended = True
 
-            def mended(_: object, one: Failing = one) -> None:
+            def mended(_: object, one: FaultyFilter = one) -> None:
                 self._replay(asker, one, self._users.options.brief, replayed)
 
-            def read(page: Page | None, one: Failing = one) -> None:
+            def read(page: Page | None, one: FaultyFilter = one) -> None:
                 one.page = page
 
             self._wait()
@@ -240,7 +240,9 @@ class Letters:
                 for wrong in self._check(one, one.host, one.page, allowance):
                     yield f"letters: {one.name}: {wrong}"
 
-    def _check(self, one: Failing, host: Host, page: Page, allowance: Allowance) -> Iterator[str]:
+    def _check(
+        self, one: FaultyFilter, host: Host, page: Page, allowance: Allowance
+    ) -> Iterator[str]:
         users, counts = self._users, self._world.counts
         counts["dead letters"] += page.failed
         counts["dead letters replayed"] += page.replayed

@@ -34,7 +34,7 @@ class Outage:
 
     def __init__(self, world: World, fault: Fault) -> None:
         self._world = world
-        self._fault = fault
+        self._fault, self._era = fault, world.era
         self._apart = APART[fault.other % len(APART)]
         self._brokers = [name for name, host in world.hosts.items() if host.member.is_broker]
 
@@ -56,7 +56,7 @@ class Outage:
     def _strike(self, name: str, _: object) -> None:
         world = self._world
         host = world.hosts[name]
-        if not host.alive:
+        if not host.alive or world.era != self._era:
             return
         self._excuse_all()  # also those who have joined since the outage began
         if self._fault.both or host.paused or not host.joined:

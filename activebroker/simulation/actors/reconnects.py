@@ -21,7 +21,7 @@ from activebroker.simulation.world.users import Users
 AGAIN = 1.0  # seconds between attempts
 
 
-class Rejoining:
+class Reconnector:
     """The second and later lives of processes. `users` have what is restored there."""
 
     def __init__(self, users: Users) -> None:
@@ -65,7 +65,7 @@ class Rejoining:
 class _Attempt:
     """A node that restores its program; if it loses its fabric meanwhile, the next begins anew."""
 
-    def __init__(self, rejoining: Rejoining, users: Users, host: Host, left: Legacy) -> None:
+    def __init__(self, rejoining: Reconnector, users: Users, host: Host, left: Legacy) -> None:
         self.name = host.name
         self._rejoining, self._users, self._world = rejoining, users, users.world
         self._host, self._left = host, left

@@ -25,7 +25,7 @@ from activebroker.protocol.sources import AddSource, ChangeSource, DescribeConne
 from activebroker.protocol.specs import ConnectorSpec, LogSpec
 from activebroker.simulation.actors.faults import Faults
 from activebroker.simulation.actors.operator import Operator, Script
-from activebroker.simulation.actors.reconnects import Rejoining
+from activebroker.simulation.actors.reconnects import Reconnector
 from activebroker.simulation.checks import delivery
 from activebroker.simulation.durable.faults import DurableFaults
 from activebroker.simulation.durable.world import DurableWorld
@@ -225,7 +225,7 @@ class Pipelines:
 
 def play_pipelines(world: World, scenario: Scenario) -> None:
     world.begin()
-    world.rejoin = Rejoining(Users(world, world.options)).departed
+    world.rejoin = Reconnector(Users(world, world.options)).departed
     world.inspect = delivery.forgotten
     pipelines = Pipelines(world)
     operator = pipelines.operator

@@ -37,7 +37,7 @@ FILTERS = (
 )
 
 
-class Replaying:
+class PastFilter:
     """One step "derive past". Other users see its channels once they have their first consumer, who
     subscribes `over` seconds after the last answer."""
 

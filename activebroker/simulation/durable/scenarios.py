@@ -42,10 +42,10 @@ STEPS: dict[str, tuple[Do, ...]] = {
 
 def durable(rng: random.Random, scenario: Scenario) -> Scenario:
     """A scenario with data directories, on the network of another one."""
-    return _Drawing(rng, scenario.options).draw(scenario.seed)
+    return _Generator(rng, scenario.options).draw(scenario.seed)
 
 
-class _Drawing:
+class _Generator:
     def __init__(self, rng: random.Random, network: Options) -> None:
         pick = rng.choice
         brokers, data = pick(BROKERS)

@@ -23,11 +23,11 @@ from activebroker.simulation.features import Feature
 from activebroker.simulation.jobs.allowance import Losses
 from activebroker.simulation.jobs.chain import Chain
 from activebroker.simulation.jobs.checker import Checker
-from activebroker.simulation.jobs.programs import LOOK, Programs, Script
+from activebroker.simulation.jobs.programs import LOOK, Programs, Script, is_ready
 from activebroker.simulation.jobs.publishers import Publishers, hosts_by_supplier
 from activebroker.simulation.jobs.readers import Readers
 from activebroker.simulation.model.job import ALIGNED, JOINS, MEMBER, WINDOWS
-from activebroker.simulation.model.machines import given_up, waits_for_a_place
+from activebroker.simulation.model.machines import awaits_subscribers, given_up, waits_for_a_place
 from activebroker.simulation.model.scenario import Scenario, Step
 from activebroker.simulation.model.systems import Store
 from activebroker.simulation.world.users import Users, pick
@@ -234,7 +234,9 @@ class Play:
     def _is_calm(self) -> bool:
         world = self._world
         is_quiet = world.env.now > self._restless_from or world.quiet()
-        return is_quiet and world.agreed() and not waits_for_a_place(world.directory)
+        if not (is_quiet and world.agreed()) or waits_for_a_place(world.directory):
+            return False
+        return not any(awaits_subscribers(each.node) for each in world.alive())
 
     def _complete(self, script: Script[None] | None = None) -> None:
         programs = self._programs
@@ -248,6 +250,10 @@ class Play:
         except Stuck as stuck:
             scripts = [getattr(each, "__name__", "") for each in self._programs.running]
             errors = [f"{w}: {a.error!r}" for w, _, a in self._users.requests[-2:] if a.error]
+            away = [name for name, host in self._world.hosts.items() if not is_ready(host)]
+            scripts += [f"{name} is away" for name in away]
+            scripts += ["a filter has no place"] * waits_for_a_place(self._world.directory)
+            scripts += [each.name for each in self._readers.all if not each.has_last()][:1]
             raise Stuck(
                 f"{scripts} wait for {self._users.waiting()} {errors[-1:]}; {stuck}"
             ) from None

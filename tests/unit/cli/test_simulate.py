@@ -19,7 +19,7 @@ from activebroker.simulation.model.scenario import Scenario, Step
 from activebroker.simulation.pool import Death, Failure, Tally
 from activebroker.simulation.report.shrink import load, save
 from activebroker.simulation.run import run
-from activebroker.simulation.scenarios.generator import draw
+from activebroker.simulation.seeds import scenario_of as draw
 
 CELL = ("origin", "CAPTURING", "pause")
 
@@ -36,7 +36,7 @@ def elsewhere(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 def pretend(monkeypatch: pytest.MonkeyPatch, *tallies: Tally, interrupt: bool = False) -> None:
     """Let the pool yield these, and then perhaps be interrupted."""
 
-    def run_pool(seeds: range, jobs: int) -> Iterator[Tally]:
+    def run_pool(seeds: range, jobs: int, simulate: object) -> Iterator[Tally]:
         yield from tallies
         if interrupt:
             raise KeyboardInterrupt
@@ -58,7 +58,8 @@ def break_moves(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture(scope="module")
 def moving() -> int:
     """A seed with which something really moves."""
-    seeds = range(100)
+    short = (seed for seed in range(1000) if len(draw(seed).steps) < 6)
+    seeds = (seed for seed in short if any(step.do == "move" for step in draw(seed).steps))
     return next(s for s in seeds if run(draw(s), record=False).counts["initiator COMPLETED"])
 
 
@@ -76,6 +77,7 @@ def test_some_seeds_in_processes(tmp_path: Path, moving: int) -> None:
     assert "4 seeds in" in result.stdout
     assert "Faults met by state" in result.stdout
     assert "Moves completed" in result.stdout
+    assert f"Pairs of features that have met: {len(found['pairs'])} of" in result.stdout
     moves = sum(times for *_, outcome, times in found["carried"] if outcome == "COMPLETED")
     assert moves == found["counts"]["initiator COMPLETED"] > 0
 
@@ -152,7 +154,7 @@ def test_ctrl_c_after_a_failure_ends_with_1(monkeypatch: pytest.MonkeyPatch) -> 
 def test_the_time_can_be_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     given: list[range] = []
 
-    def run_pool(seeds: range, jobs: int) -> Iterator[Tally]:
+    def run_pool(seeds: range, jobs: int, simulate: object) -> Iterator[Tally]:
         given.append(seeds)
         while True:
             yield Tally(1)
@@ -174,11 +176,19 @@ def test_one_seed_tells_its_story(moving: int) -> None:
     result = simulate("--seed", moving, "--json", "out.json")
     assert result.exit_code == (1 if outcome.violations else 0)
     assert f"Seed {moving}, trace {outcome.trace_hash}:" in result.stdout
-    assert "moves " in result.stdout
+    assert "Move " in result.stdout
     found = json.loads(Path("out.json").read_text())
     assert found["trace_hash"] == outcome.trace_hash
     assert len(found["history"]) == len(outcome.history)
     assert found["scenario"]["seed"] == moving
+
+
+def test_features_can_be_forced_and_barred(moving: int) -> None:
+    simulate("--seed", moving, "--with", "log", "--without", "move", "--json", "out.json")
+    met = json.loads(Path("out.json").read_text())["met"]
+    assert "log" in met and "move" not in met
+    assert simulate("--with", "causal", "--with", "switch").exit_code == 2
+    assert simulate("--with", "replay", "--without", "log").exit_code == 2
 
 
 def test_one_derivation_of_it(moving: int) -> None:
