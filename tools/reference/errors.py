@@ -43,7 +43,7 @@ def render() -> str:
             table(("cause", "meaning"), _causes()),
             "## Common mistakes",
             "See also the [features that do not combine](combinations.md).",
-            Path(__file__).with_name("mistakes.md").read_text(encoding="utf-8").strip(),
+            Path(__file__).with_name("mistakes.md.in").read_text(encoding="utf-8").strip(),
         ]
     )
 

@@ -10,7 +10,8 @@ from typing import Any, Protocol
 import msgspec
 
 from activebroker.core import decoding
-from activebroker.core.errors import InvalidFilter, PayloadRefused
+from activebroker.core.combinations import Feature, check
+from activebroker.core.errors import PayloadRefused
 from activebroker.events import Batch
 from activebroker.events.small_batch import Ints
 from activebroker.filters.aligned.aligner import Aligner, Released, Saved
@@ -413,9 +414,10 @@ class AlignedRunner(FilterRunner):
             self._lane(SHARED).consumer.succeed(old, migration)
             return
         if (old.timing.scale, old.timing.fields) != (self.timing.scale, self.timing.fields):
-            raise InvalidFilter(
-                f"{self._name} has another time than {old._name}, and so cannot take over its "
-                "watermark. Derive a new channel."
+            check(
+                f"{self._name} has another time than {old._name}",
+                Feature.UPGRADE,
+                Feature.OTHER_TIME,
             )
         for name, before in old._lanes.items():
             lane = self._lane(name)

@@ -19,6 +19,7 @@ from activebroker.filters.attributes import note_start, state_of
 from activebroker.filters.key_selector import Keys
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.runners.dormant_key import Each, State
+from activebroker.filters.state.blocks import WRITING, set_to
 from activebroker.filters.state.format import dumps, loads
 
 ROOM = 1000  # keys that parts may hold above what there are twice
@@ -87,6 +88,7 @@ class Saves:
         keys, states = loads(packed)
         return dict(zip(self._keys.meant(keys), states, strict=True))
 
+    @set_to(WRITING, None)  # a part is reused, so it must not refer to a StateDict's journal
     def _part(self, gone: Iterable[Hashable], changed: list[Each]) -> bytes:
         gone = self._keys.plain(gone)
         keys = self._keys.plain(each.key for each in changed)

@@ -26,7 +26,6 @@ from activebroker.filters.runners.keyed_stream import KeyedStream
 from activebroker.filters.runners.runner import SHARED
 from activebroker.filters.runners.watch import WATCH
 from activebroker.filters.shipping.each import only_selects
-from activebroker.filters.state.blocks import WRITING, set_to
 from activebroker.matching.each.output import AFTER, BEFORE, TIMER, Rank, Row
 
 
@@ -232,11 +231,6 @@ class KeyedRule(Rule, KeyedRunner):
             chosen += self._step(stream, found, given, at, watermark)
         catch_up(len(watermarks) - 1)
         return chosen
-
-    def snapshot(self) -> dict[str, bytes]:
-        # The bytes of unchanged keys are used again, so they must not refer to journals.
-        with set_to(WRITING, None):
-            return super().snapshot()
 
     def _begin(self, name: str, given: Given, result: RunResult) -> tuple[RuleStream, Read, Given]:
         """The stream, and the events that have a key and a time; the others are lost."""

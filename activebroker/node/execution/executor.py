@@ -15,9 +15,9 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import (
     ActiveBrokerError,
-    InvalidFilter,
     LogUnavailable,
     PayloadRefused,
     error_line,
@@ -303,9 +303,8 @@ class Executor:
         if self._replicas is not None and old._replicas is not None:
             self._replicas.take_over(old._replicas, migration.copied)
         elif old._replicas is not None:
-            raise InvalidFilter(
-                f"{after.name} needs the shared objects of {before.name}: keep them."
-            )
+            needs = f"{after.name} needs the shared objects of {before.name}"
+            check(needs, Feature.UPGRADE, Feature.OTHER_SHARED_OBJECTS)
 
         def succeed() -> Taken:
             if not migration.needless:

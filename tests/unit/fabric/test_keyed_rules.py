@@ -16,7 +16,7 @@ from activebroker.core.errors import InvalidFilter
 from activebroker.events.batch import concat
 from activebroker.filters.event_time.alignment import Facts
 from activebroker.node.effects import RunStage
-from activebroker.testing import Publish, run_filter
+from activebroker.testing import Publish, check_snapshots, run_filter
 from activebroker.testing.harness import Harness
 from activebroker.testing.script import STAGE, Script
 
@@ -218,6 +218,27 @@ def test_a_dead_letter_is_replayed_to_its_rule_alone(fabric, merges):
         alerts.errors.replay()
         channel.close()
         assert [e.content for e in events] == [ab.Match(Login("a", 6, False), ["fails"])]
+
+
+class Seen(ab.FIFOFilter):
+    def on_start(self):
+        self.seen = ab.StateDict()
+
+    def enqueue(self, event):
+        self.seen[event.seq] = True
+        if len(self.seen) % 2:
+            super().enqueue(event)
+
+
+class KeyedSeen(Seen, ab.KeyedFilter):
+    key, time = "user", "at"
+
+
+@pytest.mark.parametrize(
+    "filter", [shared(KeyedSeen), {"a": shared(KeyedSeen)}, {"a": Seen, "b": KeyedSeen}]
+)
+def test_a_large_state_of_a_key_is_restored(filter):
+    check_snapshots(filter, [Login(user, at, True) for at, user in enumerate("aabbaa")])
 
 
 def test_rules_that_forward_one_event_share_its_match():

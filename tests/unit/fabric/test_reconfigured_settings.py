@@ -38,6 +38,8 @@ class Visits(ab.KeyedFilter):
 
 class Stream:
     def __init__(self, fabric, filter, **options):
+        if options.get("at") == BROKERS:
+            options["groups"] = 2
         self.parent = fabric.channel("visits", Visit)
         self.supplier = self.parent.supplier("web")
         self.derived = self.parent.derive(filter, name="counts", **options)
@@ -82,11 +84,12 @@ def test_a_first_ttl_widens_the_predicate(fabric):
     assert stream.counts(900) == [2]
 
 
-def test_max_keys_and_the_watermark_change(fabric):
+@pytest.mark.parametrize("at", ["atlanta", BROKERS], ids=str)
+def test_max_keys_and_the_watermark_change(fabric, at):
     class Shared(Visits):
         shared, max_keys, watermark = True, 1, ab.Watermark()
 
-    stream = Stream(fabric, Shared, at="atlanta")
+    stream = Stream(fabric, Shared, at=at)
     assert stream.counts(0, 1, expected=1) == [1]
     stream.derived.reconfigure(max_keys=2, watermark=ab.Watermark(idle_timeout=0.05))
     stream.supplier.publish(Visit("bob", 2))
@@ -160,11 +163,18 @@ class KeyedLarge(Large, ab.KeyedFilter):
     key = "user"
 
 
-@pytest.mark.parametrize(("filter", "more"), [(Large, {}), (KeyedLarge, {"ttl": 3600})])
-def test_each_parent_of_a_join_gets_its_new_predicate(fabric, filter, more):
+@pytest.mark.parametrize(
+    ("filter", "more", "at"),
+    [
+        (Large, {}, "atlanta"),
+        (KeyedLarge, {"ttl": 3600}, "atlanta"),
+        (KeyedLarge, {"max_keys": 5}, BROKERS),
+    ],
+)
+def test_each_parent_of_a_join_gets_its_new_predicate(fabric, filter, more, at):
     parents = [fabric.channel(name, Visit) for name in ("left", "right")]
     suppliers = [parent.supplier("web") for parent in parents]
-    join = fabric.derive(parents, filter, at="atlanta", name="join")
+    join = fabric.derive(parents, filter, at=at, name="join")
     events = join.subscribe(timeout=PATIENCE)
     for values in ({"least": 3}, {"least": 4, **more}, {"least": 9}):
         for supplier in suppliers:
