@@ -9,15 +9,20 @@ import pytest
 
 HERE = Path(__file__).parent
 PYTHON = "python{}.{}".format(*sys.version_info)
+PROGRAMS = {"fabrics": "payments_for_tests.py", "composites": "composites_for_tests.py"}
+RUNS = [("fabrics", "second"), ("fabrics", "upgraded"), ("composites", "second")]
 
 
 @pytest.mark.slow(sample=2)
-@pytest.mark.parametrize("stored", sorted((HERE / "fabrics").iterdir()), ids=lambda path: path.name)
-@pytest.mark.parametrize("half", ["second", "upgraded"])
+@pytest.mark.parametrize(
+    ("stored", "half"),
+    [(each, half) for folder, half in RUNS for each in sorted((HERE / folder).iterdir())],
+    ids=lambda value: Path(value).name,
+)
 def test_the_second_half_of_a_stream_continues_the_first(stored, half, tmp_path):
     if not stored.name.endswith(PYTHON):
         pytest.skip("the stored filters are bytecode of another Python")
     shutil.copytree(stored, tmp_path, dirs_exist_ok=True)
-    command = [sys.executable, str(HERE / "payments_for_tests.py"), half]
+    command = [sys.executable, str(HERE / PROGRAMS[stored.parent.name]), half]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout) == (0, "continued\n"), done.stderr
