@@ -2,8 +2,8 @@
 time.
 
 A request becomes a change (see `engine/request_queue.py`): of the members in
-`handlers/membership.py`, of channels in `handlers/channels.py`, of where filters run in
-`placement/moves.py` and `handlers/reconfiguration.py`.
+`handlers/membership.py`, of channels in `handlers/channels.py` and `handlers/derivations.py`, of
+where filters run in `placement/moves.py` and `handlers/reconfiguration.py`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import chain
 
-from activebroker.core.errors import ActiveBrokerError, Cause, Unreachable
+from activebroker.core.errors import ActiveBrokerError
 from activebroker.core.names import member_of
 from activebroker.core.timeouts import ORDER_TIMEOUT
 from activebroker.directory.access import reports
@@ -25,6 +25,7 @@ from activebroker.directory.access.permissions import Permissions
 from activebroker.directory.durability import stored_requests
 from activebroker.directory.durability.copies import Copies
 from activebroker.directory.durability.resumption import Resumption
+from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context, Done, Outside
 from activebroker.directory.engine.request_queue import (
     ChangeEnded,
@@ -32,7 +33,6 @@ from activebroker.directory.engine.request_queue import (
     Obstacle,
     RequestQueue,
 )
-from activebroker.directory.engine.steps import Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.channels import Channels
 from activebroker.directory.handlers.derivations import Derivations
@@ -277,7 +277,7 @@ class Directory:
             done = partial(stored_requests.answer, self.context, body, done)
         node = getattr(body, "node", None)
         if node is not None:
-            change = self._for(node, change)
+            change = self._membership.on_behalf_of(node, change)
         # A request to give something up is carried out, however late.
         gives_up = isinstance(body, Unsubscribe | CloseSupplier | CloseChannel)
         patience = math.inf if gives_up else ORDER_TIMEOUT
@@ -421,19 +421,6 @@ class Directory:
 
     def _obstacle(self, body: ChangeRequest) -> Obstacle:
         return partial(self._obstacles.of, body)
-
-    def _for(self, node: str, change: Change[object]) -> Change[object]:
-        """A change that a node asked for; it fails if that process is no longer a member."""
-        asked = self.members.get(node)
-
-        def carry_out() -> Change[object]:
-            if self.members.get(node) is not asked:
-                raise Unreachable(
-                    f"{node!r} was lost before its turn came.", cause=Cause.PROCESS_LOST, node=node
-                )
-            return (yield from change)
-
-        return carry_out()
 
     def told(
         self,

@@ -25,9 +25,9 @@ from activebroker.core.errors import (
 )
 from activebroker.core.names import MEMBER_NAME, member_of
 from activebroker.directory.access.audit import Audit
+from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.request_queue import Obstacle, RequestQueue
-from activebroker.directory.engine.steps import Change
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.persistence.format import MEMBER
 from activebroker.directory.recovery.teardown import Teardown

@@ -19,8 +19,8 @@ from activebroker.core.errors import (
 )
 from activebroker.core.names import member_of, owned_by
 from activebroker.directory.access.audit import Audit
+from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context
-from activebroker.directory.engine.steps import Change
 from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.roles import Log, Sequencer
 from activebroker.events import JSON, TypeDescription, TypeRegistry

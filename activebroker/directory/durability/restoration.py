@@ -30,7 +30,7 @@ from activebroker.directory.persistence.format import (
     Progress,
     Subscriber,
 )
-from activebroker.directory.persistence.table import Records
+from activebroker.directory.persistence.records import Records
 from activebroker.directory.plans.plan import PartialRole, Step, install, role_below
 from activebroker.filters import Envelope
 from activebroker.filters.runners.join_runner import branch_prefix

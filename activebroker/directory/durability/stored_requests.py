@@ -6,8 +6,8 @@ from typing import Any
 
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.directory.durability.resumption import Resumption
+from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context, Done
-from activebroker.directory.engine.steps import Change
 from activebroker.directory.model.names import serving
 from activebroker.directory.persistence.format import CHANNEL
 from activebroker.protocol.requests import (

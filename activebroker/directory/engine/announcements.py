@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from itertools import filterfalse
 
+from activebroker.directory.engine.changes import Attempt, Calls, Change
 from activebroker.directory.engine.context import Context
-from activebroker.directory.engine.steps import Attempt, Calls, Change
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.roles import JoinBranch, Log

@@ -12,7 +12,7 @@ from activebroker.directory.model.channels import Derived, Made, Relay
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.persistence.recorder import Recorder, reserved_streams
-from activebroker.directory.persistence.table import Records
+from activebroker.directory.persistence.records import Records
 from activebroker.protocol.copies import Stored
 from activebroker.protocol.members import Invited, InvitedChanged
 from activebroker.protocol.messages import Body, CallBody

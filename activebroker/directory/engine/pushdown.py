@@ -14,8 +14,8 @@ from activebroker.core.errors import Cause, DeadlineExceeded
 from activebroker.core.limits import MAX_ABSENT_SUPPLIERS
 from activebroker.core.timeouts import PUSHDOWN_TIMEOUT
 from activebroker.directory.engine.bursts import Bursts
+from activebroker.directory.engine.changes import Attempt, Calls, Change
 from activebroker.directory.engine.context import Context
-from activebroker.directory.engine.steps import Attempt, Calls, Change
 from activebroker.directory.model.channels import Channel, Derived, Made, Relay, Root
 from activebroker.directory.model.demand import demand
 from activebroker.directory.model.parts import Outlet

@@ -13,9 +13,9 @@ from functools import partial
 
 from activebroker.core.errors import ActiveBrokerError, Cause, DeadlineExceeded, Unreachable
 from activebroker.core.timeouts import ORDER_TIMEOUT
+from activebroker.directory.engine.changes import Attempt, AwaitStored, Calls, Change, Together
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.move_plan import Input, PlannedMove
-from activebroker.directory.engine.steps import Attempt, AwaitStored, Calls, Change, Together
 from derivation.initiator import Begun, DeadlinePassed, GivenUp
 from derivation.protocol import Finish, Outcome, PartyLost, Prepared, Refused, Started
 

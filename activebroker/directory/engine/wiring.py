@@ -9,9 +9,9 @@ from functools import reduce
 
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, Unreachable
 from activebroker.core.timeouts import ORDER_TIMEOUT, PUSHDOWN_TIMEOUT
+from activebroker.directory.engine.changes import Ask, Attempt, Calls, Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.pushdown import Pushdown
-from activebroker.directory.engine.steps import Ask, Attempt, Calls, Change
 from activebroker.directory.model.channels import Channel, Derived, Inlet
 from activebroker.directory.model.flow import Flow
 from activebroker.directory.model.lost_subscriptions import has_waited_for

@@ -17,9 +17,9 @@ from activebroker.core.errors import (
     suggestion,
 )
 from activebroker.directory.engine.announcements import announce
-from activebroker.directory.engine.broken_promises import ask_all, notices_for
+from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context
-from activebroker.directory.engine.steps import Attempt, Change
+from activebroker.directory.engine.supplier_notices import ask_all, notices_for
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.derivations import Derivations
 from activebroker.directory.handlers.switches import admit

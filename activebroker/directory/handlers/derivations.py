@@ -20,8 +20,8 @@ from activebroker.core.errors import (
     suggestion,
 )
 from activebroker.core.limits import MAX_KEY_GROUPS
+from activebroker.directory.engine.changes import AwaitStored, Change
 from activebroker.directory.engine.context import Context
-from activebroker.directory.engine.steps import AwaitStored, Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.logs.replays import plan_replays, remind_later, start_replays
 from activebroker.directory.logs.required_logs import log_notices

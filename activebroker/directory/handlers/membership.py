@@ -20,9 +20,9 @@ from activebroker.core.errors import (
 from activebroker.core.names import member_of
 from activebroker.core.timeouts import ORDER_TIMEOUT
 from activebroker.directory.durability.copies import Copies
+from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.request_queue import RequestQueue
-from activebroker.directory.engine.steps import Change
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.names import brokers
 from activebroker.directory.placement.leases import Leases
@@ -114,6 +114,19 @@ class Membership:
             if isinstance(known, Derived) and not known.orphaned and not known.closed:
                 bearer = known.owner
         return None if bearer == getattr(body, "node", None) else bearer
+
+    def on_behalf_of(self, node: str, change: Change[object]) -> Change[object]:
+        """A change that a node asked for; it fails if that process is no longer a member."""
+        asked = self._members.get(node)
+
+        def carry_out() -> Change[object]:
+            if self._members.get(node) is not asked:
+                raise Unreachable(
+                    f"{node!r} was lost before its turn came.", cause=Cause.PROCESS_LOST, node=node
+                )
+            return (yield from change)
+
+        return carry_out()
 
     def prove(self, name: str, then: Callable[[], None], patience: float = AT_ONCE) -> None:
         """Declare a member dead unless it answers within `patience` seconds; then call `then`."""

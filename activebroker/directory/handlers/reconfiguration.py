@@ -22,9 +22,9 @@ from activebroker.core.errors import (
     ReconfigurationFailed,
     UpgradeFailed,
 )
+from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.pushdown import Pushdown
-from activebroker.directory.engine.steps import Attempt, Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.stopped_upgrades import StoppedUpgrades
 from activebroker.directory.handlers.upgrades import (

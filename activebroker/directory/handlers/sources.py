@@ -16,17 +16,12 @@ from msgspec.structs import replace
 from activebroker.core import decoding
 from activebroker.core.combinations import Feature, check
 from activebroker.core.encoding import encoded
-from activebroker.core.errors import (
-    ActiveBrokerError,
-    Closed,
-    InvalidOption,
-    NameTaken,
-)
+from activebroker.core.errors import ActiveBrokerError, Closed, InvalidOption, NameTaken
 from activebroker.core.timeouts import BROKER_RETURN_TIMEOUT, SOURCE_RESTART_TIMEOUT
 from activebroker.directory.engine import announcements
-from activebroker.directory.engine.broken_promises import announce, upstream
+from activebroker.directory.engine.changes import Calls, Change
 from activebroker.directory.engine.context import Context, Done
-from activebroker.directory.engine.steps import Calls, Change
+from activebroker.directory.engine.supplier_notices import announce, upstream
 from activebroker.directory.model.channels import Root
 from activebroker.directory.model.dead_letter_ledger import Ledger
 from activebroker.directory.model.names import broker_named, brokers, channel_named

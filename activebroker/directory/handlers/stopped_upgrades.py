@@ -12,8 +12,8 @@ from functools import reduce
 from msgspec import structs
 
 from activebroker.core.errors import ActiveBrokerError, Cause
+from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context
-from activebroker.directory.engine.steps import Attempt, Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.upgrades import STAYS, Failure, accept, refusal, will_count
 from activebroker.directory.logs.replays import read_on

@@ -19,8 +19,8 @@ from activebroker.core.errors import (
     SwitchFailed,
     SwitchInterrupted,
 )
+from activebroker.directory.engine.changes import Ask, Attempt, Calls, Change
 from activebroker.directory.engine.context import Context
-from activebroker.directory.engine.steps import Ask, Attempt, Calls, Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Junction, Made, Root
 from activebroker.directory.model.names import channel_named, merges_above

@@ -5,8 +5,8 @@ from __future__ import annotations
 from activebroker.core.errors import shortened
 from activebroker.core.timeouts import REVIEW_TIMEOUT, SUPPLIER_RETURN_TIMEOUT
 from activebroker.directory.durability.resumption import Resumption
+from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context
-from activebroker.directory.engine.steps import Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.idleness import Inquiry, is_partition
 from activebroker.directory.handlers.sources import Sources

@@ -11,9 +11,14 @@ import msgspec
 
 from activebroker.core import decoding
 from activebroker.core.errors import FilterStopped, InvalidSubscription, NameTaken
-from activebroker.directory.engine.broken_promises import is_kept, is_promised, trouble_of, upstream
+from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context
-from activebroker.directory.engine.steps import Change
+from activebroker.directory.engine.supplier_notices import (
+    is_kept,
+    is_promised,
+    trouble_of,
+    upstream,
+)
 from activebroker.directory.model.channels import Channel, Derived, inputs_of
 from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.roles import Log

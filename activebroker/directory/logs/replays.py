@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from activebroker.core.errors import ActiveBrokerError, Cause, LogUnavailable, Unreachable
 from activebroker.core.timeouts import ORDER_TIMEOUT
 from activebroker.directory.engine.announcements import announce_first
+from activebroker.directory.engine.changes import Ask, Change
 from activebroker.directory.engine.context import Context
-from activebroker.directory.engine.steps import Ask, Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.names import source_named

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from activebroker.core.errors import Cause
-from activebroker.directory.engine.steps import Calls
+from activebroker.directory.engine.changes import Calls
 from activebroker.directory.model.channels import Channel, Derived, Made, Relay, Root
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.names import serving

@@ -48,7 +48,7 @@ class Recovery:
     start: Checkpoint | NoCheckpoint = NoCheckpoint.FRESH
     durable: bool = False  # its fabric has data directories
     stopped: bool = False  # by an error, so that it does not continue anywhere
-    trouble: str = ""  # why it keeps no events, as reported to suppliers: see `broken_promises.py`
+    trouble: str = ""  # why it keeps no events, as reported to suppliers: see `supplier_notices.py`
     born: int = 0  # stages up to this id were of earlier channels
     fenced: int = 0  # stages up to this id have been replaced: nothing of them counts any more
     # (node, stage): a filter's earlier places that were lost during a move; or the relays that were

@@ -33,7 +33,7 @@ from activebroker.directory.persistence.format import (
     Progress,
     Subscriber,
 )
-from activebroker.directory.persistence.table import Records
+from activebroker.directory.persistence.records import Records
 from activebroker.filters import Envelope
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.copies import BLOCK, CODE

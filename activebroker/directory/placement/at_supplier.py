@@ -10,9 +10,9 @@ import logging
 
 from activebroker.core.errors import ActiveBrokerError, Cause, PayloadRefused, Unreachable
 from activebroker.core.timeouts import ORDER_TIMEOUT
+from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
-from activebroker.directory.engine.steps import Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.derivation import NoCheckpoint

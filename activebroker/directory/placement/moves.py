@@ -17,10 +17,10 @@ from activebroker.core.errors import (
     UnknownPlace,
 )
 from activebroker.core.timeouts import REPORT_TIMEOUT
+from activebroker.directory.engine.changes import Attempt, Change, outcome_of
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.move_plan import PlannedMove, plan_move, plan_offload
 from activebroker.directory.engine.request_queue import RequestQueue
-from activebroker.directory.engine.steps import Attempt, Change, outcome_of
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.logs.replays import place_of
 from activebroker.directory.model.channels import Channel, Derived, Made, Relay, Root

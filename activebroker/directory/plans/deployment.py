@@ -6,8 +6,8 @@ from itertools import groupby
 
 from activebroker.core.errors import ActiveBrokerError, Cause, PayloadRefused, Unreachable
 from activebroker.directory.engine.announcements import announce_first
+from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context
-from activebroker.directory.engine.steps import Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.demand import demand

@@ -7,10 +7,10 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from activebroker.directory.engine.broken_promises import announce, saved
+from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
-from activebroker.directory.engine.steps import Change
+from activebroker.directory.engine.supplier_notices import announce, saved
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.derivation import Next, NoCheckpoint

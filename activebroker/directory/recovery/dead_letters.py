@@ -7,8 +7,8 @@ from itertools import takewhile
 
 from activebroker.core.errors import Cause, ReplayFailed
 from activebroker.core.streams import MERGED
+from activebroker.directory.engine.changes import Attempt, Calls, Change
 from activebroker.directory.engine.context import Context, Done
-from activebroker.directory.engine.steps import Attempt, Calls, Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Channel, Derived, Junction, inputs_of
 from activebroker.directory.model.dead_letter_ledger import SPAN, Ledger, Remains, a_page

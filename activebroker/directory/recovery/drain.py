@@ -6,8 +6,8 @@ import logging
 from collections.abc import Sequence
 
 from activebroker.core.timeouts import CHANNEL_DRAIN_TIMEOUT
+from activebroker.directory.engine.changes import Attempt, Calls, Change
 from activebroker.directory.engine.context import Context
-from activebroker.directory.engine.steps import Attempt, Calls, Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Channel, Derived, Inlet
 from activebroker.directory.model.graph import Graph

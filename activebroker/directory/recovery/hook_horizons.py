@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context
-from activebroker.directory.engine.steps import Attempt, Change
 from activebroker.directory.model.channels import Derived, Root
 from activebroker.directory.model.parts import Outlet
 from activebroker.protocol.orders import ReportOffsets, SetHorizon

@@ -18,8 +18,8 @@ from functools import reduce
 
 from activebroker.core.errors import ActiveBrokerError, Cause, DeadlineExceeded, Unreachable
 from activebroker.core.timeouts import CANDIDATE_PROBE_TIMEOUT
+from activebroker.directory.engine.changes import Attempt, Calls, Change
 from activebroker.directory.engine.context import Context
-from activebroker.directory.engine.steps import Attempt, Calls, Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Made, Relay, inputs_of
 from activebroker.directory.model.derivation import NoCheckpoint

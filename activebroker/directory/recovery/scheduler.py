@@ -15,9 +15,9 @@ from functools import reduce
 
 from activebroker.core.errors import Cause, PayloadRefused, Unreachable
 from activebroker.core.timeouts import CANDIDATE_PROBE_TIMEOUT
+from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
-from activebroker.directory.engine.steps import Attempt, Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Derived, Made, Relay, inputs_of
 from activebroker.directory.model.roles import Log

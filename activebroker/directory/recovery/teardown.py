@@ -7,15 +7,15 @@ from collections.abc import Sequence
 
 from activebroker.core.errors import Cause
 from activebroker.core.limits import MAX_CLOSED_CHANNELS
-from activebroker.directory.engine.broken_promises import (
+from activebroker.directory.engine.changes import Attempt, AwaitStored, Calls, Change
+from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.request_queue import RequestQueue
+from activebroker.directory.engine.supplier_notices import (
     STOPPED,
     closing_notices,
     release_stopped,
     trouble_notices,
 )
-from activebroker.directory.engine.context import Context
-from activebroker.directory.engine.request_queue import RequestQueue
-from activebroker.directory.engine.steps import Attempt, AwaitStored, Calls, Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.logs.replays import remind_no_more
 from activebroker.directory.logs.required_logs import log_notices, lost_logs

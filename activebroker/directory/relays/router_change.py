@@ -13,9 +13,9 @@ from collections.abc import Callable
 
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.core.timeouts import ROUTE_TIMEOUT
+from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.request_queue import Obstacle, RequestQueue
-from activebroker.directory.engine.steps import Change
 from activebroker.directory.model.channels import Relay, Root
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.recovery.teardown import Teardown

@@ -11,9 +11,9 @@ from contextlib import suppress
 
 from activebroker.core.errors import ActiveBrokerError, InvalidOption
 from activebroker.core.timeouts import OFFLOAD_PHASE_TIMEOUT
+from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
-from activebroker.directory.engine.steps import Change
 from activebroker.directory.model.channels import Root
 from activebroker.directory.model.names import broker_named, brokers, channel_named, supplier_named
 from activebroker.directory.model.parts import Outlet

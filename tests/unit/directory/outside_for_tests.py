@@ -9,9 +9,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from activebroker.core.errors import ActiveBrokerError, Unreachable
+from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context, Done, Outside
 from activebroker.directory.engine.request_queue import RequestQueue
-from activebroker.directory.engine.steps import Change
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.channels import Channels
 from activebroker.directory.handlers.derivations import Derivations

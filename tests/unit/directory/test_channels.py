@@ -21,7 +21,7 @@ from activebroker.core.errors import (
     UnknownPlace,
     Unreachable,
 )
-from activebroker.directory.engine.steps import Change
+from activebroker.directory.engine.changes import Change
 from activebroker.directory.model.channels import Root
 from activebroker.directory.model.parts import SUPPLIER
 from activebroker.events import EventType, describe

@@ -6,7 +6,7 @@ import pytest
 from outside_for_tests import Fabric
 from picture_for_tests import LOW, Trade, envelope
 
-from activebroker.directory.engine.steps import Change
+from activebroker.directory.engine.changes import Change
 from activebroker.directory.model.derivation import Next, NoCheckpoint
 from activebroker.directory.model.parts import SUPPLIER, Outlet
 from activebroker.protocol.messages import CheckpointStored, CheckpointTaken

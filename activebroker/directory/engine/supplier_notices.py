@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.core.timeouts import LOG_LAST_WRITE_TIMEOUT, PUSHDOWN_TIMEOUT
+from activebroker.directory.engine.changes import Calls
 from activebroker.directory.engine.context import Context
-from activebroker.directory.engine.steps import Calls
 from activebroker.directory.model.channels import Channel, Derived, Junction, Made, Root
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import Log
