@@ -1,6 +1,6 @@
 """The queue of requests: changes of the fabric, one at a time, in the order of their requests.
 
-A change is a generator of the steps in `steps.py`, which the queue carries out.
+A change is a generator of the steps in `changes.py`, which the queue carries out.
 """
 
 from __future__ import annotations
