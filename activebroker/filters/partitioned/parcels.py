@@ -144,6 +144,13 @@ def parcels_in(batch: Batch) -> Iterator[tuple[int, Parcel]]:
     return zip(groups, map(_decoder.decode, data), strict=True)
 
 
+def suppliers_in(batch: Batch) -> Iterator[str]:
+    """The suppliers that have a part in these rounds of a shared keyed filter."""
+    for _, parcel in parcels_in(batch):
+        if (suppliers := parcel.suppliers) is not None:
+            yield from (name + suppliers.suffix for name in suppliers.streams)
+
+
 def group_prefix(group: int) -> str:
     """What the names of a key group's streams begin with, on their way to the merger."""
     return f"{_MARK}{group}/"

@@ -112,9 +112,9 @@ class Splitter(PartRunner):
     def assign(self, batch: Batch, result: RunResult) -> Assigned:
         """Events without a key or a time are lost here."""
         if not issubclass(self._payload.cls, KeyedFilter):
-            runs = min(self.part.groups, rows := len(batch))
+            runs = min(self.part.groups, size := len(batch))
             turn = batch.first_seq * 0x9E3779B1 >> 16 & 0xFFFF  # small batches go to all groups
-            return Assigned(batch, (np.arange(rows) * runs // rows + turn) % self.part.groups, [])
+            return Assigned(batch, (np.arange(size) * runs // size + turn) % self.part.groups, [])
         if len(self._groups) > REMEMBERED_KEYS:
             self._groups.clear()
         _, payload = self._parents.of(batch.supplier)

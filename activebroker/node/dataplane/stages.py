@@ -14,7 +14,7 @@ from activebroker.core.errors import ProtocolError
 from activebroker.core.timeouts import CLOSE_TIMEOUT
 from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane.credit import return_credit
-from activebroker.node.dataplane.flow.inlet import Inlet, supplier_of
+from activebroker.node.dataplane.flow.inlet import Inlet
 from activebroker.node.dataplane.flow.log_outlet import LogOutlet
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.inlets import Inlets
@@ -352,7 +352,8 @@ class Stages:
         inputs = stage.checkpointer.inputs
         found = {name for name, at in order.sent.items() if inputs.get(name, NOWHERE) < at}
         if order.output:
-            found.update(map(supplier_of, stage.output.unsent), stage.order.standing.delayed)
+            found |= stage.operator.delayed(stage.output.unsent, stage.outlet)
+            found.update(stage.order.standing.delayed)
         return tuple(sorted(found))
 
     def _tend(self, stage: Stage, order: TimeOrder) -> None:

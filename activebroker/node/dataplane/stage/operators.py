@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import chain
 from typing import assert_never
 
 from msgspec import structs
 
+from activebroker.core.streams import ROUNDS
 from activebroker.events.positioned import as_array
 from activebroker.filters import Envelope, RunResult
 from activebroker.filters.event_time.progress import is_progress
-from activebroker.filters.partitioned.parcels import group_prefix
+from activebroker.filters.partitioned.parcels import group_prefix, suppliers_in
 from activebroker.filters.partitioned.part import KEY_GROUP, PARTITIONER, Part
 from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane.flow.inlet import supplier_of
+from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.stage.inbox import Item
 from activebroker.node.dataplane.stage.piece import Piece
 from activebroker.protocol import roles
@@ -58,6 +61,10 @@ class Operator:
     def made(self, result: RunResult, piece: Piece, inputs: Offsets) -> list[Item]:
         """The output of a run, with its streams. The stage had come to `inputs` before."""
         return []
+
+    def delayed(self, unsent: Iterable[Item], outlet: Outlet) -> set[str]:
+        """The suppliers with output that no flow below shows under their names yet."""
+        return set(map(supplier_of, unsent))
 
 
 class Branch(Operator):
@@ -142,6 +149,15 @@ class Partitioner(Filter):
 
     def made(self, result: RunResult, piece: Piece, inputs: Offsets) -> list[Item]:
         return _as_numbered(result, "")
+
+    def delayed(self, unsent: Iterable[Item], outlet: Outlet) -> set[str]:
+        """A round of all suppliers has left the merger when all key groups have acknowledged it."""
+        found = super().delayed(unsent := list(unsent), outlet)
+        retained = (item for group in outlet.subscribers.values() for *_, item in group.retained)
+        for item in chain(unsent, retained):
+            if isinstance(item, Chunk) and item.batch.supplier == ROUNDS:
+                found.update(suppliers_in(item.batch))
+        return found
 
 
 class KeyGroup(Filter):

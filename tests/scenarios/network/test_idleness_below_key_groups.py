@@ -1,0 +1,61 @@
+"""A supplier whose events are inside a filter on several brokers is not idle for a window below."""
+
+import pytest
+from scene_for_tests import Scene
+
+from activebroker.filters import FilterSpec, KeyedFilter, analyse, pack
+from activebroker.protocol.requests import Derive
+from activebroker.protocol.specs import Partitioning
+from activebroker.simulation.model.filters import ITEM, KEY
+from activebroker.windows import Aggregate, Count, Tumbling
+
+
+class Apart(KeyedFilter):
+    key, shared = "group", False
+
+    def enqueue(self, event):
+        super().enqueue(event)
+
+
+class Together(Apart):
+    shared = True
+
+
+class InOrder(Together):
+    time = "n"
+
+
+def windows_below(filter):
+    def packed(spec):
+        return pack(spec, ITEM, analyse(spec, ITEM), key=KEY)
+
+    scene, spread = Scene(), Partitioning(("atlanta", "dallas"), 2)
+    envelope = packed(FilterSpec.of(filter).partitioned())
+    scene.ask("west", Derive("x", "y", envelope, "atlanta", "west", partitioning=spread))
+    window = Aggregate(Tumbling(10), time="n", idle_timeout=1, close_on_idle=True, size=Count())
+    scene.ask("west", Derive("y", "z", packed(FilterSpec.of(window)), "hub", "west"))
+    batches = scene.subscribe("west", "z").intake.batches
+    return scene, lambda: [each.size for batch in batches for each in batch.contents()]
+
+
+@pytest.mark.parametrize("filter", [Apart, Together, InOrder])
+def test_a_window_waits_for_events_that_a_key_group_delays(filter):
+    scene, sizes = windows_below(filter)
+    source = scene.supplier("east", "A")
+    scene.net.run_for(1)
+    source.publish(0, 1, 2)
+    scene.net.run_for(0.7)
+    scene.net.network.cut("dallas", "atlanta", 3)
+    source.publish(0, 1, 2)
+    scene.net.run_for(20)
+    assert sizes() == [6]
+
+
+def test_the_rounds_of_other_suppliers_do_not_keep_one_from_being_idle():
+    scene, sizes = windows_below(Together)
+    busy, idle = scene.supplier("east", "A"), scene.supplier("east", "B")
+    idle.publish(0)
+    while not sizes() and busy.published < 200:
+        busy.publish(1)
+        scene.net.run_for(0.1)
+    assert sizes()[0] == 11
