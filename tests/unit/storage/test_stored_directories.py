@@ -7,6 +7,7 @@ from pathlib import Path
 
 import key_groups_for_tests as key_groups
 import pytest
+import shared_groups_for_tests as shared_groups
 from shop_for_tests import Order, deploy
 
 import activebroker as ab
@@ -56,6 +57,23 @@ def test_a_source_and_a_sink_resume_from_it(tmp_path, monkeypatch):
         (letter,) = fabric.channel("numbers").errors
     assert (letter.record, letter.origin) == (b'{"n":', "in.jsonl, line 2")
     assert Path("out.jsonl").read_text().split() == [f'{{"n":{n}}}' for n in range(4)]
+
+
+@pytest.mark.slow
+def test_shared_filters_and_joins_on_key_groups_resume_from_it(tmp_path):
+    """`shared_groups_for_tests.py` wrote it."""
+    shutil.copytree(Path(__file__).parent / "stored" / "shared_groups_1", tmp_path / "visits")
+    visit = shared_groups.Visit
+    with ab.Fabric(shared_groups.BROKERS, data=tmp_path / "visits" / "data") as fabric:
+        (visits, calls), derived = shared_groups.deploy(fabric)
+        counts, reports, pairs = (each.subscribe(timeout=30) for each in derived)
+        with visits.supplier("web", keep=True) as web, calls.supplier("phone", keep=True) as phone:
+            phone.publish_batch([*(visit(user, 99) for user in "abcd"), visit("z", 101)])
+            web.publish_batch([visit(user, 101) for user in "abcd"])
+            assert [each.content.at for each in islice(counts, 4)] == [3, 3, 2, 2]
+            found = [(each.content.user, each.content.at) for each in islice(reports, 4)]
+            assert found == [("d", 6), ("c", 2), ("b", 3), ("a", 3)]
+            assert [each.content.left.at for each in islice(pairs, 6)] == [3, 4, 2, 5, 1, 0]
 
 
 def test_key_groups_resume_from_it(tmp_path):
