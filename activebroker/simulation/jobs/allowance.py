@@ -5,6 +5,7 @@ from __future__ import annotations
 from activebroker.simulation.checks.allowance import Allowance, Excuse
 from activebroker.simulation.jobs.chain import Chain
 from activebroker.simulation.jobs.publishers import Origin, Publisher
+from activebroker.simulation.jobs.readers import Reader
 from activebroker.simulation.model.job import BATCHES, LEFT
 from activebroker.simulation.world.world import World
 
@@ -40,6 +41,13 @@ class Losses:
         if excuse is Excuse.CUT:
             return origin.number >= own.acknowledged
         return excuse is not None and not origin.is_last
+
+    def may_repeat_batches(self, reader: Reader) -> bool:
+        """Only logs and filters at brokers remember the numbers of batches."""
+        is_new = reader.has_switched or (
+            reader.consumer and reader.consumer.gaps and not reader.depth
+        )
+        return self.allowance.use(Excuse.BATCH_REPEATED if is_new else None)
 
     def may_restart(self, own: Publisher) -> bool:
         """Whether filters may have begun anew with the events of a publisher."""

@@ -10,11 +10,20 @@ from activebroker.simulation.checks.allowance import Excuse
 from activebroker.simulation.checks.delivery import compare
 from activebroker.simulation.jobs.allowance import Losses
 from activebroker.simulation.jobs.chain import Chain
-from activebroker.simulation.jobs.filters import POISONED, TIMER, as_reading
+from activebroker.simulation.jobs.filters import POISONED, TIMER, WRONG_TIME, as_reading
 from activebroker.simulation.jobs.oracle import Expected, Row, expect, grouped, origins_of
 from activebroker.simulation.jobs.publishers import Origin, Publishers
 from activebroker.simulation.jobs.readers import ALWAYS, Reader
-from activebroker.simulation.model.job import ALIGNED, JOINS, LEFT, OPERATORS, RIGHT, SHARED, Link
+from activebroker.simulation.model.job import (
+    ALIGNED,
+    BATCHES,
+    JOINS,
+    LEFT,
+    OPERATORS,
+    RIGHT,
+    SHARED,
+    Link,
+)
 from activebroker.simulation.world.world import World
 
 Marks = dict[str, dict[str, tuple[int, int]]]  # by kind and trace: a version and a count
@@ -64,8 +73,10 @@ class Checker:
         return not (self.lossy and self._job.has(*OPERATORS, upto=depth))
 
     def _was_flushed(self, depth: int) -> bool:
-        """Whether a switch has made an aligned filter take its waiting events early."""
-        return self._job.has("aligned", upto=min(depth, self._chain.switched))
+        """Whether an aligned keyed filter may have got its waiting events early: when all its
+        suppliers were idle, or before the marks of a switch."""
+        idles = any(each.idles and each.kind not in OPERATORS for each in self._chain.links[:depth])
+        return idles or self._job.has("aligned", upto=min(depth, self._chain.switched))
 
     def _is_ordered(self, depth: int) -> bool:
         """Whether each supplier's events have one order. Otherwise only those of a key have."""
@@ -127,6 +138,8 @@ class Checker:
         if (wrong := compare(seen, expected, first, is_complete)) is None:
             return None
         own = self._origins((due or got)[0].trace)[0].publisher
+        if own.name == BATCHES and len(set(got)) < len(got) and losses.may_repeat_batches(reader):
+            return self._lane(reader, list(dict.fromkeys(got)), due)
         excuse, gaps = losses.excuse(own), self._gaps(reader, own.name)
         if not losses.allowance.use(excuse or (Excuse.GAP if gaps else None)):
             return wrong
@@ -190,7 +203,8 @@ class Checker:
         self._world.counts["dead letters"] += len(letters)
         if link.kind in ALIGNED:
             may = expected.late if self._awaits_all(depth) else set(expected.inputs)
-            must = expected.late - expected.unwanted if self._has_known_times(depth) else set()
+            is_strict = self._has_known_times(depth) and not self._was_flushed(depth + 1)
+            must = expected.late - expected.unwanted if is_strict else set()
         else:
             may = expected.poisoned
             must = set() if chain.asked[link.kind] else expected.poisoned
@@ -220,6 +234,8 @@ class Checker:
             yield f"history: {len(expected.rows)} updates add up to {self._chain.total}"
         marks = self._marks.get(kind, {})
         rows = [row for row in expected.rows if row.trace in marks and row.group != POISONED]
+        if self._job.has(*ALIGNED, upto=depth):  # that may hold a wrong time past its stream's end
+            rows = [row for row in rows if row.n < WRONG_TIME]
         for lane in grouped(rows, lambda row: (row.supplier, row.stream, row.group)).values():
             own = self._origins(lane[0].trace)[0].publisher
             if self._losses.may_restart(own) or self._was_flushed(depth + 1):
@@ -238,12 +254,21 @@ class Checker:
                 counts, due = ([count % TIMER for count in each] for each in (counts, due))
             if counts != due:
                 yield f"state: {kind} counts {[row.trace for row in lane]} as {counts}, not {due}"
-        if kind in ("arrival", "join") and not self.lossy:
-            sizes = Counter(row.group for row in expected.rows)
-            for group, own_rows in grouped(rows, lambda row: row.group).items():
-                counts = sorted(marks[row.trace][1] for row in own_rows)
-                if len(set(counts)) < len(counts) or counts[-1] > sizes[group]:
-                    yield f"history: {kind} counts {sizes[group]} events of a key as {counts}"
+        if kind != "rules" and not self.lossy:
+            yield from self._numbering(link, rows, expected.rows)
+
+    def _numbering(self, link: Link, seen: list[Row], rows: list[Row]) -> Iterator[str]:
+        """In whichever order an instance has had its events, it has counted each once."""
+
+        def instance(row: Row) -> Hashable:
+            return row.group if link.kind in SHARED else (row.supplier, row.stream, row.group)
+
+        sizes = Counter(map(instance, rows))
+        for key, own in grouped(seen, instance).items():
+            counts = sorted(self._marks[link.kind][row.trace][1] % TIMER for row in own)
+            is_wrong = len(set(counts)) < len(counts) or counts[-1] > sizes[key]
+            if is_wrong and not self._losses.may_restart(self._origins(own[0].trace)[0].publisher):
+                yield f"history: {link.kind} counts {sizes[key]} events of {key} as {counts}"
 
     def _versions(self, link: Link, depth: int, lane: list[Row]) -> Iterator[str]:
         """The old code has the events published before the call, unless they wait on their way;

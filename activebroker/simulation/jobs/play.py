@@ -25,8 +25,8 @@ from activebroker.simulation.jobs.chain import Chain
 from activebroker.simulation.jobs.checker import Checker
 from activebroker.simulation.jobs.programs import LOOK, Programs, Script, is_ready
 from activebroker.simulation.jobs.publishers import Publishers, hosts_by_supplier
-from activebroker.simulation.jobs.readers import Readers
-from activebroker.simulation.model.job import ALIGNED, JOINS, MEMBER, WINDOWS
+from activebroker.simulation.jobs.readers import MIRROR, Readers
+from activebroker.simulation.model.job import ALIGNED, JOINS, MEMBER, MEMBERS_HOST, WINDOWS
 from activebroker.simulation.model.machines import awaits_subscribers, given_up, waits_for_a_place
 from activebroker.simulation.model.scenario import Scenario, Step
 from activebroker.simulation.model.systems import Store
@@ -228,6 +228,8 @@ class Play:
 
     def _watch(self, _: object = None) -> None:
         self._given_up = given_up(self._world.directory)
+        if MEMBERS_HOST in self._world.revoked:  # its filter ends, for whichever reason
+            self._given_up.pop(f"{MEMBER}.{MIRROR}", None)
         if not self._given_up:
             self._world.later(LOOK, self._watch)
 

@@ -47,6 +47,7 @@ class Reader:
     since: float
     batches: Callable[[], list[Batch]]
     consumer: Consumer | None = None
+    has_switched: bool = False
     _before_last: int = 0  # so many batches are known to have none of the last events
 
     def has_last(self) -> bool:
@@ -177,6 +178,7 @@ class Readers:
         def switched() -> None:
             host.intakes[inlet] = host.intakes.pop(consumer.inlet, consumer.intake)
             consumer.channel, consumer.inlet = chain.channels[new], inlet
+            reader.has_switched = True
             self._programs.took_effect(Feature.SWITCH)
 
         host.switches[inlet], chain.switched = switched, reader.depth
