@@ -176,9 +176,9 @@ class ReplyValidator:
         return Failure(*about, *texts)
 
     def _standing(self, told: Standing) -> Standing:
-        _require(self.envelope.alignment is not None, "a watermark")
-        if not self._confined:
+        if not self._confined:  # as partitioners are, which have a standing without event time too
             return told
+        _require(self.envelope.alignment is not None, "a watermark")
         counts, seconds = (
             (told.waiting, told.before, told.released),
             (told.idle_timeout, told.patience),
