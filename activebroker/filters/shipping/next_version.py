@@ -120,8 +120,8 @@ def _with_parts(
     try:
         old = spec_of(running, key).operator or new
     except PayloadRefused as error:
-        old = new
-        if new._added() and running.source.split("\n")[1:] != new.describe().split("\n")[1:]:
+        old, described = new, running.source or ""
+        if new._added() and described.split("\n")[1:] != new.describe().split("\n")[1:]:
             raise InvalidFilter(
                 "Without the old code, the aggregates cannot be told apart: deploy the same ones "
                 f"first, and then upgrade them. {error}"

@@ -2,6 +2,8 @@
 
 import json
 import pickle
+import sqlite3
+from contextlib import closing
 from dataclasses import astuple, dataclass
 from itertools import islice
 
@@ -179,3 +181,25 @@ def test_another_python_continues_with_the_same_aggregates():
     assert has_code_of(foreign, derived(new), key) and after(foreign, new).output == foreign.output
     with pytest.raises(InvalidFilter, match="deploy the same ones first"):
         after(foreign, tens(most=Sum("cents")))
+
+
+@pytest.mark.slow
+def test_key_groups_keep_many_windows_in_blocks_through_moves_and_restarts(tmp_path):
+    steps, cards = (1, 100, 1000), 6000
+    for at, step in enumerate(steps):
+        with ab.Fabric(BROKERS, data=tmp_path) as fabric:
+            payments = fabric.channel("payments", Payment)
+            windows = payments.derive(tens(), at=BROKERS, groups=2, name="tens", keep=True)
+            with payments.supplier("shop", keep=True) as shop:
+                shop.publish_batch([Payment(str(n), at, 0) for n in range(0, cards, step)])
+                pay(shop, at + 1)
+                windows.move(BROKERS[at % 2])
+                if step == steps[-1]:
+                    events = windows.subscribe(timeout=30)
+                    shop.publish(Payment("a", 99, 0))
+                    found = {e.content.card: e.content.n for e in islice(events, cards + 1)}
+        if step == steps[0]:
+            with closing(sqlite3.connect(next(tmp_path.rglob("fabric.db")))) as db:
+                query = "SELECT count(DISTINCT channel) FROM records WHERE kind = 'block'"
+                assert db.execute(query).fetchone() == (2,)
+    assert found == {str(n): sum(n % step == 0 for step in steps) for n in range(cards)} | {"a": 3}
