@@ -83,11 +83,12 @@ class Readers:
             if link.kind == "log":
                 self.all.append(Reader("the log's disk", depth, ALWAYS, self._logged))
         if world.options.members:
-            parent, own = chain.name_at(chain.depth), f"{MEMBER}.{MIRROR}"
-            envelope = signed(code.plain(Mirror, chain.type_at(chain.depth)), KEY, author=MEMBER)
+            depth = chain.depth - (chain.name_at(chain.depth) == "rules")  # refused to members
+            parent, own = chain.name_at(depth), f"{MEMBER}.{MIRROR}"
+            envelope = signed(code.plain(Mirror, chain.type_at(depth)), KEY, author=MEMBER)
             at = CONSUMER if world.random.random() < 0.3 else chain.brokers(1)[0]
             yield from chain.add(Derive(parent, own, envelope, at, ""), MEMBERS_HOST)
-            yield from self._subscribe(MEMBERS_HOST, chain.depth, name=own)
+            yield from self._subscribe(MEMBERS_HOST, depth, name=own)
         if world.options.routing != "direct":  # only subscriptions to a root are routed
             yield from self._subscribe(self._last_host, 0)
             if self._job.has(*JOINS):
