@@ -72,6 +72,7 @@ class Excuse(StrEnum):
     NO_PLACE = "subscription: no broker is left for its filter"
     DAMAGED = "subscription: reads a damaged log"
     LOG_CLOSED = "subscription: its log was closed while it was down"
+    UNSAVED = "acknowledgement: a kept filter cannot be saved"
     UNLOGGED = "acknowledgement: events could not reach the log"
     CUT = "events: the last of a supplier that has died"
     GAP = "events: missed by a process that reconnects"
@@ -228,8 +229,8 @@ class Allowance:
         world = self._world
         if cause in (Cause.QUARANTINE, Cause.NO_PLACE) and world.killers:
             return self.use(Excuse.DEADLY)
-        if cause == Cause.QUARANTINE:
-            return self.use(Excuse.UNLUCKY if self._unlucky() else None)
+        if cause == Cause.QUARANTINE and self._unlucky():
+            return self.use(Excuse.UNLUCKY)
         if cause == Cause.NO_PLACE and world.deaths and self._nowhere(world.env.now):
             return self.use(Excuse.NO_PLACE)
         logs = (each.name for each in self._channels if each.content.filter is All)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from activebroker.core.errors import ActiveBrokerError, FilterStopped, LogUnavailable
 from activebroker.simulation.checks.allowance import Allowance, Excuse
 from activebroker.simulation.jobs.chain import Chain
 from activebroker.simulation.jobs.publishers import Origin, Publisher
 from activebroker.simulation.jobs.readers import Reader
 from activebroker.simulation.model.job import BATCHES, LEFT
+from activebroker.simulation.world.host import Host
 from activebroker.simulation.world.world import World
 
 
@@ -48,6 +50,17 @@ class Losses:
             reader.consumer and reader.consumer.gaps and not reader.depth
         )
         return self.allowance.use(Excuse.BATCH_REPEATED if is_new else None)
+
+    def may_refuse_flush(self, own: Publisher, host: Host, error: ActiveBrokerError) -> bool:
+        if not isinstance(error, FilterStopped | LogUnavailable):
+            return self.allowance.refusal(error, host)
+        has_cause = self.may_restart(own) or error.details.get("channel") == "unsaved"
+        return self.allowance.use(Excuse.UNLOGGED if has_cause else None)
+
+    def may_give_up(self, channel: str, cause: str) -> bool:
+        if channel == "unsaved" and self._world.options.data:
+            return self.allowance.use(Excuse.UNSAVED)
+        return self.allowance.given_up(cause)
 
     def may_restart(self, own: Publisher) -> bool:
         """Whether filters may have begun anew with the events of a publisher."""

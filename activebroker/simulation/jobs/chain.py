@@ -34,6 +34,7 @@ from activebroker.simulation.world.users import pick
 from activebroker.windows.partial import STATE
 
 IDLE_TIMEOUT = 0.5
+NO_EVENT = "no event, but "  # in place of the trace of a dead letter
 RIGHT_SUPPLIER = "r1"
 
 
@@ -274,7 +275,7 @@ def _type_of(description: TypeDescription) -> EventType:
 def _traces_in(letter: Letter, page: Page) -> list[str]:
     """Its event is a reading, or the partial result of a pane."""
     if not letter.type:
-        return [f"no event: {letter.error}"]
+        return [NO_EVENT + letter.error.partition(":")[0]]
     type = _type_of(page.types[letter.type])
     (row,) = load(type, "", [letter.event]).columns.to_pylist()
     if "trace" in row:

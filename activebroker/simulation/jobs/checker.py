@@ -9,7 +9,7 @@ from activebroker.core.streams import supplier_in
 from activebroker.simulation.checks.allowance import Excuse
 from activebroker.simulation.checks.delivery import compare
 from activebroker.simulation.jobs.allowance import Losses
-from activebroker.simulation.jobs.chain import Chain
+from activebroker.simulation.jobs.chain import NO_EVENT, Chain
 from activebroker.simulation.jobs.filters import POISONED, TIMER, WRONG_TIME, as_reading
 from activebroker.simulation.jobs.oracle import Expected, Row, expect, grouped, origins_of
 from activebroker.simulation.jobs.publishers import Origin, Publishers
@@ -199,7 +199,11 @@ class Checker:
         chain, expected = self._chain, self._expected[depth + 1]
         if self._world.era or link.kind not in chain.letters:
             return
-        letters = Counter(chain.letters[link.kind])
+        # Reports: of a state that cannot be saved, a stopped filter, or panes that came too late.
+        has_late_panes = link.partial and not self._awaits_all(depth)
+        may_report = link.kind == "unsaved" or self._world.costly or has_late_panes
+        own = chain.letters[link.kind]
+        letters = Counter(each for each in own if not (may_report and each.startswith(NO_EVENT)))
         self._world.counts["dead letters"] += len(letters)
         if link.kind in ALIGNED:
             may = expected.late if self._awaits_all(depth) else set(expected.inputs)

@@ -29,6 +29,7 @@ CLASSES: dict[str, type[filters.Select]] = {
     "select": filters.Select,
     "rules": filters.Select,
     "twice": filters.Twice,
+    "unsaved": filters.Unsaved,
     "count": filters.Tally,
     "join": filters.Tally,
     "table": filters.Table,

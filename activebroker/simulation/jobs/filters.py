@@ -86,6 +86,14 @@ class Twice(Select):
             super().take(event.replace(event.content.copied()))
 
 
+class Unsaved(Select):
+    """Its snapshots fail. It loses nothing if it starts empty."""
+
+    def take(self, event: Event) -> None:
+        self.rest = [(each for each in event.content.trace)]
+        super().take(event)
+
+
 class Tally(Select):
     """Numbers the events of each group."""
 

@@ -146,6 +146,8 @@ class _Chain:
             self._give(lambda e: e.kind not in (*ALIGNED, "rules"), pick(PLAIN), fails=True)
         if has(F.SLOW):
             self._give(lambda e: e.kind != "select", "count", slow=True)
+        if links[0].place < 2:
+            self._add("unsaved")
         rng.shuffle(links)
         while not self._is_in_order():
             rng.shuffle(links)

@@ -266,7 +266,7 @@ class Play:
         """There has to be a reason, and what has come so far has to be right."""
         world, causes, self._given_up = self._world, self._given_up, {}
         for channel, cause in causes.items():
-            if not self._losses.allowance.given_up(cause):
+            if not self._losses.may_give_up(channel, cause):
                 world.violated("given up", f"the filter of {channel} has ended ({cause})")
         self._programs.running.clear()
         world.run_for(3.0)  # for the dead letters
@@ -278,6 +278,9 @@ class Play:
     def _check(self) -> None:
         world, readers = self._world, self._readers.all
         world.violations += delivery.endings(self._users, self._losses.allowance)
+        for own, host, answer in self._publishers.flushes:
+            if answer.error and not self._losses.may_refuse_flush(own, host, answer.error):
+                world.violated("acknowledged", f"{own.name} is refused: {answer.error!r}")
         checker = Checker(world, self._chain, self._publishers, self._losses, True)
         world.violations += checker.violations(readers)
         last = [each for each in readers if each.depth == len(self._job.links) and each.has_stayed]

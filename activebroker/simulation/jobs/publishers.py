@@ -44,6 +44,7 @@ from activebroker.simulation.jobs.programs import (
     is_ready,
     succeeded,
 )
+from activebroker.simulation.model.handles import Answered
 from activebroker.simulation.model.job import (
     ALIGNED,
     BATCHES,
@@ -57,6 +58,7 @@ from activebroker.simulation.model.job import (
 )
 from activebroker.simulation.model.scenario import SOURCE_NAMES, Options, Step
 from activebroker.simulation.model.systems import Topic
+from activebroker.simulation.world.host import Host
 from activebroker.simulation.world.user_records import Supplier
 from activebroker.simulation.world.users import pick
 
@@ -129,6 +131,7 @@ class Publishers:
             self.all.append(Publisher(RIGHT_SUPPLIER, RIGHT, SOURCE_NAMES[options.sources - 1], 6))
         self.roots = [LEFT, *[RIGHT] * job.has(*JOINS)]
         self.origins: dict[str, Origin] = {}
+        self.flushes: list[tuple[Publisher, Host, Answered]] = []
         self.topic = Readings(self._world.random, options.source, options.partitions)
         self._batches: deque[Batch] = deque()  # numbered ones that are not acknowledged
         self._number = 0
@@ -253,7 +256,7 @@ class Publishers:
     def _flush(self, own: Publisher, supplier: Supplier) -> Script[bool]:
         host, count = supplier.host, len(own.rows)
         answer = host.sync(supplier.outlet, lambda _: None)
-        self._programs.users.requests.append((f"flushes {own.name}", host, answer))
+        self.flushes.append((own, host, answer))
         yield host, answer
         if succeeded(answer):
             own.acknowledged = max(own.acknowledged, count)

@@ -27,6 +27,7 @@ Kind = Literal[
     "session",
     "pattern",
     "log",
+    "unsaved",  # its state cannot be pickled
 ]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 JOINS = "join", "keyed_join", "interval_join"
@@ -47,7 +48,7 @@ _PROPERTIES: dict[Property, tuple[str, ...]] = {
     Property.INTERCEPTS: ("hooks",),
     Property.ON_IDLE: ("idle",),
     Property.SHARED_OBJECTS: ("objects",),
-    Property.UNKEYED_STATE: ("count", "table", "hooks", "idle", "objects", "join"),
+    Property.UNKEYED_STATE: ("count", "table", "hooks", "idle", "objects", "join", "unsaved"),
 }
 
 

@@ -10,6 +10,7 @@ from activebroker.core.timeouts import LOST_AFTER
 from activebroker.directory.directory import Directory
 from activebroker.directory.durability.copies import Copies
 from activebroker.directory.engine.move_plan import PlannedMove
+from activebroker.directory.engine.supplier_notices import UNSAVED
 from activebroker.directory.model.channels import Derived, inputs_of
 from activebroker.directory.model.shared_objects import Home
 from activebroker.filters.shared import Replicas
@@ -193,8 +194,11 @@ def given_up(hub: Node) -> dict[str, str]:
     assert hub.directory is not None
     found: dict[str, str] = {}
     for each in hub.directory.graph.channels.values():
-        if isinstance(each, Derived) and each.stopped:
-            found[each.name] = Cause.FILTER_FAILED
+        if isinstance(each, Derived) and each.recovery.durable and each.recovery.trouble == UNSAVED:
+            found[each.name] = Cause.NO_CHECKPOINT
+        elif isinstance(each, Derived) and each.stopped:
+            is_shelved = each.recovery.durable and not each.stages
+            found[each.name] = Cause.QUARANTINE if is_shelved else Cause.FILTER_FAILED
         elif each.closed and each.cause not in (Cause.CLOSED, Cause.REVOKED):
             found[each.name] = each.cause
         elif "died" in hub.directory._scheduler.parked.get(each.name, ""):

@@ -337,6 +337,8 @@ class World(Surroundings):
 
     def start_at_once(self, name: str) -> None:
         """The same for one that does not ask for its name."""
+        if self.down and name in self.homes and not self.hosts[name].member.is_broker:
+            self.soon(AGAIN, lambda _: self.start(name))
         if self.hosts[name].alive or self.down:  # then it starts with the others
             return
         if self.gives_up(name):
