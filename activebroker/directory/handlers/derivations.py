@@ -98,18 +98,21 @@ class Derivations:
             body = replace(body, at=next(iter(logs.values())).home)
         parent = junction_for(self._context, body) if body.branches else sources[body.channel]
         is_away = body.again and body.log is not None and body.at not in self._members
-        if not is_away:
+        if body.log is not None and not is_away:  # a filter is found even while its broker is down
             self._check_place(body, parent)
         above = body.channel if logs and not body.branches else parent.known_as
         name = body.name or name_of_twin(graph, body, right) or default_name(graph, body, above)
         known = self._graph.channels.get(name)
-        if known is not None and not known.closed:
-            if (info := find(known)) is not None:
-                if body.log is not None:
-                    yield from start_replays(self._context, self._wiring, parent)
-                if body.sink is not None and isinstance(known, Sink):
-                    yield from self._renew(known, body.sink)
-                return info
+        known = None if known is None or known.closed else known
+        if known is not None and (info := find(known)) is not None:
+            if body.log is not None:
+                yield from start_replays(self._context, self._wiring, parent)
+            if body.sink is not None and isinstance(known, Sink):
+                yield from self._renew(known, body.sink)
+            return info
+        if body.log is None:
+            self._check_place(body, parent)
+        if known is not None:
             yield from self._close_orphan(known, body, right)
         check_sink(self._graph, parent, body)
         replays = yield from plan_replays(logs, body.since, not body.started)

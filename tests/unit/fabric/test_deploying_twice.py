@@ -1,11 +1,12 @@
 """A program that derives kept channels and upgrades them can be run again."""
 
+import warnings
 from dataclasses import dataclass
 
 import pytest
 
 import activebroker as ab
-from activebroker.core.errors import NameTaken
+from activebroker.core.errors import NameTaken, UnknownPlace
 
 
 @dataclass(frozen=True)
@@ -90,3 +91,18 @@ def test_another_filter_under_a_taken_name_is_told_to_upgrade(fabric):
         numbers.derive(version(2), name="sums", keep=True)
     with pytest.raises(NameTaken, match="keep=True"):
         numbers.derive(version(1), name="sums")
+
+
+@pytest.mark.parametrize("at", ["dallas", ["atlanta", "dallas"]])
+def test_a_channel_is_found_while_the_broker_of_its_script_is_down(tmp_path, at):
+    def script(fabric, name="large"):
+        numbers = fabric.channel("numbers", Number)
+        return numbers.derive(lambda number: number.n > 5, at=at, name=name, keep=True)
+
+    with ab.Fabric(brokers=["atlanta", "dallas"], data=tmp_path) as fabric:
+        script(fabric)
+    with ab.Fabric(brokers=["atlanta"], data=tmp_path) as fabric:
+        with warnings.catch_warnings(action="ignore"):  # that it runs elsewhere
+            assert script(fabric).name == "large"
+        with pytest.raises(UnknownPlace):
+            script(fabric, "another")
