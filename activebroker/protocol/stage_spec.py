@@ -14,11 +14,11 @@ class InputSpec(msgspec.Struct, frozen=True, omit_defaults=True):
 
     sequenced: bool = False  # see `StageSpec.sequenced`
     derived: bool = False  # they come from a derived channel
+    logged: bool = False  # they come from a log above; set for sinks and merged streams only
     gated: bool = False  # those before the marks of a switch are dropped
     # Only for an aligned filter:
     suppliers: dict[str, int] = {}  # the streams of those that are open
     repeats: bool = False  # the filter was recovered, and may not have had all retained events
-    logged: bool = False  # the events come from a log
 
 
 class StageSpec(msgspec.Struct, frozen=True):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from activebroker.directory.model.channels import Channel, Derived, Made, Relay, Root
 from activebroker.directory.model.parts import Stage
-from activebroker.directory.model.roles import Log
+from activebroker.directory.model.roles import Log, Sink
 from activebroker.directory.model.streams import announced_to, reads_log
 from activebroker.protocol.roles import RelayRole
 from activebroker.protocol.specs import Checkpoint
@@ -30,7 +30,7 @@ def stage_spec(
             gated=made.definition.gated,
             suppliers=announced_to(made) if made.aligns else {},
             repeats=made.recovery.repeats,
-            logged=made.merges and reads_log(made),
+            logged=(made.merges or isinstance(made, Sink)) and reads_log(made),
         ),
         stream=stage.stream,
         sequenced=_began_sequenced(made),

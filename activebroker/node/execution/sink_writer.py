@@ -18,7 +18,8 @@ from activebroker.core import decoding
 from activebroker.core.errors import ConnectorFailed
 from activebroker.events import Batch, sketch
 from activebroker.filters import Failure, RunResult
-from activebroker.matching import Chunk, split
+from activebroker.matching import COUNTED, Chunk, split
+from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets, later
 from activebroker.protocol.stage_spec import StageSpec
 
@@ -127,13 +128,22 @@ class SinkWriter:
             if mark.writer < self._spec.stream:
                 saved = self._saved
                 new = {n: at for n, at in mark.offsets.items() if at > saved.get(n, NOWHERE)}
-                self._had = later(self._had, new)
+                known = {n: at for n, at in new.items() if self._means_the_same(mark, at)}
+                self._had = later(self._had, known)
             elif mark.number > self._commits:  # a commit has succeeded without an answer
                 self._committed()
         for batch, span in self._pending:
             if (new_rows := self._new(batch, span)) is not None:
                 self.target.write(new_rows)
         self._is_open = True
+
+    def _means_the_same(self, mark: Mark, at: Offset) -> bool:
+        """Whether an offset of a mark still stands for the same event. A restart without data
+        directories lets filters count from 0, in streams that their suppliers continue."""
+        spec = self._spec
+        is_same_fabric = spec.durable or mark.writer > spec.stream - spec.id
+        is_repeated = spec.input.logged or is_numbered(at)
+        return is_same_fabric or is_repeated or (spec.input.sequenced and at[1] < COUNTED)
 
     def _new(self, batch: Batch, span: Span | None) -> Batch | None:
         """What no earlier place has committed of a batch."""
