@@ -13,8 +13,10 @@ import importlib
 import importlib.util
 import itertools
 import linecache
+import os
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType, TracebackType
 from typing import Any
@@ -140,12 +142,18 @@ def _stem(place: Path) -> Path:
 def _imported_from(roots: Sequence[Path]) -> dict[Path, ModuleType]:
     """The modules that the program has imported from under the roots, by their files."""
     found = {}
+    # Strings, and each folder resolved once: a program may have thousands of modules.
+    resolved = cache(os.path.realpath)
+    beginnings = tuple(map(os.path.normcase, roots))
     for name, module in sys.modules.copy().items():
         file = vars(module).get("__file__") if isinstance(module, ModuleType) else None
         if isinstance(file, str) and _MARK not in name and not is_standard(name):
-            path = Path(file).resolve()
-            if any(map(path.is_relative_to, roots)):
-                found[path] = module
+            folder, _ = os.path.split(file)
+            place = resolved(file if os.path.islink(file) else folder)  # noqa: PTH114
+            if os.path.normcase(place).startswith(beginnings):
+                path = Path(file).resolve()
+                if any(map(path.is_relative_to, roots)):
+                    found[path] = module
     return found
 
 
