@@ -32,7 +32,6 @@ class Cluster:
         self.address = ",".join(listens.values())
         for name, listen in listens.items():
             lines = [f'name = "{name}"', f'listen = "{listen}"', f'zone = "{name}"']
-            lines.append(f'join = "{self.address}"')
             if not replicated:
                 lines.append("replicated = false")
             if data and (replicated or name == NAMES[0]):
@@ -41,13 +40,18 @@ class Cluster:
                 lines += ["[limits]", "threads = true"]
             (folder / f"{name}.toml").write_text("\n".join(lines))
 
-    def start(self, *names: str) -> None:
+    def found(self) -> None:
+        self.start(NAMES[0], joins=False)
+        self.start(*NAMES[1:])
+
+    def start(self, *names: str, joins: bool = True) -> None:
         """Returns when they have joined."""
         context = multiprocessing.get_context("forkserver")
         context.set_forkserver_preload(PRELOADED)
+        flags = ["--join", self.address] if joins else []
         before = {name: self._welcomes(name) for name in names}
         for name in names:
-            process = context.Process(target=_serve, args=(self._folder, name, self.key))
+            process = context.Process(target=_serve, args=(self._folder, name, self.key, flags))
             process.start()
             self._running[name] = process
         until(lambda: all(self._welcomes(n) > before[n] for n in names), f"{names} have joined")
@@ -84,10 +88,10 @@ def _free_ports() -> Iterator[int]:
             yield port
 
 
-def _serve(folder: Path, name: str, key: str) -> None:
+def _serve(folder: Path, name: str, key: str, flags: list[str]) -> None:
     with (folder / f"{name}.log").open("a") as log:
         os.dup2(log.fileno(), 1)
         os.dup2(log.fileno(), 2)
     os.environ["ACTIVEBROKER_KEY"] = key
-    sys.argv = ["activebroker", "broker", "--config", str(folder / f"{name}.toml")]
+    sys.argv = ["activebroker", "broker", "--config", str(folder / f"{name}.toml"), *flags]
     main()

@@ -53,9 +53,8 @@ def draw_job(draw, features):
         "keyed join": joins and not is_timed,
         "join": joins and not is_timed and not spreads,
         "rules": F.RULES in features and not spreads,
-        "keyed": not joins,
     }
-    return draw.choice([job for job in asked if asked[job]])
+    return draw.choice([job for job in asked if asked[job]] or ["keyed"])
 
 
 def draw_setup(seed):

@@ -87,7 +87,8 @@ class Trial:
         changes = [phase for phase, step in enumerate(setup.steps, 1) if step in CHANGES]
         self.input = Input(self.draw, self.streams, len(setup.steps) + 2, changes)
         self.due = sorted(map(self.job.time, self.job.expected(self.input)))
-        self.version = 0
+        self.version = self.phase = 0
+        self.outages: set[int] = set()  # phases in which the programs lost their fabric
         self.suppliers: dict[str, ab.Supplier] = {}
         self.files: dict[str, Path] = {}
         self.sinks: list[ab.SinkHandle] = []
@@ -110,7 +111,7 @@ class Trial:
         self.offload()
         self.publish(first[stored:])
         for phase, (step, payments) in enumerate(zip(self.setup.steps, middle, strict=True), 1):
-            third = len(payments) // 3
+            self.phase, third = phase, len(payments) // 3
             self.publish(payments[:third])
             self.await_results(before=phase * PHASE)
             publishing = self.pool.submit(self.publish, payments[third:], pause=0.03)
@@ -125,7 +126,7 @@ class Trial:
 
     def connect(self) -> None:
         """The author of the filter, the suppliers and the consumers each have a node."""
-        self.cluster.start(*NAMES)
+        self.cluster.found()
         self.fabric = self.join("author", self.cluster.key)
         self.await_brokers()
         keys = dict.fromkeys(("supplier", "consumer"), self.cluster.key)
@@ -245,6 +246,9 @@ class Trial:
         time.sleep(self.draw.choice((0, 0.3, 1.5)))  # back before, during or after the recovery
         self.cluster.start(*names)
         self.await_brokers()
+        if set(names) >= set(NAMES if F.REPLICATION in self.features else NAMES[:1]):
+            self.outages.add(self.phase)
+            self.consuming.status(timeout=PATIENCE)  # returns when it has rejoined
 
     def broker(self) -> str:
         return self.draw.choice(NAMES)
@@ -311,10 +315,15 @@ class Trial:
             for rows in outputs[1:]:
                 self.job.check_gained(rows, self.input)
         for name, audit in self.audits.items():
+            got = self.all_of(audit)
             wanted = [payment for payment in published[name] if payment["cents"] >= AUDITED]
-            assert_same_by(_stream, self.all_of(audit), wanted)
+            assert_same_by(_stream, got, [p for p in wanted if not self.may_miss(p) or p in got])
         assert not (letters := list(self.results.errors)), letters[:3]
         assert not [name for name in NAMES if "Traceback" in self.cluster.log(name)]
+
+    def may_miss(self, payment: Row) -> bool:
+        """A documented limit: a source does not wait for a plain subscription to rejoin."""
+        return payment["stream"] in self.files and payment["at"] // PHASE in self.outages
 
     def all_of(self, reader: Reader) -> list[Row]:
         self.wait(lambda: not reader.thread.is_alive(), "a subscription has ended")
