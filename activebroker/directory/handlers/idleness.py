@@ -55,13 +55,14 @@ class Inquiry:
     def _in_output(self, channel: Derived, names: Names, holder: str) -> Change[set[str]]:
         """As `busy`, by the names that streams have below a filter."""
         first, prefix = channel.entry, channel.prefix
-        if channel.own_stream:
-            above = (
-                [*suppliers_of(first), *awaited_by(first)] if channel.own_stream in names else []
-            )
-            return {channel.own_stream} if (yield from self.busy(first, above)) else set()
         own = {each.removeprefix(prefix) for each in names if each.startswith(prefix)}
-        found = yield from self.busy(first, own, holder.removeprefix(prefix))
+        if channel.own_stream:
+            own &= {channel.own_stream}
+            above = [*suppliers_of(first), *awaited_by(first)] if own else []
+            found = own if (yield from self.busy(first, above)) else set()
+            found = found or (yield from self._on_the_way(first, own))  # results that it holds back
+        else:
+            found = yield from self.busy(first, own, holder.removeprefix(prefix))
         if first is not channel:
             for group in channel.branches:
                 found |= yield from self._on_the_way(group, own - found)

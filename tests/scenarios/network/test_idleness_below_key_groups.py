@@ -25,15 +25,16 @@ class InOrder(Together):
     time = "n"
 
 
-def windows_below(filter):
-    def packed(spec):
-        return pack(spec, ITEM, analyse(spec, ITEM), key=KEY)
+def windows_below(filter, time="n"):
+    def packed(spec, type=ITEM):
+        return pack(spec, type, analyse(spec, type), key=KEY)
 
     scene, spread = Scene(), Partitioning(("atlanta", "dallas"), 2)
     envelope = packed(FilterSpec.of(filter).partitioned())
     scene.ask("west", Derive("x", "y", envelope, "atlanta", "west", partitioning=spread))
-    window = Aggregate(Tumbling(10), time="n", idle_timeout=1, close_on_idle=True, size=Count())
-    scene.ask("west", Derive("y", "z", packed(FilterSpec.of(window)), "hub", "west"))
+    window = Aggregate(Tumbling(10), time=time, idle_timeout=1, close_on_idle=True, size=Count())
+    below = packed(FilterSpec.of(window), FilterSpec.of(filter).output_type(ITEM))
+    scene.ask("west", Derive("y", "z", below, "hub", "west"))
     batches = scene.subscribe("west", "z").intake.batches
     return scene, lambda: [each.size for batch in batches for each in batch.contents()]
 
@@ -59,3 +60,15 @@ def test_the_rounds_of_other_suppliers_do_not_keep_one_from_being_idle():
         busy.publish(1)
         scene.net.run_for(0.1)
     assert sizes()[0] == 11
+
+
+def test_a_window_waits_for_the_results_of_a_window_that_a_key_group_delays():
+    scene, sizes = windows_below(Aggregate(Tumbling(1), key="group", time="n", c=Count()), "start")
+    source = scene.supplier("east", "A")
+    scene.net.run_for(1)
+    source.publish(0, 1, 2)
+    scene.net.run_for(0.7)
+    scene.net.network.cut("dallas", "atlanta", 3)
+    source.publish(0, 1, 2)
+    scene.net.run_for(20)
+    assert sizes() == [5], "the window of the last event is still open"
