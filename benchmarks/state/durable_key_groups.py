@@ -32,6 +32,7 @@ from benchmarks.lib.tables import Figures
 from benchmarks.state.key_groups import stage_seconds
 
 WINDOW = 100_000  # events
+WARM_UP = 3 * WINDOW  # workers start and import, and rounds grow
 ROLES = PARTITIONER, KEY_GROUP, MERGER
 
 
@@ -106,7 +107,7 @@ def usage() -> np.ndarray:
 
 
 def measure(fabric: ab.Fabric, kind: str, at: Any, given: argparse.Namespace) -> dict[str, float]:
-    """The figures of one run, for each event after the first window."""
+    """The figures of one run, for each event after the warm-up."""
     random, counts = np.random.default_rng(1), list[int]()
     readings = fabric.channel("readings", Reading)
     groups = None if isinstance(at, str) else given.groups
@@ -128,14 +129,14 @@ def measure(fabric: ab.Fabric, kind: str, at: Any, given: argparse.Namespace) ->
     with results.subscribe() as events, readings.supplier() as supplier:
         reader = threading.Thread(target=lambda: counts.extend(e.content.count for e in events))
         reader.start()
-        warm = publish(0, WINDOW)  # workers start, and import
+        warm = publish(0, WARM_UP)
         before, began = usage(), time.perf_counter()
-        stages = publish(WINDOW, WINDOW + given.events) - warm
+        stages = publish(WARM_UP, WARM_UP + given.events) - warm
         seconds = time.perf_counter() - began
         cpu, written = (usage() - before).T / given.events
         readings.close()
         reader.join()
-    if sum(counts) != WINDOW + given.events:
+    if sum(counts) != WARM_UP + given.events:
         raise SystemExit(f"the {kind} at {at} has counted {sum(counts):,} events")
     return {
         "events/s": given.events / seconds,

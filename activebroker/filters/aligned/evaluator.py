@@ -62,8 +62,15 @@ class Evaluator:
         batches, self._batches, self._ranks = self._batches, [], []
         return batches
 
-    def take_ranked(self) -> tuple[list[Batch], list[Rank]]:
-        """The same, with the rank of each."""
+    def take_ranked(self) -> tuple[list[Batch], list[Rank] | Ints]:
+        """The same, with the rank of each: as the rows of an array, if they came in columns of
+        integers."""
+        if self._batches and all(
+            isinstance(times, np.ndarray) and times.dtype == np.int64 for times, _ in self._ranks
+        ):
+            rows = np.concatenate([np.column_stack(each) for each in self._ranks])
+            batches, first = self.take(), self.count - len(rows)
+            return batches, rows[np.concatenate([each.seqs for each in batches]) - first]
         ranks: list[Any] = []
         for times, numbers in self._ranks:
             if isinstance(times, np.ndarray):

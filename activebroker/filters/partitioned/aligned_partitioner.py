@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cached_property
-from itertools import pairwise
+from itertools import groupby, pairwise
 from typing import Any
 
 import msgspec
@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from activebroker.core.errors import InvalidFilter
 from activebroker.core.streams import ROUNDS, suffix_of
 from activebroker.events import Batch
+from activebroker.events.batch import concat
 from activebroker.events.columns.generic import kind_of
 from activebroker.events.small_batch import Ints
 from activebroker.filters.aligned.aligner import Released
@@ -43,6 +44,7 @@ from activebroker.filters.partitioned.splitter import (
     Assigned,
     Groups,
     Splitter,
+    distinct_keys,
     key_columns,
     shares_of,
 )
@@ -165,8 +167,11 @@ class OperatorCutter(RoundCutter):
         if events is not None:
             first = int(events.numbers[0])
             indices = _inverse(events.order, len(events))
-            for batch, parent in zip(events.batches, events.parents, strict=True):
-                self._published = max(self._published, int(batch.times[-1]))
+            self._published = max(self._published, *(int(b.times[-1]) for b in events.batches))
+            pairs = zip(events.parents, events.batches, strict=True)
+            # Each batch of a round costs a piece in every parcel.
+            for (parent, *_), alike in groupby(pairs, lambda p: (p[0], p[1].supplier, p[1].type)):
+                batch = concat([batch for _, batch in alike])
                 stream = branch_prefix(parent) + batch.supplier
                 batches.append(batch.of_supplier(stream) if parent else batch)
                 groups.append(self._groups_of(batches[-1], parent))
@@ -186,24 +191,33 @@ class OperatorCutter(RoundCutter):
         if len(self._groups) > REMEMBERED_KEYS:
             self._groups.clear()
         fields = operator_of(self._runner.payload).key_fields(parent)
+        examples, codes = distinct_keys(batch, fields)
         if parent:  # another parent may have equal keys in a column of another kind
-            columns = key_columns(batch, fields) or [values_of(batch, name) for name in fields]
+            columns = key_columns(examples, fields) or [
+                values_of(examples, name) for name in fields
+            ]
         else:
             columns = [
-                batch.columns.column(name).to_pylist()
-                if name in batch.type.field_names
-                and not (batch.type.untyped or kind_of(batch.type.schema.field(name)) == "json")
-                else values_of(batch, name)
+                examples.columns.column(name).to_pylist()
+                if name in examples.type.field_names
+                and not (
+                    examples.type.untyped or kind_of(examples.type.schema.field(name)) == "json"
+                )
+                else values_of(examples, name)
                 for name in fields
             ]
-        found = []
-        for row, key in enumerate(zip(*columns, strict=True)):
+        found, refusals, none = [], {}, self._runner.part.groups
+        for code, key in enumerate(zip(*columns, strict=True)):
             try:
                 found.append(self._groups[key])
             except (InvalidFilter, TypeError) as error:
-                self._runner.fail(error, batch.supplier, int(batch.seqs[row]), repr(key)[:200])
-                found.append(self._runner.part.groups)
-        return np.array(found, np.int64)
+                refusals[code] = error, repr(key)[:200]
+                found.append(none)
+        groups = np.array(found, np.int64)[codes]
+        for row in np.flatnonzero(groups == none) if refusals else ():
+            why, content = refusals[codes[row]]
+            self._runner.fail(why, batch.supplier, int(batch.seqs[row]), content)
+        return groups
 
     def finish(self, result: RunResult) -> None:
         self._runner.report_absent(result, has_results=True, ended=True)

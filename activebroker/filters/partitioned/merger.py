@@ -198,11 +198,21 @@ def _order(parcels: list[Parcel]) -> Ints:
     if parcels[0].turns:
         groups = np.repeat(np.arange(len(own)), list(map(len, own)))
         order = np.lexsort((unpacked(b"".join(each.turns for each in parcels)), groups))
+    if all(each.ranks for each in parcels):
+        times, numbers = np.concatenate(list(map(_ranks_of, parcels))).T
+        return np.lexsort((numbers, times))
     if not any(each.ties for each in parcels):
         return order[np.argsort(places[order], kind="stable")]
-    ties = (each.ties or [()] * len(its) for each, its in zip(parcels, own, strict=True))
+    ties = (
+        each.ties or list(map(tuple, _ranks_of(each).tolist())) or [()] * len(its)
+        for each, its in zip(parcels, own, strict=True)
+    )
     ranks = list(zip(places.tolist(), chain.from_iterable(ties), strict=True))
     return np.array(sorted(order.tolist(), key=ranks.__getitem__))
+
+
+def _ranks_of(parcel: Parcel) -> Ints:
+    return np.frombuffer(parcel.ranks, "<i8").reshape(-1, 2)
 
 
 def _regrouped(parcels: list[Parcel], batches: list[Batch], order: Ints) -> Ints:

@@ -84,10 +84,12 @@ class OperatorGroup(RowGroup):
         timed = decoding.decode(parcel.newest, type=Timed)
         evaluator.published = parcel.last[1]
         if batches:
-            order = np.argsort(places := places_of(parcel), kind="stable")
-            times = np.frombuffer(timed.times, self._dtype)[order]
+            places, times, order = places_of(parcel), np.frombuffer(timed.times, self._dtype), None
+            if (places[1:] < places[:-1]).any():
+                order = np.argsort(places, kind="stable")
+                places, times = places[order], times[order]
             parents, own = zip(*map(self._parents.apart, batches), strict=True)
-            numbers = places[order] + timed.first
+            numbers = places + timed.first
             evaluator.process(Ordered(list(own), list(parents), order, times, numbers))
         if timed.watermark is not None:
             evaluator.evaluation.advance(timed.watermark)
@@ -103,5 +105,12 @@ class OperatorGroup(RowGroup):
 
     def _output(self, round: Round) -> Parcel:
         batches, ranks = self._evaluator.take_ranked()
-        places = packed_places([0] * len(ranks))
-        return Parcel(self._name, round, pieces_of(batches), places, ties=tuple(ranks))
+        answer = (
+            self._name,
+            round,
+            pieces_of(batches),
+            packed_places(np.zeros(len(ranks), np.int64)),
+        )
+        if isinstance(ranks, list):
+            return Parcel(*answer, ties=tuple(ranks))
+        return Parcel(*answer, ranks=ranks.astype("<i8").tobytes())

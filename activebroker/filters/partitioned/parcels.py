@@ -80,6 +80,7 @@ class Parcel(msgspec.Struct, frozen=True, omit_defaults=True):
     padding: bytes = b""
     # To the merger:
     ties: tuple[Tie, ...] = ()  # of each event, its order among those with the same place
+    ranks: bytes = b""  # instead of `ties` that are all pairs of integers
     ends: bool = False  # it stands for the end of the stream
     # Of a shared keyed filter. A key group sorts its output by supplier, to have large pieces.
     suppliers: Suppliers | None = None

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from activebroker.core.errors import InvalidFilter
 from activebroker.events import Batch, sketch
+from activebroker.events.batch import int_column
 from activebroker.events.slices import take_each
 from activebroker.events.small_batch import Ints, SmallBatch
 from activebroker.filters.event_time.unit_check import UnitCheck
@@ -37,6 +38,7 @@ from activebroker.filters.shipping.signed_envelope import Envelope
 
 PARCEL_EVENTS = 512  # on average at most: a key group takes a parcel whole
 REMEMBERED_KEYS = 100_000
+MANY = 256  # rows, from which it pays to find their distinct keys first
 # A parcel is padded to this fraction of an equal share. Else a stalled group with few events would
 # hardly use its credit, while the merger holds the output of all others.
 SKEW = 4
@@ -93,6 +95,29 @@ def shares_of(batches: Sequence[Batch], groups: Sequence[Ints], count: int) -> I
         yield Share(pieces, np.concatenate(own), padding)
 
 
+def distinct_keys(batch: Batch, fields: Sequence[str]) -> tuple[Batch, Ints]:
+    """Events with all keys of a batch, and for each row the one with its key. Where Arrow can tell
+    the keys apart, Python then sees each only once."""
+    rows = np.arange(len(batch))
+    if len(batch) < MANY or not all(name in batch.type.raw_fields for name in fields):
+        return batch, rows
+    codes, count = np.zeros(len(batch), np.int64), 1
+    for name in fields:
+        try:
+            own, values = _encoded(batch.columns.column(name))
+        except pa.ArrowNotImplementedError:
+            return batch, rows
+        codes, count = (own, values) if count == 1 else _encoded(int_column(codes * values + own))
+    examples = np.empty(count, np.int64)
+    examples[codes] = rows
+    return batch.copy_of(examples), codes
+
+
+def _encoded(column: pa.Array) -> tuple[Ints, int]:
+    coded = column.dictionary_encode(null_encoding="encode")
+    return coded.indices.to_numpy().astype(np.int64), len(coded.dictionary)
+
+
 def key_columns(batch: Batch, fields: Sequence[str]) -> list[list[Any]] | None:
     """The values of fields, if columns are certain to hold them: building events costs far more."""
     record = batch.type.listed
@@ -122,8 +147,8 @@ class Splitter(PartRunner):
         for each in misfits:
             self._fail(result, each.error, batch.supplier, each.seq, each.content)
         batch = payload.own(batch)
-        if not misfits and (keys := self._column_keys(batch)) is not None:
-            return Assigned(batch, np.fromiter(map(self._groups.__getitem__, keys), np.int64), [])
+        if not misfits and (groups := self._groups_by_columns(batch)) is not None:
+            return Assigned(batch, groups, [])
         rows = list(range(len(batch) + len(misfits)))
         batch, events, unreadable = batch.shared() if self._only_looks else batch.read()
         for each in unreadable:
@@ -153,13 +178,17 @@ class Splitter(PartRunner):
         groups = np.fromiter(map(known.__getitem__, keys), np.int64)
         return Assigned(batch, groups, times, rows if failed or unreadable or misfits else None)
 
-    def _column_keys(self, batch: Batch) -> list[Any] | None:
+    def _groups_by_columns(self, batch: Batch) -> Ints | None:
         """With a watermark the events are built, since one that cannot be must not advance it."""
         cls: Any = self._payload.cls  # a KeyedFilter
         fields = key_fields(cls)
-        if not fields or cls.moves_clock() or (columns := key_columns(batch, fields)) is None:
+        if not fields or cls.moves_clock():
             return None
-        return columns[0] if isinstance(cls.key, str) else list(zip(*columns, strict=True))
+        examples, codes = distinct_keys(batch, fields)
+        if (columns := key_columns(examples, fields)) is None:
+            return None
+        keys = columns[0] if isinstance(cls.key, str) else zip(*columns, strict=True)
+        return np.fromiter(map(self._groups.__getitem__, keys), np.int64)[codes]
 
     def parcels(
         self, common: Parcel, assigned: Sequence[Assigned], places: Ints

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from itertools import chain
 from typing import assert_never
@@ -18,6 +19,7 @@ from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane.flow.inlet import supplier_of
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.stage.inbox import Item
+from activebroker.node.dataplane.stage.pace import GROWTH, WORK_BYTES
 from activebroker.node.dataplane.stage.piece import Piece
 from activebroker.protocol import roles
 from activebroker.protocol.flows import StreamEnded
@@ -38,7 +40,8 @@ class Operator:
     reorders = False  # its runner says itself where streams end
     commits = False  # it would make other output of the same input after a recovery
     cuts: tuple[Cut, ...] | None = None  # of earlier places, if its output depends on such
-    has_fixed_time = False  # see `Pace`
+    has_fixed_time, growth = False, 2  # see `Pace`
+    most_bytes: float = WORK_BYTES  # of a piece of work
     always_ends = False  # its end hook runs even if it has not had all events
     prefix = ""  # that it puts before the names of its streams
 
@@ -95,6 +98,8 @@ class Filter(Operator):
         self.aligns = self.reorders = envelope.alignment is not None
         self.commits = envelope.commits
         self.has_fixed_time = spec.engine == "spark"
+        if spec.engine == "spark":  # whose jobs take all that credit lets wait
+            self.most_bytes = math.inf
         self._is_sequenced = spec.sequenced
         self._tracks = envelope.tracking is not None
 
@@ -135,6 +140,8 @@ class Sink(Filter):
 class Partitioner(Filter):
     """Its runner names the streams of its rounds."""
 
+    most_bytes = 3 * WORK_BYTES  # the key groups share a piece, and each has a fixed cost for it
+
     def __init__(self, spec: StageSpec, envelope: Envelope, cuts: tuple[Cut, ...]) -> None:
         super().__init__(spec, envelope)
         self.reorders, self.commits, self.cuts = True, False, cuts
@@ -161,6 +168,8 @@ class Partitioner(Filter):
 
 
 class KeyGroup(Filter):
+    growth = GROWTH  # else the group with the smallest share of a round would shrink the next
+
     def __init__(self, spec: StageSpec, envelope: Envelope, part: Part) -> None:
         super().__init__(spec, envelope)
         self.aligns = self.reorders = False

@@ -17,11 +17,13 @@ AMORTISED, LONGEST = 8, 4.0
 
 
 class Pace:
-    """`has_fixed_time`: see `AMORTISED`."""
+    """`has_fixed_time`: see `AMORTISED`. A piece that is larger than the room for its output has at
+    most `growth` times the bytes of the last one."""
 
-    def __init__(self, has_fixed_time: bool) -> None:
+    def __init__(self, has_fixed_time: bool, growth: int = 2) -> None:
         self.is_known = False
         self._has_fixed_time = has_fixed_time
+        self._growth = growth
         self._fixed = 0.0  # seconds
         self._for_byte = 0.0  # and those beyond it
         self._limit = 1.0  # bytes
@@ -31,7 +33,8 @@ class Pace:
     def limit(self, room: float) -> float:
         """The bytes that the filter can take in time, and whose output fits into the `room`."""
         fitting = room * self._taken / self._made if self._made else math.inf
-        return min(self._limit, fitting, max(room, 2 * self._last))  # its next output may be more
+        cautious = max(room, self._growth * self._last)  # its next output may be more
+        return min(self._limit, fitting, cautious)
 
     def seconds_for(self, nbytes: int) -> float:
         return self._fixed + nbytes * self._for_byte

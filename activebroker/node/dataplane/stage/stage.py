@@ -72,7 +72,7 @@ class Stage:
         self.replica: Replica | None = None
         is_relay = isinstance(spec.role, RelayRole)  # and so not among the channel's filters
         self.counters = StageCounters(Counts() if is_relay else outlet.totals)
-        self._pace = Pace(self.operator.has_fixed_time)
+        self._pace = Pace(self.operator.has_fixed_time, self.operator.growth)
         self._piece = Piece()  # the work in hand
         if spec.envelope is not None:
             self._equip(spec.envelope)
@@ -333,8 +333,7 @@ class Stage:
         """The next items that need a run, up to a bound; none, unless it `takes` any."""
         self.scheduler.enter(StageState.WORKING)  # first, so that the stage is `busy` throughout
         piece, limit = self._piece, max(1, self._pace.limit(self.outlet.room))
-        if self.spec.engine != "spark":  # whose jobs take all that credit lets wait
-            limit = min(limit, WORK_BYTES)
+        limit = min(limit, self.operator.most_bytes)
         owed = piece.fill(self.inbox, limit, self.operator.passes) if takes else []
         self.inbox.give_back_over(owed, seconds := self._pace.seconds_for(piece.nbytes))
         if seconds < 2 * WORK_SECONDS:
