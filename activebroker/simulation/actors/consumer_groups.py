@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from activebroker.core.names import member_of
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.node.group_member import GroupMember, Options
 from activebroker.protocol.groups import OpenGroup, ResetGroup
@@ -114,7 +115,7 @@ class Groups:
 
     def _hosts(self) -> list[Host]:
         hosts = (each for each in self._world.alive() if each.has_users and not each.paused)
-        return [each for each in hosts if not is_orphan(each.node)]
+        return [each for each in hosts if not (is_orphan(each.node) or member_of(each.name))]
 
     def _group(self, log: Channel, number: int) -> Group:
         if (log.name, number) not in self._groups:

@@ -208,7 +208,12 @@ class Play:
         """New events reach every reader, though no channel is closed."""
         yield LOOK
         publishers = self._publishers
-        publishers.publish_last()
+        count = 1 + 3 * sum(each.kind in ALIGNED for each in self._job.links)
+        # At once, those of one supplier would make those of an idle one late.
+        size = 1 if any(each.idles for each in self._job.links) else count
+        for first in range(0, count, size):
+            publishers.publish_last(range(first, first + size))
+            yield LOOK
         # An aligned filter may wait for a supplier that has died until its channel is closed.
         is_held = self._job.has(*ALIGNED) and any(map(self._losses.is_cut, publishers.all))
         if publishers.all[0] in publishers.open and not is_held:

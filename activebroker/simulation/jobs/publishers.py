@@ -46,7 +46,6 @@ from activebroker.simulation.jobs.programs import (
 )
 from activebroker.simulation.model.handles import Answered
 from activebroker.simulation.model.job import (
-    ALIGNED,
     BATCHES,
     JOINS,
     LEFT,
@@ -199,11 +198,10 @@ class Publishers:
                 self._send(own, events)
             yield step.over / step.times
 
-    def publish_last(self) -> None:
-        """Events that all filters want, far enough apart to take the first through every window."""
-        count = 1 + 3 * sum(each.kind in ALIGNED for each in self._job.links)
+    def publish_last(self, numbers: range) -> None:
+        """Events that all filters want, each in a window of its own."""
         for own in self.open:
-            self._send(own, [(LAST_TIME // UNIT + 20 * n + 4, 0, 0) for n in range(count)], True)
+            self._send(own, [(LAST_TIME // UNIT + 20 * n + 4, 0, 0) for n in numbers], True)
 
     @property
     def open(self) -> list[Publisher]:

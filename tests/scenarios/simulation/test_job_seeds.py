@@ -1,0 +1,120 @@
+"""Jobs with independently drawn features are clean, and their checker finds planted faults."""
+
+import random
+from collections import Counter
+
+import pytest
+from planting_for_tests import Plants, found
+from plants_for_tests import PLANTS as IN_THE_CORE
+from plants_in_connectors_for_tests import PLANTS as IN_CONNECTORS
+from sizes_for_tests import share
+from test_key_group_seeds import PLANTS as IN_KEY_GROUPS
+from test_seeds import check, kept, named
+
+from activebroker.core.combinations import combine
+from activebroker.filters.aligned import aligner
+from activebroker.node.dataplane.stage.cut_commit import CutCommit
+from activebroker.node.execution.supervisor import Supervisor
+from activebroker.simulation.features import Feature, allowed_pairs, draw_features, pairs_of
+from activebroker.simulation.jobs.generator import draw_job
+from activebroker.simulation.model.job import Job, Link
+from activebroker.simulation.model.scenario import Options, Scenario, Step
+from activebroker.simulation.report.pairs import pairs_table, unmet
+from activebroker.simulation.run import run
+
+F = Feature
+PLANTS = Plants(IN_THE_CORE | IN_CONNECTORS | IN_KEY_GROUPS)
+
+
+@PLANTS.add("a recovered partitioner cuts other rounds", CutCommit, "cuts_to_repeat")
+def _(original):
+    return lambda self, *_: ()
+
+
+@PLANTS.add("a new worker does not repeat the history", Supervisor, "_rebuild")
+def _(original):
+    def rebuild(self, envelope):
+        del self._history[1:]
+        original(self, envelope)
+
+    return rebuild
+
+
+@PLANTS.add("a wrong timestamp advances the watermark", aligner, "confirmed")
+def _(original):
+    return lambda times, *_: (times, None)
+
+
+# The first seed that finds each, in jobs with these features alone. The search continues from
+# there if the traffic has changed.
+FOUND = {
+    "a recovered partitioner cuts other rounds": (0, F.KEY_GROUPS, F.WINDOW, F.DATA),
+    "a new worker does not repeat the history": (0, F.WORKERS, F.LARGE_STATE),
+    "a wrong timestamp advances the watermark": (0, F.MAX_JUMP),
+    "the merger forwards group after group": (0, F.KEY_GROUPS),
+    "the state is not restored": (0, F.MOVE, F.RULES),
+    "the checkpoint's state is not restored": (0, F.DATA, F.RESTART, F.PATTERN),
+    "a filter that is there keeps its old parameters": (0, F.RECONFIGURE),
+    "saved output is not sent again": (0, F.JOIN, F.DATA, F.RESTART),
+    "a sink ignores the mark of its earlier place": (0, F.SINK, F.DATA, F.RESTART),
+    "a source begins a new stream at each start": (0, F.SOURCE, F.DATA, F.RESTART),
+}
+
+
+def search(name):
+    first, *features = FOUND[name]
+    jobs = (draw_job(seed, features, list(Feature)) for seed in range(first, first + 100))
+    return next((each.seed for each in jobs if found(each, PLANTS[name])), None)
+
+
+@pytest.mark.slow(sample=5)
+@pytest.mark.parametrize("name", FOUND)
+def test_a_job_finds_a_planted_fault(name):
+    assert search(name) is not None
+
+
+@pytest.mark.parametrize("seed", range(share(30)))
+def test_a_job_is_clean(seed):
+    check(draw_job(seed))
+
+
+@pytest.mark.slow(sample=8)
+@pytest.mark.parametrize("each", kept("job_regressions.jsonl"), ids=named)
+def test_a_job_that_once_found_a_fault(each):
+    check(each.scenario)
+
+
+def test_all_allowed_pairs_are_drawn_and_no_others():
+    rng = random.Random(0)
+    pairs = Counter(pair for _ in range(2000) for pair in pairs_of(draw_features(rng)))
+    assert pairs.keys() == set(allowed_pairs())
+    assert (F.CAUSAL, F.KEY_GROUPS) not in pairs
+
+
+def test_each_link_is_allowed_and_has_a_name_of_its_own():
+    for seed in range(share(1000)):
+        links = draw_job(seed).job.links
+        assert len({each.kind for each in links}) == len(links)
+        assert all(combine(*each.properties) for each in links)
+
+
+@pytest.mark.parametrize("place, met", [(0, {F.LOG}), (1, {F.LOG, F.MOVE})])
+def test_only_what_has_taken_effect_has_met(place, met):
+    """No process loses the fabric, and the filter is at the first broker already."""
+    steps = Step(0.0, "publish", choice=3), Step(0.1, "move", place=place)
+    scenario = Scenario(0, Options(rejoining=True), steps, job=Job((Link("log"), Link("count"))))
+    assert run(scenario, record=False).met == met
+
+
+def test_the_report_shows_the_pair_that_has_not_met():
+    pairs = dict.fromkeys(allowed_pairs()[1:], 3)
+    assert unmet(pairs) == [(F.DATA, F.REPLICATION)]
+    assert "\n0replication\n33restart\n" in pairs_table(pairs).plain
+
+
+@pytest.mark.parametrize("kind", ["window", "aligned"])
+def test_time_does_not_wait_for_replayed_dead_letters(kind):
+    steps = Step(0.0, "publish", choice=20), Step(0.5, "replay")
+    outcome = run(Scenario(0, steps=steps, job=Job((Link("count", fails=True), Link(kind)))))
+    assert not outcome.violations and F.DEAD_LETTERS in outcome.met
+    assert outcome.history[-1].at < 10.0
