@@ -61,13 +61,14 @@ F = Feature
 Pair = tuple[Feature, Feature]
 
 # The rarest pairs meet in about ten of 5,000 jobs. Each further feature makes a job dearer.
-PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.065) | {
-    F.DATA: 0.35,
+PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.07) | {
+    F.DATA: 0.45,
     F.REPLICATION: 0.12,
     F.RESTART: 0.2,
     F.REJOINING: 0.2,
     F.ROUTING: 0.15,
     F.WORKERS: 0.1,
+    F.MEMBERS: 0.1,
     F.SOURCE: 0.15,
     F.RELAY: 0.15,
     F.CAUSAL: 0.1,

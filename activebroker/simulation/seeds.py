@@ -10,6 +10,7 @@ from activebroker.simulation.model.scenario import Scenario
 from activebroker.simulation.scenarios.generator import draw
 from activebroker.simulation.scenarios.rare_kinds import AIMED
 
+WORKERS = 25  # times `AIMED`: the first seed of the jobs that all have worker processes
 MOVES = 28  # times `AIMED`: the first seed of the scenarios that aim at moves
 
 
@@ -17,6 +18,8 @@ def scenario_of(
     seed: int, forced: Collection[Feature] = (), barred: Collection[Feature] = ()
 ) -> Scenario:
     """A job; or, from a billion on, a scenario that aims at one mechanism."""
+    if seed // AIMED == WORKERS:
+        forced = *forced, Feature.WORKERS
     if seed < AIMED or forced or barred:
         return draw_job(seed, forced, barred)
     return draw(seed % AIMED if seed // AIMED == MOVES else seed)

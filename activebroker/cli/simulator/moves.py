@@ -42,7 +42,7 @@ SEEDS = 1000
 ENDLESS = sys.maxsize // 2
 _KEEP = (
     """(printf '{{"why": "WHAT WAS WRONG", "scenario": '; tr -d '\\n' < {}; echo '}}')"""
-    " >> tests/scenarios/simulation/regressions.jsonl"
+    " >> tests/scenarios/simulation/{}regressions.jsonl"
 )
 
 simulate = typer.Typer(name="simulate", add_completion=False, no_args_is_help=True)
@@ -299,7 +299,7 @@ def _explain(out: Console, features: Features, seed: int, html: Path | None) -> 
         f"\nSeed {seed}, shrunk from {len(scenario.steps)} steps and {len(scenario.faults)} faults "
         f"to {len(shrunk.steps)} and {len(shrunk.faults)}:  "
         f"activebroker simulate 3pd --replay {path}\n"
-        f"To add it to the regression tests:  {_KEEP.format(path)}\n"
+        f"To add it to the regression tests:  {_KEEP.format(path, 'job_' if shrunk.job else '')}\n"
     )
     outcome = run(shrunk)
     _tell_story(out, outcome, None, html)

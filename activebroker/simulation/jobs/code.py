@@ -133,6 +133,8 @@ def _filter(code: Code, version: int) -> Any:
         own |= {"shared": True, "lateness": LATENESS, "watermark": code.watermark}
     elif code.kind == "arrival":
         own |= {"shared": True, "deterministic": False}
+    elif code.kind == "select" and code.partitioned:
+        own["stateless"] = True
     elif code.consistency:
         own["total"] = Shared(0, code.consistency)
 

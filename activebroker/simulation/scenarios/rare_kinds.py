@@ -60,8 +60,6 @@ SWITCHING = 10  # from so many times it on, the first five kinds come again, eac
 OUTAGES = (
     0.16  # of the routed and replicated scenarios restart their fabric; half as many of others
 )
-DYING = 25  # from so many times it on, filters run in workers that die, in scenarios of these kinds
-DYING_BASES = 0, 0, 0, 1, 2, 3, 4, 10, 15, 17, UPGRADING, UPGRADING, 19, KEY_GROUPS, EVENT_TIME
 Drawn = tuple[tuple[Step, ...], tuple[Fault, ...]]
 
 
@@ -71,11 +69,6 @@ def vary(scenario: Scenario) -> Scenario:
         rng = random.Random(f"crowds {scenario.seed}")
         base = vary(replace(scenario, seed=rng.choice(BASES) * AIMED + scenario.seed % AIMED))
         return crowded(rng, replace(base, seed=scenario.seed))
-    if scenario.seed // AIMED == DYING:
-        rng = random.Random(f"dying workers {scenario.seed}")
-        base = vary(replace(scenario, seed=rng.choice(DYING_BASES) * AIMED + scenario.seed % AIMED))
-        options = replace(base.options, dying=rng.choice((0.02, 0.1, 0.3)))
-        return replace(base, seed=scenario.seed, options=options)
     if scenario.seed // AIMED == BACKLOGS:
         return with_backlogs(random.Random(f"backlogs {scenario.seed}"), scenario)
     if scenario.seed // AIMED == GROUPS:
