@@ -151,6 +151,9 @@ def serve(
         data_id(data),
     )
     founded = None if head is None else DataId("", head.fabric, head.promised + 1)
+    if founded is not None and member.data is not None and not replicated:
+        # It is the directory, so nobody tells it the epoch before another member joins.
+        member = structs.replace(member, data=structs.replace(founded, id=member.data.id))
     transport.hello = Hello(
         name, REGISTRAR if replicated else name, transport.address, data=founded
     )

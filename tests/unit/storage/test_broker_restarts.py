@@ -2,12 +2,15 @@
 
 import shutil
 import time
+from contextlib import closing
 
 import pytest
 from durable_for_tests import Broker, Brokers, Order, Sum, Totals, cents, copies, pay, places, until
 
+import activebroker as ab
 from activebroker.core import errors
 from activebroker.fabric.broker.startup import step_down
+from activebroker.fabric.broker.supervisor import Keeper
 
 THREE = "atlanta", "dallas", "houston"
 CURRENT = dict.fromkeys(THREE, "current")
@@ -70,6 +73,16 @@ def test_a_surviving_broker_without_data_does_not_keep_the_fabric_from_resuming(
         with brokers.connect() as fabric:
             assert pay(fabric, 2) == [3]
             until(lambda: "diskless" in [each["name"] for each in fabric.status()["members"]])
+
+
+@pytest.mark.parametrize("replicated", [True, False])
+def test_a_lone_broker_does_not_take_its_own_fabric_for_a_later_one(tmp_path, replicated):
+    options = {"key": ab.generate_key(), "data": tmp_path, "replicated": replicated}
+    for _ in ("founded", "resumed"):
+        with closing(Keeper("hub", "tcp://127.0.0.1:*", **options)) as keeper:
+            node = keeper.node
+            keeper.look()
+            assert keeper.node is node and node.data_id.epoch > 0
 
 
 def test_old_data_that_returns_first_undoes_nothing(three):
