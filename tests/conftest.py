@@ -37,7 +37,7 @@ BROKERS = ("atlanta", "dallas", "houston")
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--slow", action="store_true", help="Also slow tests, and searches in full.")
-    parser.addoption("--ci", action="store_true", help="Also more of the long searches.")
+    parser.addoption("--ci", action="store_true", help="Also slow(ci=True), and longer searches.")
     parser.addoption(
         "--rounds", type=int, default=0, help="As --slow, and whole tables, so many rounds each."
     )
@@ -85,12 +85,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def _quick(items: list[pytest.Item]) -> Iterator[pytest.Item]:
-    """The tests that are not slow, and of one that is `slow(sample=n)` every nth case."""
+    """The tests that are not slow, and of one that is `slow(sample=n)` every nth case. With
+    `--ci`, also all that are `slow(ci=True)`."""
     cases: Counter[str] = Counter()
     for item in items:
         test = item.nodeid.partition("[")[0]
         slow = item.get_closest_marker("slow")
-        if slow is None or (slow.kwargs and cases[test] % slow.kwargs["sample"] == 0):
+        options = {"sample": 1} if slow is None else slow.kwargs
+        is_sampled = "sample" in options and cases[test] % options["sample"] == 0
+        if is_sampled or (sizes_for_tests.ci and options.get("ci")):
             yield item
         cases[test] += 1
 
@@ -172,6 +175,14 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 def _rare_collections() -> None:
     """Modules and thousands of collected tests stay: the garbage collector need not look again."""
     gc.freeze()
+
+
+@pytest.fixture(autouse=True)
+def _cpu_seconds(request: pytest.FixtureRequest) -> Iterator[None]:
+    """For `--junitxml`: of this process, and of its children that ended during the test."""
+    before = sum(os.times()[:4])
+    yield
+    request.node.user_properties.append(("cpu_seconds", round(sum(os.times()[:4]) - before, 2)))
 
 
 @pytest.fixture(autouse=True)
