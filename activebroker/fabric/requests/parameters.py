@@ -36,6 +36,11 @@ def _attempt(
     membership: Membership, channel: str, values: Mapping[str, object], timeout: float
 ) -> Extraction | None:
     info, key = membership.describe_filter(channel), membership.signing_key
+    if info.envelope.several:
+        raise InvalidFilter(
+            f"Channel {channel!r} has no parameter to reconfigure, since it runs the rules of "
+            "derive_each: give the changed rules to upgrade."
+        )
     running = unpack(info.envelope, key)
     assert running.spec is not None
     spec = running.spec.reconfigured(values)

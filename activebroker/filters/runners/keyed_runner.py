@@ -264,7 +264,7 @@ class KeyedRunner(FilterRunner):
             came = "is behind the watermark," if stream.aligned else "came after an event of"
             why = (
                 f"It {came} {stream.newest!r}, and lateness is {self._cls.lateness!r}. Define "
-                "on_late to take such events, or allow more."
+                "on_late to take such events, or allow more for later ones."
             )
             return why, sketch(event.content)
 

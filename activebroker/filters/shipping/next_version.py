@@ -92,6 +92,12 @@ def pack_successor(
         envelope, together, input = pack_each(
             filter, parents[0][1], key=key, named=True, lineage=lineage
         )
+        if running.alignment and not envelope.alignment:
+            subject = (
+                "The channel's events wait in time order, so it has to keep one keyed rule with "
+                "shared = True and a time, even one that forwards nothing"
+            )
+            check(subject, Feature.UPGRADE, Feature.OTHER_KIND)
         return Successor(envelope, FilterSpec(Each), input, match_type(input), together)
     spec = replace(FilterSpec.of(filter), lineage=lineage)
     spec = spec.with_values(_values(running, spec, key))

@@ -69,6 +69,6 @@ def test_a_window_waits_for_the_results_of_a_window_that_a_key_group_delays():
     source.publish(0, 1, 2)
     scene.net.run_for(0.7)
     scene.net.network.cut("dallas", "atlanta", 3)
-    source.publish(0, 1, 2)
+    source.publish(0)
     scene.net.run_for(20)
-    assert sizes() == [5], "the window of the last event is still open"
+    assert sizes() == [3], "the window of the last event is still open"

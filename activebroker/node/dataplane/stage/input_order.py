@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from activebroker.filters import RunResult
+from activebroker.filters import Envelope, RunResult
 from activebroker.filters.event_time.alignment import Facts, Standing
 from activebroker.node.dataplane.stage.activity import Activity
 from activebroker.node.dataplane.stage.piece import Piece
@@ -29,7 +29,7 @@ class InputOrder(Activity):
     def heard(self, suppliers: Iterable[str]) -> None:
         """Something has come from these suppliers."""
 
-    def changed(self) -> None:
+    def changed(self, envelope: Envelope) -> None:
         """The filter has another version, whose settings may differ."""
 
     def save(self) -> None:

@@ -90,7 +90,7 @@ class Stage:
             self.hooks = InterceptHooks(hooks, horizon, outlet, checkpointer) if hooks else None
         if envelope.shares and self.replica is None:
             self.replica = Replica(spec.id, envelope.shares == "by lease")
-        self.order.changed()
+        self.order.changed(envelope)
         if (operator.aligns or operator.merges) and not isinstance(self.order, TimeOrder):
             kind = TimeOrder if operator.aligns else RecordedOrder
             self.order = kind(spec, checkpointer, self.inbox, is_upgrade=self.state in BUSY)

@@ -12,13 +12,15 @@ import math
 from collections.abc import Iterable
 from itertools import filterfalse
 
+from msgspec.structs import replace
+
 from activebroker.core.streams import MERGED
 from activebroker.core.timeouts import (
     PARENT_TIMEOUT,
     SUPPLIER_HOLD_TIMEOUT,
     SUPPLIER_RETURN_TIMEOUT,
 )
-from activebroker.filters import RunResult
+from activebroker.filters import Envelope, RunResult
 from activebroker.filters.event_time.alignment import Facts
 from activebroker.filters.event_time.placeholders import PARENT, SOURCE, is_placeholder
 from activebroker.node.dataplane.stage.activity import (
@@ -113,7 +115,13 @@ class TimeOrder(InputOrder):
         self._reviewed |= order.reviewed
         self._news = True
 
-    def changed(self) -> None:
+    def changed(self, envelope: Envelope) -> None:
+        old, self._spec = self._spec.envelope, replace(self._spec, envelope=envelope)
+        if old and old.predicate != envelope.predicate and (waiting := self.standing.waiting):
+            self.stalls.warnings.append(
+                f"channel {self._spec.known_as!r} selects other events now. {waiting:,} events "
+                "that wait for its watermark were selected by the old version, and meet the new one"
+            )
         self._news = True
 
     def close(self) -> bool:
