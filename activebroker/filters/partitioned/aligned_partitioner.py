@@ -7,6 +7,7 @@ the merged stream with the watermark after it. The merger orders a round's resul
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import UTC, datetime
 from functools import cached_property
 from itertools import groupby, pairwise
 from typing import Any
@@ -207,7 +208,7 @@ class OperatorCutter(RoundCutter):
                 for name in fields
             ]
         found, refusals, none = [], {}, self._runner.part.groups
-        for code, key in enumerate(zip(*columns, strict=True)):
+        for code, key in enumerate(zip(*map(_in_utc, columns), strict=True)):
             try:
                 found.append(self._groups[key])
             except (InvalidFilter, TypeError) as error:
@@ -321,6 +322,13 @@ class KeyedCutter(RoundCutter):
 
     def succeed(self, old: KeyedCutter, migration: Migration) -> None:
         self.restore(old.snapshot())
+
+
+def _in_utc(values: list[Any]) -> list[Any]:
+    """Operators compare instants, but Python takes the two times of a repeated hour for one key."""
+    if not isinstance(next((value for value in values if value is not None), None), datetime):
+        return values
+    return [v.astimezone(UTC) if isinstance(v, datetime) and v.tzinfo else v for v in values]
 
 
 def _inverse(order: Ints | None, count: int) -> Ints:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Any, Self
@@ -215,7 +216,10 @@ class KeyedRunner(FilterRunner):
         self._units.saw_start = False
         states = iter(migration.carried(old._states()))
         for name, before in old._streams.items():
-            keys = self._keys.meant(old._keys.plain(before.instances))
+            plain = old._keys.plain(before.instances)
+            with suppress(Exception):  # a key that cannot be pickled stays as it is
+                plain = migration.copied(plain)  # one of an old class would equal no new key
+            keys = self._keys.meant(plain)
             self._stream(name).succeed(before, keys, islice(states, len(keys)))
 
     def _states(self) -> list[dict[str, Any]]:
