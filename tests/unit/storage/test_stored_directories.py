@@ -5,6 +5,7 @@ import sys
 from itertools import islice
 from pathlib import Path
 
+import cuts_for_tests as cuts
 import key_groups_for_tests as key_groups
 import pytest
 import shared_groups_for_tests as shared_groups
@@ -86,3 +87,18 @@ def test_key_groups_resume_from_it(tmp_path):
             web.publish(key_groups.Visit("z", 100))
             found = [(each.content.user, each.content.at) for each in islice(events, 6)]
     assert found == [("f", 2), ("e", 2), ("d", 2), ("c", 2), ("b", 3), ("a", 3)]
+
+
+@pytest.mark.slow
+def test_partitioners_repeat_their_stored_cuts(tmp_path, monkeypatch):
+    """`cuts_for_tests.py` wrote it. With other cuts, the key groups would miss or repeat events."""
+    shutil.copytree(Path(__file__).parent / "stored" / "cuts_1", tmp_path / "visits")
+    monkeypatch.chdir(tmp_path / "visits")
+    with ab.Fabric(cuts.BROKERS, data="data") as fabric:
+        visits, derived = cuts.deploy(fabric)
+        subscriptions = [each.subscribe(timeout=30) for each in derived]
+        with visits.supplier("web", keep=True) as web:
+            web.publish_batch([cuts.Visit(user, 1000) for user in cuts.USERS])
+            for events in subscriptions:
+                found = [each.content.count for each in islice(events, len(cuts.USERS))]
+                assert found == [cuts.VISITS] * len(cuts.USERS)
