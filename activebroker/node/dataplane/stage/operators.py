@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Iterable
 from itertools import chain
 from typing import assert_never
@@ -60,6 +61,10 @@ class Operator:
     def counts(self, piece: Piece) -> tuple[bytes, ...]:
         """The offsets of their rows, if the runner needs them."""
         return ()
+
+    def begins(self, piece: Piece) -> Offsets:
+        """The offsets after which a piece's output begins, if its input tells them."""
+        return {}
 
     def made(self, result: RunResult, piece: Piece, inputs: Offsets) -> list[Item]:
         """The output of a run, with its streams. The stage had come to `inputs` before."""
@@ -173,7 +178,17 @@ class KeyGroup(Filter):
     def __init__(self, spec: StageSpec, envelope: Envelope, part: Part) -> None:
         super().__init__(spec, envelope)
         self.aligns = self.reorders = False
-        self.prefix = group_prefix(part.number)
+        self.prefix, self._groups = group_prefix(part.number), part.groups
+
+    def begins(self, piece: Piece) -> Offsets:
+        """It answers each round once. Rounds that were lost with their supplier count too, or the
+        merger would take the next answers of a recovered group for repetitions."""
+        chunks = [item for item in piece.items if isinstance(item, Chunk)]
+        rounds = Counter(map(supplier_of, chunks))
+        return {
+            self.prefix + name: (stream, count // self._groups - rounds[name])
+            for name, (stream, count) in _spans(chunks)
+        }
 
     def spans(self, piece: Piece) -> Spans:
         return _spans(piece.items)

@@ -370,6 +370,8 @@ class Stage:
         self.inbox.pay_all()
         if piece.nbytes:
             self._pace.measure(piece.events, piece.nbytes, sum(map(size_of, made)), seconds)
+        for name, at in self.operator.begins(piece).items():
+            self.outlet.offsets[name] = max(at, self.outlet.offsets.get(name, NOWHERE))
         self.output.note_cuts(made, result.cuts)
         self.output.made(made, result.update)
         checkpointer.covered(piece.upto, piece.nbytes)
