@@ -38,7 +38,7 @@ FABRIC = {F.DATA, F.REPLICATION, F.ROUTING, F.WORKERS, F.MEMBERS}
 PATHS = {F.SOURCE, F.RELAY, F.LOG, F.REPLAY, F.SINK}
 FILTERS = {F.KEY_GROUPS, F.JOIN, F.EVENT_TIME, F.WINDOW, F.INTERVAL_JOIN, F.INTERLEAVING, F.RULES}
 PLAYED = FABRIC | PATHS | FILTERS | {F.UPGRADE, F.RECONFIGURE}
-DRAWS = 3  # rounds are few, so each feature gets several of the simulator's chances
+FORCED = 0.35  # rounds are few, so each feature has this chance on top of the simulator's
 
 
 def draw_job(draw, features):
@@ -59,9 +59,9 @@ def draw_job(draw, features):
 
 def draw_setup(seed):
     """Every round has a move and two kills, and a full restart if the fabric can outlive one."""
-    draw, features = random.Random(seed), frozenset()
-    for _ in range(DRAWS):
-        features = draw_features(draw, forced=features, barred=set(F) - PLAYED)
+    draw = random.Random(seed)
+    forced = [feature for feature in sorted(PLAYED) if draw.random() < FORCED]
+    features = draw_features(draw, forced, barred=set(F) - PLAYED)
     job = draw_job(draw, features)
     steps = ["move", "kill", "kill_any"]
     steps += ["restart"] * (F.DATA in features) + ["upgrade"] * (F.UPGRADE in features)
