@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import warnings
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from operator import attrgetter, itemgetter
@@ -11,7 +12,7 @@ from typing import Any, NamedTuple
 import pyarrow as pa
 
 from activebroker.core.combinations import Feature, check
-from activebroker.core.errors import ActiveBrokerError, EventRefused, InvalidFilter
+from activebroker.core.errors import ActiveBrokerError, EventRefused, FilterWarning, InvalidFilter
 from activebroker.events import Event, EventType
 from activebroker.events.columns.containers import OptionalKey
 from activebroker.events.columns.generated import ABSENT
@@ -203,6 +204,22 @@ class Keys:
             f"The event has no time that {self._cls.__qualname__} can use: expected a datetime "
             f"or a number in {self._cls.time or 'event.time'}, got {time!r}."
         )
+
+
+def warn_of_unequal_keys(cls: type[FIFOFilter], parents: Sequence[tuple[str, EventType]]) -> None:
+    """A join whose key is a string in one parent and a number in another would match nothing."""
+    for field in _declared(cls) if issubclass(cls, KeyedFilter) else ():
+        columns = {name: _column(events, field, cls.__qualname__) for name, events in parents}
+        types = {name: c.type for name, c in columns.items() if c is not None and not kind_of(c)}
+        strings = [name for name, its in types.items() if pa.types.is_string(its)]
+        numbers = [name for name, its in types.items() if pa.types.is_integer(its)]
+        if strings and numbers:
+            warnings.warn(
+                f"The key {field!r} of {cls.__qualname__} is a string in {strings[0]!r} and a "
+                f"number in {numbers[0]!r}, so events never meet. Convert it in a key method.",
+                FilterWarning,
+                stacklevel=2,
+            )
 
 
 def check_keyed(cls: type[FIFOFilter], type: EventType) -> None:

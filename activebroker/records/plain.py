@@ -12,6 +12,7 @@ from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from pathlib import PurePath
+from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
@@ -114,6 +115,8 @@ def _order(item: Any) -> Any:
 def _object(value: Any) -> dict[str, Any]:
     if isinstance(value, Match):
         return {"content": plain(value.content), "names": list(value.names)}
+    if isinstance(value, SimpleNamespace):  # a result of a window or pattern on an untyped channel
+        return {name: plain(item) for name, item in vars(value).items()}
     if isinstance(value, Inferred) and (text := getattr(value, TEXT, None)) is not None:
         merged: dict[str, Any] = plain(_merged(value, loads(text)))
         return merged

@@ -118,8 +118,8 @@ class OperatorRunner(AlignedRunner):
             else:
                 why = (
                     f"The watermark had advanced to {timing.scale.value(released.behind or 0)} "
-                    "while its supplier was idle, or not open yet. Name the supplier in "
-                    "suppliers=, so that time waits for it."
+                    "while its supplier was idle, or not open yet, or before lateness was raised. "
+                    "Name the supplier in suppliers=, so that time waits for it."
                 )
             return why, sketch_of(batch, row)
 

@@ -12,6 +12,7 @@ from activebroker.core.errors import InvalidFilter
 from activebroker.events import ANY, EventType
 from activebroker.filters.declarations import intercepts, parameters
 from activebroker.filters.filter import Everything, FunctionFilter
+from activebroker.filters.key_selector import warn_of_unequal_keys
 from activebroker.filters.shipping.analysis import analyse, check_fields, extraction_of
 from activebroker.filters.shipping.event_time import tracking_of
 from activebroker.filters.shipping.filter_spec import FilterSpec
@@ -41,6 +42,7 @@ def pack_join(
         check_fields(spec, found[0], *dict.fromkeys(types))
     unsure = replace(found[0], predicate=TRUE, exact=False, stateful=True, reads=None, outputs=None)
     envelope = pack(spec, ANY, unsure, key=key, parents=dict(parents), named=named)
+    warn_of_unequal_keys(spec.cls, parents)
     if absorbed := tuple(name for name, _ in parents if _absorbs(spec, name)):
         envelope = signed(envelope, key, absorbed=absorbed)
     branches = tuple(

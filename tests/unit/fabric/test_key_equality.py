@@ -10,6 +10,7 @@ from typing import Annotated
 import pytest
 
 import activebroker as ab
+from activebroker.core.errors import FilterWarning
 from activebroker.windows import IntervalJoin
 
 PLACES = ["atlanta", ["atlanta", "dallas"]]
@@ -75,3 +76,16 @@ def test_an_interval_join_matches_timestamps_in_a_repeated_hour(fabric, at):
             parent.close()
         found = [(event.content.left.at, event.content.right.at) for event in events]
     assert found == [(n, n) for n in range(8)]
+
+
+def test_a_keyed_join_of_numbers_with_strings_gets_a_warning(fabric):
+    class Join(ab.KeyedFilter):
+        key, output = "id", object
+
+        def enqueue(self, event):
+            self.forward(self.key)
+
+    kinds = {"Order": int, "Payment": str}
+    parents = [fabric.channel(n, make_dataclass(n, [("id", kind)])) for n, kind in kinds.items()]
+    with pytest.warns(FilterWarning, match="a string in 'Payment' and a number in 'Order'"):
+        fabric.derive(parents, Join)

@@ -9,6 +9,7 @@ from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from ipaddress import IPv4Address
+from types import SimpleNamespace
 from typing import Annotated, NamedTuple, NotRequired, TypedDict
 from uuid import UUID
 
@@ -204,3 +205,8 @@ def test_the_columns_of_dicts_are_those_of_the_first_events():
 def test_rows_follow_the_header_of_an_existing_file():
     writer = CsvWriter(event_type(Text), ";", ["N", "other", "s"])
     assert writer.rows(batch_of(Text, Text("a"))) == (b"-1;;a\n", [])
+
+
+def test_a_result_of_an_untyped_window_is_an_object():
+    batch = encode(ANY, [SimpleNamespace(day=date(2024, 1, 2), n=3)], "s", 1, 0)
+    assert json_lines(batch) == (b'{"day":"2024-01-02","n":3}\n', [])
