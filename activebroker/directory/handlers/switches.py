@@ -121,6 +121,13 @@ class _Switch:
                     Feature.LOG,
                     cause=Cause.IS_LOG,
                 )
+        # Marks would wait there for a review, which waits in the queue behind this change.
+        if repeating := [each.name for each in self._filters if each.recovery.repeats]:
+            raise SwitchInterrupted(
+                f"The subscription stays with channel {old.name!r}: the filter of "
+                f"{repeating[0]!r} is still recovering. Try again.",
+                cause=Cause.PROCESS_LOST,
+            )
 
     def _prepare(self) -> Change[dict[str, int]]:
         body, new = self._body, self._new

@@ -20,6 +20,7 @@ from activebroker.events import EventType
 from activebroker.fabric.requests.derivation import Wanted
 from activebroker.fabric.session.membership import Membership
 from activebroker.matching import EVERYTHING
+from activebroker.node.program import LOOK_UP
 from activebroker.protocol.requests import SwitchChannel
 from activebroker.runtime import EventQueue
 from activebroker.spark import SparkPlace
@@ -67,6 +68,7 @@ class SwitchRequest:
                 except SwitchInterrupted:
                     if time.monotonic() > until:
                         raise
+                    time.sleep(LOOK_UP)
 
     def _attempt(
         self, to: object, at: str | SparkPlace | None, name: str | None, timeout: float

@@ -247,7 +247,7 @@ class Chain:
 
     def read_letters(self) -> Script[None]:
         for link in self.links[: self.depth]:
-            self.letters[link.kind] = yield from self._read_letters(link.kind)
+            self.letters[link.kind] = yield from self._read_letters(link)
 
     def read_results(self) -> Script[None]:
         yield from self.read_letters()
@@ -257,14 +257,16 @@ class Chain:
             replicas.hear(News(base, tuple((False, each) for each in entries)))
             self.total = replicas.values["total"]
 
-    def _read_letters(self, name: str) -> Script[list[str]]:
+    def _read_letters(self, link: Link) -> Script[list[str]]:
         after, traces = 0, list[str]()
         while True:
-            page = yield from self._programs.insist(ReadLetters(name, after))
+            page = yield from self._programs.insist(ReadLetters(link.kind, after))
             if page is None or not page.letters:
                 return traces
             after = page.letters[-1].number
-            traces += (trace for each in page.letters for trace in _traces_in(each, page))
+            # After a recovery, the event of such a letter has succeeded.
+            letters = (e for e in page.letters if not (link.fails and e.number in page.doubted))
+            traces += (trace for each in letters for trace in _traces_in(each, page))
 
 
 @lru_cache(64)

@@ -29,7 +29,7 @@ from activebroker.simulation.jobs.programs import (
 )
 from activebroker.simulation.jobs.publishers import LAST_TIME, connector
 from activebroker.simulation.model.filters import KEY
-from activebroker.simulation.model.job import JOINS, MEMBER, MEMBERS_HOST, RIGHT
+from activebroker.simulation.model.job import BATCHES, JOINS, MEMBER, MEMBERS_HOST, RIGHT, SOURCE
 from activebroker.simulation.model.scenario import SINK_NAMES, Step
 from activebroker.simulation.model.systems import Store
 from activebroker.simulation.world.user_records import Consumer
@@ -143,6 +143,8 @@ class Readers:
             is_late = since is None  # that attempt may have started a replay
             yield AGAIN
         consumer = Consumer(self._chain.channels[name], host, inlet, intake, True, since=since)
+        # After a restart, only a supplier that was open waits for its former subscriptions.
+        consumer.strangers = {BATCHES, *(f"{SOURCE}/p{n}" for n in range(world.options.partitions))}
         self._users.consumers.append(consumer)
         who, began = (
             f"consumer {len(self.all)} of {name} at {at}",
