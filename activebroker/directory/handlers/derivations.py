@@ -98,19 +98,20 @@ class Derivations:
             body = replace(body, at=next(iter(logs.values())).home)
         parent = junction_for(self._context, body) if body.branches else sources[body.channel]
         is_away = body.again and body.log is not None and body.at not in self._members
-        if body.log is not None and not is_away:  # a filter is found even while its broker is down
-            self._check_place(body, parent)
         above = body.channel if logs and not body.branches else parent.known_as
         name = body.name or name_of_twin(graph, body, right) or default_name(graph, body, above)
         known = self._graph.channels.get(name)
         known = None if known is None or known.closed else known
+        is_down = self._names_lost_broker(body, known)
+        if not (is_away or is_down):
+            self._check_place(body, parent)
         if known is not None and (info := find(known)) is not None:
             if body.log is not None:
                 yield from start_replays(self._context, self._wiring, parent)
             if body.sink is not None and isinstance(known, Sink):
                 yield from self._renew(known, body.sink)
             return info
-        if body.log is None:
+        if is_down:
             self._check_place(body, parent)
         if known is not None:
             yield from self._close_orphan(known, body, right)
@@ -129,6 +130,15 @@ class Derivations:
             yield from start_replays(self._context, self._wiring, parent)
         remind_later(self._context, child)
         return replace(child.info, warning=beside_twin(self._graph, child))
+
+    def _names_lost_broker(self, body: Derive, known: Channel | None) -> bool:
+        """Whether a request names brokers that are down, and from which its filter has been
+        recovered. A deployment script then still finds the channel."""
+        if not isinstance(known, Derived) or body.log is not None:
+            return False
+        named = {body.at} if body.partitioning is None else set(body.partitioning.brokers)
+        down = named.difference(self._members, FIXED_PLACES)
+        return bool(down) and down <= {step.placement.asked for step in known.steps}
 
     def _check_place(self, body: Derive, parent: Channel) -> None:
         """Raise unless the places of a request exist, and its filter can run there."""

@@ -279,7 +279,7 @@ def test_a_channel_whose_broker_is_gone_goes_on_elsewhere_with_all_below_it(scen
     scene.net.run_for(15.0)
     late = scene.subscribe("west", below)
     with pytest.raises(UnknownPlace, match="no broker 'atlanta'"):
-        scene.derive(Count, "atlanta")
+        scene.derive(Count, "atlanta", name="another")
     source.publish(3, 0)
     scene.settle()
     assert sinks[0].traces == ["0/1", "1/2", "2/3", "3/4", "4/5"]

@@ -94,7 +94,9 @@ def test_a_bypassed_filter_counts_its_events_and_moves():
     source.publish(*range(5))
     scene.ask("west", ReportStatus())
     stages = scene.host("east").node.plane.stages.values()
-    assert [(each.taken_events, each.outlet.emitted.events) for each in stages] == [(1, 1)] * 5
+    assert [(each.counters.taken_events, each.outlet.emitted.events) for each in stages] == [
+        (1, 1)
+    ] * 5
     moving = scene.begin_move("x.2", "atlanta")
     rounds = 1
     while not moving.done or rounds < 20:
