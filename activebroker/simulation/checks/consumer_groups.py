@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from operator import attrgetter
 from typing import NamedTuple
 
+from activebroker.core.streams import supplier_in
 from activebroker.events import Batch
 from activebroker.events.positioned import Positions
 from activebroker.node.group_member import GroupMember
@@ -28,7 +29,7 @@ class Row(NamedTuple):
 def rows_of(batch: Batch, positions: Positions) -> list[Row]:
     values = (batch.columns.column(name).to_pylist() for name in ("n", "group"))
     return [
-        Row(int(position), batch.supplier, n, group)
+        Row(int(position), supplier_in(batch.supplier), n, group)
         for position, n, group in zip(positions, *values, strict=True)
     ]
 
