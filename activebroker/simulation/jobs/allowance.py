@@ -7,7 +7,7 @@ from activebroker.simulation.checks.allowance import Allowance, Excuse
 from activebroker.simulation.jobs.chain import Chain
 from activebroker.simulation.jobs.publishers import Origin, Publisher
 from activebroker.simulation.jobs.readers import Reader
-from activebroker.simulation.model.job import BATCHES, LEFT
+from activebroker.simulation.model.job import BATCHES, LEFT, OPERATORS
 from activebroker.simulation.world.host import Host
 from activebroker.simulation.world.world import World
 
@@ -61,6 +61,13 @@ class Losses:
         if channel == "unsaved" and self._world.options.data:
             return self.allowance.use(Excuse.UNSAVED)
         return self.allowance.given_up(cause)
+
+    def may_fall_behind(self, own: Publisher) -> bool:
+        """Whether a recovered filter may have made less output than it had sent before, for want of
+        this publisher's events. As much of its next output then passes for duplicates."""
+        excuse, has_results = self.excuse(own), self._chain.job.has(*OPERATORS)
+        continues = excuse is Excuse.AT_SUPPLIER or (excuse is Excuse.CUT and has_results)
+        return continues and bool(self._world.deaths.keys() - {own.host})
 
     def may_restart(self, own: Publisher) -> bool:
         """Whether filters may have begun anew with the events of a publisher."""

@@ -208,6 +208,8 @@ class Play:
         """New events reach every reader, though no channel is closed."""
         yield LOOK
         publishers = self._publishers
+        if lost := sum(len(e.rows) for e in publishers.all if self._losses.may_fall_behind(e)):
+            publishers.publish_last(range(-min(2 * lost, 140), 0))
         count = 1 + 3 * sum(each.kind in ALIGNED for each in self._job.links)
         # At once, those of one supplier would make those of an idle one late.
         size = 1 if any(each.idles for each in self._job.links) else count

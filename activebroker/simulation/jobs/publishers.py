@@ -199,9 +199,12 @@ class Publishers:
             yield step.over / step.times
 
     def publish_last(self, numbers: range) -> None:
-        """Events that all filters want, each in a window of its own."""
+        """Events that all filters want, each in a window of its own. Those with negative numbers
+        only precede the last events."""
         for own in self.open:
-            self._send(own, [(LAST_TIME // UNIT + 20 * n + 4, 0, 0) for n in numbers], True)
+            self._send(
+                own, [(LAST_TIME // UNIT + 10 * n + 4, 0, 0) for n in numbers], numbers.start >= 0
+            )
 
     @property
     def open(self) -> list[Publisher]:
