@@ -86,8 +86,7 @@ def pack(
         both = f"{spec.name} has both shared objects and intercept hooks"
         check(both, Feature.SHARED_OBJECTS, Feature.INTERCEPTS)
     # On several brokers, the partitioner alone decides in which order the parents' events come.
-    # An operator gets them in time order, and its results follow from that.
-    interleaves = parents and spec.operator is None and not spec.lineage.partitioned
+    interleaves = parents and not spec.lineage.partitioned
     commits = bool(interleaves or modes) or not is_deterministic(spec.cls) or spec.lineage.commits
     try:
         special = [cls for each in inputs for cls in subtypes(spec.classes, each)]
