@@ -231,7 +231,11 @@ def check_keyed(cls: type[FIFOFilter], type: EventType) -> None:
     if cls.on_idle is not KeyedFilter.on_idle or cls.idle_after is not None:
         check(f"{name} has on_idle or idle_after", Feature.KEYED, Feature.ON_IDLE)
     if hooks := intercepts(cls):
-        check(f"{name} has {hooks[0]}", Feature.KEYED, Feature.INTERCEPTS)
+        check(
+            f"{name} has {hooks[0]}: a keyed filter never calls it",
+            Feature.KEYED,
+            Feature.INTERCEPTS,
+        )
     if fixed := [each for each in parameters(cls) if each in _FIXED]:
         raise InvalidFilter(
             f"{name}.parameters names {fixed[0]!r}, which only the class can set: it cannot change "
