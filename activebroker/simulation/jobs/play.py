@@ -175,7 +175,9 @@ class Play:
         if (name := pick(list(filter(member_of, world.hosts)), step.object)) and not world.era:
             world.revoked.add(name)
             world.silence.excuse(name, math.inf)
-            yield from self._programs.attempt(Revoke(member_of(name)))
+            answer = yield from self._programs.attempt(Revoke(member_of(name)))
+            if world.era:  # the token has ended with its fabric
+                self._programs.expected(answer)
 
     def _fail_server(self, step: Step) -> None:
         system = pick(list(self._world.systems.values()), step.object)
