@@ -7,7 +7,7 @@ from activebroker.simulation.checks.allowance import Allowance, Excuse
 from activebroker.simulation.jobs.chain import Chain
 from activebroker.simulation.jobs.publishers import Origin, Publisher
 from activebroker.simulation.jobs.readers import Reader
-from activebroker.simulation.model.job import BATCHES, LEFT, OPERATORS
+from activebroker.simulation.model.job import BATCHES, LEFT, OPERATORS, SHARED
 from activebroker.simulation.world.host import Host
 from activebroker.simulation.world.world import World
 
@@ -36,6 +36,8 @@ class Losses:
         """Whether a filter may have run in its process, without checkpoints."""
         links, options = self._chain.links, self._world.options
         is_first = bool(links) and links[0].kind in self._chain.at_supplier
+        if links and links[0].groups and links[0].kind not in SHARED and not options.data:
+            is_first = True  # its partitioner
         return is_first and own.root == LEFT and not (options.causal or options.partitions)
 
     def may_lack(self, origin: Origin) -> bool:

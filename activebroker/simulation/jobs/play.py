@@ -220,10 +220,12 @@ class Play:
             yield LOOK
         # An aligned filter may wait for a supplier that has died until its channel is closed.
         is_held = self._job.has(*ALIGNED) and any(map(self._losses.is_cut, publishers.all))
-        if publishers.all[0] in publishers.open and not is_held:
+        if {each.root for each in publishers.open} == set(publishers.roots) and not is_held:
             for reader in self._readers.all:
                 while reader.has_stayed and not reader.has_last():
                     yield LOOK
+        else:
+            yield LOST_AFTER / 2  # a join ends with its first parent, so let the events pass it
 
     def _close(self) -> Script[None]:
         for name in self._publishers.roots:

@@ -201,8 +201,6 @@ def given_up(hub: Node) -> dict[str, str]:
             found[each.name] = Cause.QUARANTINE if is_shelved else Cause.FILTER_FAILED
         elif each.closed and each.cause not in (Cause.CLOSED, Cause.REVOKED):
             found[each.name] = each.cause
-        elif "died" in hub.directory._scheduler.parked.get(each.name, ""):
-            found[each.name] = Cause.QUARANTINE
     return found
 
 
