@@ -113,7 +113,8 @@ class Trial:
         for phase, (step, payments) in enumerate(zip(self.setup.steps, middle, strict=True), 1):
             self.phase, third = phase, len(payments) // 3
             self.publish(payments[:third])
-            self.await_results(before=phase * PHASE)
+            # Well into the phase, or a change could meet earlier payments that still wait.
+            self.await_results(before=phase * PHASE + PHASE // 8)
             publishing = self.pool.submit(self.publish, payments[third:], pause=0.03)
             time.sleep(self.draw.uniform(0, 0.15))  # where in the traffic the step falls
             getattr(self, step)()
