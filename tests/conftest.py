@@ -189,8 +189,8 @@ def _cpu_seconds(request: pytest.FixtureRequest) -> Iterator[None]:
 def _loggers_as_they_were() -> Iterator[None]:
     """The commands of the simulator and the broker set levels for the rest of their process."""
     yield
-    for part in ("activebroker", "activebroker.node", "activebroker.directory"):
-        logging.getLogger(part).setLevel(logging.NOTSET)
+    for part in ("", ".node", ".directory", ".io", ".filters"):
+        logging.getLogger(f"activebroker{part}").setLevel(logging.NOTSET)
 
 
 @pytest.fixture
