@@ -356,26 +356,6 @@ class Outlet(Retention):
         if finished and not retains:
             self.let_go()
 
-    def close(self, flow_id: int) -> None:
-        """Stop at once: the inlet is gone, though its subscriber may come back elsewhere."""
-        if (flow := self.flows.pop(flow_id, None)) is None:
-            for each in self.subscribers.served_last_by(flow_id):
-                if each.closed:
-                    each.left = True  # its inlet is gone, and waits for no end
-                    self._leave(each)
-            return
-        subscriber = self.subscribers.get(flow.spec.subscriber)
-        if subscriber is not None and subscriber.flow is flow:
-            subscriber.flow = None
-            if not (subscriber.retains or subscriber.tracks):
-                del self.subscribers[flow.spec.subscriber]
-
-    def lost(self, peer: str) -> None:
-        """A node is gone: its subscribers take nothing any more, but may come back elsewhere."""
-        for flow in list(self.flows.values()):
-            if flow.spec.target == peer:
-                self.close(flow.spec.id)
-
     def drop(self, subscriber: str) -> None:
         """The subscriber is gone for good."""
         self.beside.pop(subscriber, None)
