@@ -26,7 +26,16 @@ from activebroker.simulation.jobs.oracle import STREAMS
 from activebroker.simulation.jobs.programs import AGAIN, LOOK, OWNER, Programs, Script, succeeded
 from activebroker.simulation.model.expected_contents import Content
 from activebroker.simulation.model.filters import All, payload_of
-from activebroker.simulation.model.job import ALIGNED, JOINS, LEFT, OPERATORS, RIGHT, Job, Link
+from activebroker.simulation.model.job import (
+    ALIGNED,
+    JOINS,
+    LEFT,
+    MEMBERS_HOST,
+    OPERATORS,
+    RIGHT,
+    Job,
+    Link,
+)
 from activebroker.simulation.model.scenario import Step
 from activebroker.simulation.world.seats import WorkerCrash
 from activebroker.simulation.world.user_records import Channel
@@ -190,7 +199,10 @@ class Chain:
         to, *others = self._place(link, step.place, may and bool(step.choice))
         move = Move(link.kind, to, "", self._world.options.patience, tuple(others))
         before = self._world.counts["origin HANDED_OVER"]
-        if succeeded((yield from self._programs.attempt(move))):
+        answer = yield from self._programs.attempt(move)
+        if answer.error and to == SUPPLIER and answer.error.details.get("node") == MEMBERS_HOST:
+            self._programs.expected(answer)  # a member's process runs nobody else's code
+        elif succeeded(answer):
             has_moved = self._world.counts["origin HANDED_OVER"] > before
             self._programs.took_effect(Feature.MOVE, has_moved)
 

@@ -197,8 +197,8 @@ def given_up(hub: Node) -> dict[str, str]:
         if isinstance(each, Derived) and each.recovery.durable and each.recovery.trouble == UNSAVED:
             found[each.name] = Cause.NO_CHECKPOINT
         elif isinstance(each, Derived) and each.stopped:
-            is_shelved = each.recovery.durable and not each.stages
-            found[each.name] = Cause.QUARANTINE if is_shelved else Cause.FILTER_FAILED
+            # With data directories, a filter in quarantine is stopped instead of closed.
+            found[each.name] = Cause.QUARANTINE if each.recovery.durable else Cause.FILTER_FAILED
         elif each.closed and each.cause not in (Cause.CLOSED, Cause.REVOKED):
             found[each.name] = each.cause
     return found

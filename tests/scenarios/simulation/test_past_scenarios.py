@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from planting_for_tests import Plants, found
 from sizes_for_tests import share
 
-from activebroker.directory.handlers import channels
+from activebroker.directory.handlers import derivations
 from activebroker.directory.model.flow import Flow
 from activebroker.node.dataplane.flow import log_outlet as logged
 from activebroker.node.execution.log_writer import LogWriter
@@ -23,7 +23,7 @@ FIRST = REPLAYING * AIMED
 PLANTS = Plants()
 
 
-@PLANTS.add("a replay does not wait for its consumer", channels, "plan_replays")
+@PLANTS.add("a replay does not wait for its consumer", derivations, "plan_replays")
 def _(original):
     return lambda logs, since, waits: original(logs, since, False)
 
