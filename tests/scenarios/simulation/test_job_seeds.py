@@ -48,15 +48,15 @@ def _(original):
 # The first seed that finds each, in jobs with these features alone. The search continues from
 # there if the traffic has changed.
 FOUND = {
-    "a recovered partitioner cuts other rounds": (0, F.KEY_GROUPS, F.WINDOW, F.DATA),
+    "a recovered partitioner cuts other rounds": (12, F.KEY_GROUPS, F.WINDOW, F.DATA),
     "a new worker does not repeat the history": (0, F.WORKERS, F.LARGE_STATE),
     "a wrong timestamp advances the watermark": (0, F.MAX_JUMP),
     "the merger forwards group after group": (0, F.KEY_GROUPS),
-    "the state is not restored": (0, F.MOVE, F.RULES),
+    "the state is not restored": (28, F.MOVE, F.RULES),
     "the checkpoint's state is not restored": (0, F.DATA, F.RESTART, F.PATTERN),
-    "a filter that is there keeps its old parameters": (0, F.RECONFIGURE),
-    "saved output is not sent again": (0, F.JOIN, F.DATA, F.RESTART),
-    "a sink ignores the mark of its earlier place": (0, F.SINK, F.DATA, F.RESTART),
+    "a filter that is there keeps its old parameters": (4, F.RECONFIGURE),
+    "saved output is not sent again": (1, F.JOIN, F.DATA, F.RESTART),
+    "a sink ignores the mark of its earlier place": (8, F.SINK, F.DATA, F.RESTART),
     "a source begins a new stream at each start": (0, F.SOURCE, F.DATA, F.RESTART),
 }
 

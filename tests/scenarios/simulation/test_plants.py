@@ -34,7 +34,7 @@ FOUND = {
     "a filter goes on before its new parameters are saved": 1576,
     "a filter that is there keeps its old parameters": 94,
     "a filter that comes later gets the old parameters": 94,
-    "a relay is asked to run what it passes on": 1548,
+    "a relay is asked to run what it passes on": 359,
     "a checkpoint is sent before its outputs are acknowledged": 809,
     "inputs are acknowledged before the directory has the checkpoint": 205,
     "the retained events go with the flow that is lost": 207,
