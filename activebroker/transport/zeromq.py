@@ -129,6 +129,11 @@ class ZeroMQTransport:
             each for head, buffers in frames for each in self._cutter.messages([head, *buffers])
         )
         line = self._dialler.lines.get(peer)
+        if line is not None and address not in (None, line.address):
+            # The line leads to an earlier process of this name. If the node has only answered
+            # that, and had no link with it, nothing else ends the line.
+            self._dialler.hang_up(peer)
+            line = None
         # A peer that cannot be dialled, as behind a NAT, is reached by its own connection.
         if line is not None and not (line.is_late and peer in self._dialled_by):
             self._dialler.send(line, messages)

@@ -113,6 +113,21 @@ def test_a_forgotten_peer_is_dialled_anew(make):
     assert receive(b, 1) == [(b"2", [])]
 
 
+def test_a_peer_that_comes_back_at_another_address_is_dialled_there(make):
+    a, old = make("a"), ZeroMQTransport("b", KEY, LISTEN)
+    a.transmit("b", old.address, [(b"1", [])])
+    assert receive(old, 1) == [(b"1", [])]
+    old.transmit("a", None, [(b"answer", [])])
+    assert receive(a, 1) == [(b"answer", [])]
+    new = make("b")
+    old.close()
+    for _ in range(50):  # as a link repeats what is lost
+        a.transmit("b", new.address, [(b"2", [])])
+        if arrived := receive(new, 1, 0.2, sender=a):
+            break
+    assert arrived[:1] == [(b"2", [])]
+
+
 ON_ONE_MACHINE = pytest.mark.parametrize("sockets", ["unix"], indirect=True)
 ANSWERING = f"""
 from activebroker.transport import ZeroMQTransport
