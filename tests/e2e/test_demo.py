@@ -69,6 +69,7 @@ def interrupt_amid(process: "subprocess.Popen[str]") -> str:
     return rest
 
 
+@pytest.mark.slow(ci=True)
 def test_quick_in_one_process() -> None:
     with demo("--quick", "--local", "--no-spark") as process:
         output, _ = process.communicate(timeout=100)

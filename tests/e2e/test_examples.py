@@ -160,6 +160,7 @@ def test_a_filter_adapts_at_a_broker_too(fabric: ab.Fabric) -> None:
     adaptive(module, module.run(fabric, at="dallas"))
 
 
+@pytest.mark.slow(ci=True)
 def test_a_device_joins_a_broker() -> None:
     assert load("device").main() == HOT
 

@@ -175,6 +175,7 @@ def kill_embedded(kills, request, folder):
         print("embedded:", check(read_log(fabric), folder, reported + 5))
 
 
+@pytest.mark.slow(ci=True)
 def test_one_broker_is_killed(request, tmp_path):
     kill_brokers("one", 1, request, tmp_path)
 

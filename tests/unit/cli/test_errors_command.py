@@ -40,6 +40,7 @@ def fail(fabric, *orders):
     assert errors.wait(before + len(orders), 30)
 
 
+@pytest.mark.slow(ci=True)
 def test_dead_letters_are_shown_replayed_and_discarded(fabric, tmp_path):
     assert run("errors", "totals") == ""
     fail(fabric, Order(0), Order(1, ODD), Order(0))

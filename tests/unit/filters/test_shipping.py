@@ -84,6 +84,7 @@ def test_a_shipped_state_leaves_its_classes_alone(rules: Any) -> None:
     assert rules.Rule.holds is holds
 
 
+@pytest.mark.slow(ci=True)
 def test_an_event_class_is_one_where_its_module_is_not(rules: Any, tmp_path: Path) -> None:
     """It, its fields' defaults, and the class that somebody derives from it there."""
     described = describe(EventType.of(rules.Reading))

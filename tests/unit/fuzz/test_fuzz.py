@@ -29,11 +29,13 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     metafunc.parametrize("seed", range(rounds))
 
 
+@pytest.mark.slow(ci=True)
 def test_batches(seed: int) -> None:
     taken, _, of, _ = run("batches_for_tests.py", seed, guarding(5_000)).split()
     assert 0 < int(taken) < int(of)
 
 
+@pytest.mark.slow(ci=True)
 def test_frames(seed: int) -> None:
     assert "good events" in run("frames_for_tests.py", seed, guarding(20_000))
 

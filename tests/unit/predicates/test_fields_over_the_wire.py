@@ -199,6 +199,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         metafunc.parametrize("turn", range(turns))
 
 
+@pytest.mark.slow(ci=True)
 @pytest.mark.filterwarnings(
     "ignore::activebroker.core.errors.FilterWarning"
 )  # some forward nothing
@@ -208,6 +209,7 @@ def test_filters_on_fields_of_every_kind(nodes, block, database):
     assert exact >= PROGRAMS // 5, "too few are exact to show anything"
 
 
+@pytest.mark.slow(ci=True)
 @pytest.mark.filterwarnings("ignore::activebroker.core.errors.FilterWarning")
 def test_filters_on_the_classes_of_every_library(nodes, turn, database):
     exact, wrong = check(nodes, OTHERS[turn % len(OTHERS)], turn, database)

@@ -187,6 +187,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         metafunc.parametrize("many", range(rounds // 2 or guarding(20)))
 
 
+@pytest.mark.slow(ci=True)
 def test_generated_filters(block):
     for seed in range(block * 100, block * 100 + 100):
         assert violations_of(seed) == [], f"seed {seed}"
@@ -198,6 +199,7 @@ def test_generated_filters_of_typed_contents(block, database):
         assert typed_violations_of(seed, database) == [], f"seed {seed}"
 
 
+@pytest.mark.slow(ci=True)
 def test_generated_filters_that_sql_has_other_words_for(block, database):
     for seed in range(block * 100, block * 100 + 40):
         assert typed_violations_of(seed, database, for_sql=True) == [], f"seed {seed}"

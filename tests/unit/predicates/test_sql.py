@@ -173,6 +173,7 @@ on_terms = st.recursive(
 )
 
 
+@pytest.mark.slow(ci=True)
 @settings(max_examples=share(300))
 @given(trees(FIELDS), batches())
 def test_conditions_on_fields_keep_what_python_keeps(duck, predicate, batch):
@@ -590,6 +591,7 @@ def test_a_dictionary_is_a_column_of_its_values(engine):
         engine.check_all([Predicate.parse(text)], batch)
 
 
+@pytest.mark.slow(ci=True)
 def test_constants_that_sql_has_not_are_no_trouble(engine):
     batch = columns(p=(pa.float64(), [1.0, math.nan]), q=(pa.string(), ["a", ""]))
     for value in map(Const, (10**400, 10**5000, math.nan, "\ud800", "a\0b", timedelta(1))):
