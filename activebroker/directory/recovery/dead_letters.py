@@ -15,6 +15,7 @@ from activebroker.directory.model.dead_letter_ledger import SPAN, Ledger, Remain
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.parts import Stage
+from activebroker.directory.model.roles import Log
 from activebroker.protocol.letters import (
     DiscardLetters,
     FeedLetters,
@@ -92,8 +93,9 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change[Roun
 
     if channel.stopped:
         raise failure("an error has stopped its filter. Upgrade it first", Cause.FILTER_FAILED)
-    # A filter that was recovered first makes again what it had made, of the same states.
-    if not (yield from wiring.pushdown.flush(channel, until)):
+    # A filter that was recovered first makes again what it had made, of the same states. And
+    # a stream is not over here while a log above has yet to send its last events.
+    if not (yield from wiring.pushdown.flush(channel, until, _is_below_log(channel))):
         raise failure(
             "its filter has not had its earlier events in time (is a consumer slow?). Try again",
             Cause.TIMEOUT,
@@ -138,6 +140,11 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change[Roun
             raise failure(answer, Cause.REFUSED)
         replayed += answer
     return Round(replayed, letters[-1].number, upto)
+
+
+def _is_below_log(channel: Channel) -> bool:
+    sources = channel.sources if isinstance(channel, Derived) else ()
+    return any(isinstance(each, Log) or _is_below_log(each) for each in sources)
 
 
 def _ledger(context: Context, channel: Channel) -> Ledger:

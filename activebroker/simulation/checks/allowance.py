@@ -79,7 +79,7 @@ class Excuse(StrEnum):
     AWAY_AT_UPGRADE = "events: their supplier was reconnecting during an upgrade"
     STATE_LOST = "events: in the filters of a fabric that restarts without data"
     AT_SUPPLIER = "events: in a filter at a supplier that has lost the fabric"
-    BATCH_REPEATED = "events: a repeated batch reaches a subscription by a new way"
+    REPEATED = "events: sent again, and reach a subscription by a new way"
     AHEAD = "events: a lost consumer was ahead of a keyed state"
 
 

@@ -235,10 +235,6 @@ class DurableWorld(Site):
             host.disk.lose_power()
         super().end_process(host)
 
-    def kill(self, name: str) -> None:
-        self.hosts[name].rejoining = False
-        super().kill(name)
-
     def make_home(self, name: str) -> bool:
         return name != self.gone and super().make_home(name)
 

@@ -46,12 +46,22 @@ class Losses:
             return origin.number >= own.acknowledged
         return excuse is not None and not origin.is_last
 
-    def may_repeat_batches(self, reader: Reader) -> bool:
-        """Only logs and filters at brokers remember the numbers of batches."""
-        is_new = reader.has_switched or (
-            reader.consumer and reader.consumer.gaps and not reader.depth
+    def gaps(self, reader: Reader, own: Publisher) -> int:
+        """How many runs of events a subscription may lack: it was away, or has switched while their
+        supplier was."""
+        if reader.consumer is None:
+            return 0
+        is_unmarked = reader.has_switched and own.host in self._world.deaths
+        return self.allowance.gaps(reader.consumer, own.name) + is_unmarked
+
+    def may_repeat(self, reader: Reader, own: Publisher) -> bool:
+        """A subscription that has switched does not know the earlier offsets of a source, nor the
+        numbers of batches. One that rejoins a root does not know those numbers either."""
+        has_rejoined = reader.consumer and reader.consumer.gaps and not reader.depth
+        may = (reader.has_switched and own.supplier is None) or (
+            has_rejoined and own.name == BATCHES
         )
-        return self.allowance.use(Excuse.BATCH_REPEATED if is_new else None)
+        return self.allowance.use(Excuse.REPEATED if may else None)
 
     def may_refuse_flush(self, own: Publisher, host: Host, error: ActiveBrokerError) -> bool:
         if not isinstance(error, FilterStopped | LogUnavailable):

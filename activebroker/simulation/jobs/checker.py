@@ -16,7 +16,6 @@ from activebroker.simulation.jobs.publishers import Origin, Publishers
 from activebroker.simulation.jobs.readers import ALWAYS, Reader
 from activebroker.simulation.model.job import (
     ALIGNED,
-    BATCHES,
     JOINS,
     LEFT,
     OPERATORS,
@@ -138,9 +137,9 @@ class Checker:
         if (wrong := compare(seen, expected, first, is_complete)) is None:
             return None
         own = self._origins((due or got)[0].trace)[0].publisher
-        if own.name == BATCHES and len(set(got)) < len(got) and losses.may_repeat_batches(reader):
+        if len(set(got)) < len(got) and losses.may_repeat(reader, own):
             return self._lane(reader, list(dict.fromkeys(got)), due)
-        excuse, gaps = losses.excuse(own), self._gaps(reader, own.name)
+        excuse, gaps = losses.excuse(own), losses.gaps(reader, own)
         if not losses.allowance.use(excuse or (Excuse.GAP if gaps else None)):
             return wrong
         if excuse is Excuse.STATE_LOST:
@@ -182,12 +181,9 @@ class Checker:
     def _is_certain(self, reader: Reader, row: Row) -> bool:
         """Whether it is owed in spite of the failures."""
         origins = self._origins(row.trace)
-        if self._gaps(reader, origins[0].publisher.name) and not any(e.is_last for e in origins):
+        if self._losses.gaps(reader, origins[0].publisher) and not any(e.is_last for e in origins):
             return False
         return self._is_owed(reader, row) and not any(map(self._losses.may_lack, origins))
-
-    def _gaps(self, reader: Reader, supplier: str) -> int:
-        return self._losses.allowance.gaps(reader.consumer, supplier) if reader.consumer else 0
 
     def _gained(self, reader: Reader, content: object, trace: str) -> Iterator[str]:
         """An added aggregate is None in the windows that were open, and right in the others."""

@@ -251,6 +251,7 @@ class World(Surroundings):
     def kill(self, name: str) -> None:
         """The process is gone. The directory alone may be notified, before there is another one."""
         host = self.hosts[name]
+        host.rejoining = False
         self.cover("crash", name)
         self.note("fault", name, "crash")
         self.deaths.setdefault(name, self.env.now)
