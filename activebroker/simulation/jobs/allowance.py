@@ -56,8 +56,10 @@ class Losses:
 
     def may_repeat(self, reader: Reader, own: Publisher) -> bool:
         """A subscription that has switched does not know the earlier offsets of a source, nor the
-        numbers of batches. One that rejoins a root does not know those numbers either."""
+        numbers of batches. One that rejoins a root does not know those numbers either, nor does a
+        filter at a supplier that has lost the fabric."""
         has_rejoined = reader.consumer and reader.consumer.gaps and not reader.depth
+        has_rejoined = has_rejoined or self.excuse(own) is Excuse.AT_SUPPLIER
         may = (reader.has_switched and own.supplier is None) or (
             has_rejoined and own.name == BATCHES
         )

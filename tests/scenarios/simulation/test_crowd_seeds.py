@@ -16,6 +16,7 @@ from activebroker.node.dataplane.flow.subscribers import Subscriber
 from activebroker.node.dataplane.narrow_flows import NarrowFlows
 from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import Plane
+from activebroker.node.dataplane.stage.activity import Activity
 from activebroker.node.dataplane.stage.bypass import Bypass
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.links import link
@@ -121,7 +122,7 @@ def watch_bypasses(monkeypatch):
     def get(self, name):
         if self in out_of_date and name not in constant:
             user = sys._getframe(1)
-            while isinstance(user.f_locals.get("self"), Stage | Inlet | Outlet):
+            while isinstance(user.f_locals.get("self"), Stage | Activity | Inlet | Outlet):
                 user = user.f_back
             module = user.f_globals["__name__"]
             if module.startswith("activebroker.node") and module != Bypass.__module__:
