@@ -21,6 +21,7 @@ from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Derived, Made, Relay, inputs_of
 from activebroker.directory.model.roles import Log
+from activebroker.directory.model.streams import suppliers_of
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
 from activebroker.directory.recovery.quarantine import MINUTE, Budget, Record, acquit
 from activebroker.directory.recovery.restart import Refusals, Restart, Stages
@@ -323,6 +324,9 @@ class RecoveryScheduler:
                 above = (branch or graph.relay_at(outlet) or made.parent).name
                 prefix = branch.prefix if branch else ""
                 names = [prefix + each for each in self._records.get(above, Record()).stuck]
+                # A log has no record. A filter that starts in its past has had events at once.
+                if isinstance(made, Derived) and made.definition.replay and not inputs:
+                    names = [*suppliers_of(made), *made.root.absent, *made.root.former][:1]
                 stuck |= {each: inputs.get(each, NOWHERE) for each in names}
         for _, name, supplier in self._cut_off:
             if name == made.name:  # its supplier has died as well, and is not there to ask

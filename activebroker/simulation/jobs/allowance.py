@@ -5,6 +5,7 @@ from __future__ import annotations
 from activebroker.core.errors import ActiveBrokerError, FilterStopped, LogUnavailable
 from activebroker.simulation.checks.allowance import Allowance, Excuse
 from activebroker.simulation.jobs.chain import Chain
+from activebroker.simulation.jobs.filters import POISONED
 from activebroker.simulation.jobs.publishers import Origin, Publisher
 from activebroker.simulation.jobs.readers import Reader
 from activebroker.simulation.model.job import BATCHES, LEFT, OPERATORS, SHARED
@@ -53,6 +54,13 @@ class Losses:
             return 0
         is_unmarked = reader.has_switched and own.host in self._world.deaths
         return self.allowance.gaps(reader.consumer, own.name) + is_unmarked
+
+    def may_follow_replay(self, origin: Origin) -> bool:
+        """Whether an event may have met the state of its key with replayed letters, and without."""
+        own, deaths = origin.publisher, self._world.deaths
+        was_away = own.host in deaths if own.host else bool(deaths)
+        may = self._chain.replayed and was_away and own.rows[origin.number].group == POISONED
+        return self.allowance.use(Excuse.EARLY_REPLAY if may else None)
 
     def may_repeat(self, reader: Reader, own: Publisher) -> bool:
         """A subscription that has switched does not know the earlier offsets of a source, nor the

@@ -226,7 +226,9 @@ class Checker:
         for kind, trace, version, count in (each.split("|") for each in marks.split()):
             mark = int(version), int(count)
             before = self._marks.setdefault(kind, {}).setdefault(trace, mark)
-            if before != mark and not self._is_lossy(trace):
+            if before == mark or self._is_lossy(trace):
+                continue
+            if not any(map(self._losses.may_follow_replay, self._origins(trace))):
                 yield f"state: {kind} has marked {trace} with {mark}, and for others with {before}"
 
     def _states(self, link: Link, depth: int) -> Iterator[str]:
