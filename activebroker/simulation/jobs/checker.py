@@ -45,9 +45,10 @@ class Checker:
             if link.kind in JOINS:
                 sides = (chain.name_at(depth), rows), (RIGHT, self._published(RIGHT))
                 rows = [r._replace(supplier=f"{p}/{r.supplier}") for p, own in sides for r in own]
-            self._expected.append(
-                expect(link, rows, chain.letters.get(link.kind, ()), chain.job.jumps)
-            )
+            letters = set(chain.letters.get(link.kind, ()))
+            if not is_over and self._is_strict(depth):  # a late event may never have come so far
+                letters |= expect(link, rows, (), chain.job.jumps).late
+            self._expected.append(expect(link, rows, letters, chain.job.jumps))
 
     def _published(self, root: str) -> list[Row]:
         return [row for own in self._publishers.all if own.root == root for row in own.rows]
@@ -87,6 +88,10 @@ class Checker:
             return False
         above = self._chain.links[:depth]
         return all(each.ordered and not (each.fails and self._chain.replayed) for each in above)
+
+    def _is_strict(self, depth: int) -> bool:
+        """Whether a link surely refuses the events that the oracle finds late."""
+        return self._has_known_times(depth) and not self._was_flushed(depth + 1)
 
     def _awaits_all(self, depth: int) -> bool:
         """Whether an aligned filter has waited for every supplier, from the first event on."""
@@ -205,8 +210,7 @@ class Checker:
         self._world.counts["dead letters"] += len(letters)
         if link.kind in ALIGNED:
             may = expected.late if self._awaits_all(depth) else set(expected.inputs)
-            is_strict = self._has_known_times(depth) and not self._was_flushed(depth + 1)
-            must = expected.late - expected.unwanted if is_strict else set()
+            must = expected.late - expected.unwanted if self._is_strict(depth) else set()
         else:
             may = expected.poisoned
             must = set() if chain.asked[link.kind] else expected.poisoned

@@ -85,7 +85,7 @@ def _options(rng: random.Random, features: frozenset[Feature]) -> Options:
         straggling=pick((0.0, 0.0, 0.02, 0.1)),
         slowest=pick((0.001, 0.01, 0.01, 0.05)),
         jitter=pick((0.0, 0.5, 1.0)),
-        blob=pick((0, 0, 100_000)) * has(F.SLOW),
+        blob=(blob := pick((0, 0, 100_000)) * has(F.SLOW)),
         pace=pick((0.0, 0.0, 0.0, 0.02)),
         work=pick((0.0, 0.001, 0.005, 0.03)),
         patience=pick((20.0, 20.0, 20.0, 20.0, 3.0, 0.3)),
@@ -94,7 +94,7 @@ def _options(rng: random.Random, features: frozenset[Feature]) -> Options:
         restarts=restarts,
         noticed=0.0 if rng.random() < 0.15 else 0.05,
         supervised=pick((0.0, 0.0, 0.0, 0.0, 0.5)) * has(F.DEAD_LETTERS),
-        block=pick((24, 200)) * has(F.LARGE_STATE),
+        block=(pick((24, 200)) + blob) * has(F.LARGE_STATE),  # a state may hold events
         routing=pick(list(ROUTERS)[1:]) if has(F.ROUTING) else "direct",
         zones=pick((1, 2, 3)) if has(F.ROUTING) else 1,
         causal=has(F.CAUSAL),
