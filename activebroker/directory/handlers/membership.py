@@ -105,7 +105,8 @@ class Membership:
         """Another process that has the name of the supplier or the channel that a request wants
         to make."""
         bearer: str | None = None
-        if isinstance(body, OpenSupplier):
+        # A source tries again by itself. If it waited here, its request to close could come first.
+        if isinstance(body, OpenSupplier) and not body.source:
             channel = self._graph.channels.get(body.channel)
             own = None if channel is None else channel.outlet(body.supplier)
             bearer = None if own is None else own.node

@@ -82,7 +82,8 @@ class StoppedUpgrades:
             logs = (each for each in graph.children(channel) if isinstance(each, Log))
             for log in [each for each in logs if each.stopped and not each.closed]:
                 yield from self._reopen(log)
-        channel.onward, channel.whole_after = EVERYTHING, None
+        # Those offsets are sequence numbers, which a subscriber must not compare with counts.
+        channel.onward, channel.whole_after = EVERYTHING, None if channel.sequenced else {}
         yield from pushdown.narrow(channel)
         retaining = graph.retaining(channel.parent, channel.name)
         order = (SetPredicate(each.id, channel.name, channel.interest) for each in retaining)

@@ -22,6 +22,8 @@ class Losses:
         """Why some events of a publisher may be missing."""
         if self._world.era:
             return Excuse.STATE_LOST
+        if self._chain.revived:
+            return Excuse.REVIVED
         if self.is_beside(own) and own.host in self._world.deaths:
             return Excuse.AT_SUPPLIER
         return Excuse.CUT if self.is_cut(own) else None
@@ -94,4 +96,4 @@ class Losses:
     def may_restart(self, own: Publisher) -> bool:
         """Whether filters may have begun anew with the events of a publisher."""
         is_kept = own.name == BATCHES and self.is_beside(own)
-        return is_kept or self.excuse(own) in (Excuse.STATE_LOST, Excuse.AT_SUPPLIER)
+        return is_kept or self.excuse(own) not in (None, Excuse.CUT)

@@ -58,6 +58,7 @@ class Chain:
         # By kind, the latest version that was asked for, and the latest whose call has returned.
         self.asked, self.confirmed = Counter[str](), Counter[str]()
         self.at_supplier: set[str] = set()  # the kinds that were ever asked to run there
+        self.revived = False  # a filter was upgraded after a fault had stopped it
         self.replayed = False  # letters may have been
         self.letters: dict[str, list[str]] = {}  # in the end, by kind: their traces
         self.total: int | None = None  # in the end: the value of the shared object
@@ -230,18 +231,22 @@ class Chain:
         names, input = [f"{kind}.{PARTIAL}"] * link.partial + [kind], READING
         for name in names if upgrades else names[:1]:
             if succeeded(answer := (yield from programs.attempt(DescribeFilter(name)))):
-                info = answer.result
+                info, world = answer.result, self._world
+                self.revived |= upgrades and info.dormant and bool(world.killers)
                 body = pack(self._codes[kind], version, info.envelope, info.branches, input)
                 input, patience = payload_of(body.envelope).output, self._world.options.patience
                 answer = yield from programs.attempt(replace(body, channel=name, patience=patience))
             if answer.error and answer.error.cause == Cause.OUTDATED and was_pending:
                 programs.expected(answer)
+            if answer.error and answer.error.cause == Cause.REFUSED and kind == "unsaved":
+                programs.expected(answer)  # a state that cannot be pickled cannot be migrated
             if not succeeded(answer):
                 break
         if succeeded(answer) and (upgrades or kind not in OPERATORS):
             self.confirmed[kind] = version
         if upgrades and link.groups and not succeeded(answer):
             self._half_upgraded.add(kind)
+        self.revived |= upgrades and any(not each.inlet for each in self._world.costly)
         self._changing.remove(kind)
         return succeeded(answer)
 
@@ -256,6 +261,8 @@ class Chain:
             replay = ReplayLetters(link.kind, self._world.options.patience)
             if succeeded(answer := (yield from self._programs.attempt(replay))):
                 self._programs.took_effect(Feature.DEAD_LETTERS, answer.result.succeeded)
+            elif answer.error and answer.error.cause == Cause.FILTER_FAILED and self._world.costly:
+                self._programs.expected(answer)
 
     def read_letters(self) -> Script[None]:
         for link in self.links[: self.depth]:

@@ -147,7 +147,7 @@ class Checker:
         excuse, gaps = losses.excuse(own), losses.gaps(reader, own)
         if not losses.allowance.use(excuse or (Excuse.GAP if gaps else None)):
             return wrong
-        if excuse is Excuse.STATE_LOST:
+        if excuse in (Excuse.STATE_LOST, Excuse.REVIVED):
             wrong = None  # a new filter takes again what was not acknowledged, or is in a log
         elif excuse is Excuse.CUT and not gaps and not self._job.has(*ALIGNED, upto=reader.depth):
             wrong = compare(seen, expected, first, False)
@@ -221,6 +221,11 @@ class Checker:
         if lacking and self._is_over:
             yield f"letters: {link.kind} lacks {lacking}"
 
+    def _mixes_losses(self, kind: str) -> bool:
+        """Whether what one supplier has lost may change a link's marks for the others."""
+        depth = next(n for n, each in enumerate(self._chain.links) if each.kind == kind)
+        return bool(self.lossy) and self._job.has(*SHARED, upto=depth + 1)
+
     def _is_lossy(self, trace: str) -> bool:
         """A letter without an event reports a loss."""
         publishers = [each.publisher for each in self._origins(trace)] or self.lossy
@@ -230,7 +235,7 @@ class Checker:
         for kind, trace, version, count in (each.split("|") for each in marks.split()):
             mark = int(version), int(count)
             before = self._marks.setdefault(kind, {}).setdefault(trace, mark)
-            if before == mark or self._is_lossy(trace):
+            if before == mark or self._is_lossy(trace) or self._mixes_losses(kind):
                 continue
             if not any(map(self._losses.may_follow_replay, self._origins(trace))):
                 yield f"state: {kind} has marked {trace} with {mark}, and for others with {before}"
@@ -250,7 +255,7 @@ class Checker:
                 continue
             self._world.counts["states checked"] += len(lane)
             yield from self._versions(link, depth, lane)
-            if self.lossy and self._job.has(*SHARED, upto=depth + 1):
+            if self._mixes_losses(kind):
                 continue
             counts, due = (
                 [marks[r.trace][1] for r in lane],

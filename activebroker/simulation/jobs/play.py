@@ -247,7 +247,7 @@ class Play:
     def _is_calm(self) -> bool:
         world = self._world
         is_quiet = world.env.now > self._restless_from or world.quiet()
-        if not (is_quiet and world.agreed()) or waits_for_a_place(world.directory):
+        if world.down or not (is_quiet and world.agreed()) or waits_for_a_place(world.directory):
             return False
         return not any(awaits_subscribers(each.node) for each in world.alive())
 

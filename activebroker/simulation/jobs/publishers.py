@@ -300,6 +300,8 @@ class Publishers:
         is_tree = step.do == "distribute" and own.name != MEMBER
         body = Distribute(*names, 2, patience) if is_tree else Offload(*names, to, patience)
         answer = yield from self._programs.ask(own.host, body)
+        if own.closed and own.name == MEMBER:  # then it is not the member's any more
+            self._programs.expected(answer)
         self._programs.took_effect(Feature.RELAY, succeeded(answer) and not is_tree)
 
     def change_source(self, step: Step) -> Script[None]:
