@@ -350,7 +350,9 @@ class Restart:
         up: list[tuple[Flow, tuple[int, ...]]] = []
         earlier: list[Flow] = []
         for parent, source, serves in feeds:
-            if not self._lives(source):
+            # A relay whose own feed has drained meanwhile still has the end of the stream to send.
+            drained = isinstance(made, Relay) and source.node in self._members
+            if not (drained or self._lives(source)):
                 continue  # lost meanwhile
             flow = Flow(graph.new_id(), parent, source, inlet)
             before = tuple(
