@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from activebroker.filters.rules.loader import NotLoaded, Rules, load_rules
     from activebroker.filters.shared import Shared
     from activebroker.filters.statedict import StateDict
+    from activebroker.filters.transforms.map import FlatMap, Map
     from activebroker.runtime import Gap
     from activebroker.spark import SparkPlace
     from activebroker.transport import generate_key
@@ -56,12 +57,14 @@ __all__ = [
     "FIFOFilter",
     "Fabric",
     "Failure",
+    "FlatMap",
     "Flow",
     "Gap",
     "Http",
     "Json",
     "KeyedFilter",
     "Load",
+    "Map",
     "Match",
     "Needs",
     "NotLoaded",
@@ -103,6 +106,7 @@ _MODULES = {
     "activebroker.filters.rules.loader": "NotLoaded Rules load_rules",
     "activebroker.filters.shared": "Shared",
     "activebroker.filters.statedict": "StateDict",
+    "activebroker.filters.transforms.map": "FlatMap Map",
     "activebroker.runtime": "Gap",
     "activebroker.spark": "SparkPlace",
     "activebroker.transport": "generate_key",

@@ -13,7 +13,8 @@ from activebroker.aio.connectors import SinkHandle, SourceHandle
 from activebroker.aio.dead_letters import DeadLetters
 from activebroker.aio.subscription import Subscription
 from activebroker.aio.supplier import Supplier
-from activebroker.aio.wrapper import Opening, Wrapper, awaited, making, opening
+from activebroker.aio.transforms import Transforms, deriving
+from activebroker.aio.wrapper import Opening, awaited, making, opening
 from activebroker.core import deprecated
 from activebroker.core.generics import T
 from activebroker.events import Event, EventType
@@ -22,13 +23,14 @@ from activebroker.fabric.callbacks.signature import check_callback
 from activebroker.fabric.requests.since import Since
 from activebroker.fabric.type_hints import Placement, Record, Selector, Transformer
 from activebroker.filters.event_time.operator import Operator
+from activebroker.filters.transforms.transform import Transform
 from activebroker.node.group_member import EVERY
 from activebroker.protocol.specs import Ordering
 from activebroker.runtime import Gap, WhenSlow
 from predicate_extract import Extraction, Predicate
 
 
-class Channel(Wrapper[blocking.Channel[T]]):
+class Channel(Transforms[T]):
     """Suppliers put events in, consumers subscribe, filters derive new channels."""
 
     move = awaited(blocking.Channel.move)
@@ -49,7 +51,9 @@ class Channel(Wrapper[blocking.Channel[T]]):
             self, name: str | None = None, *, keep: bool = False
         ) -> Opening[Supplier[T]]: ...
         @overload
-        async def derive(self, filter: Operator, **kw: Unpack[Placement]) -> Channel: ...
+        async def derive(
+            self, filter: Operator | Transform, **kw: Unpack[Placement]
+        ) -> Channel: ...
         @overload
         async def derive(
             self, filter: builtins.type[Transformer[T, Record]], **kw: Unpack[Placement]
@@ -87,16 +91,8 @@ class Channel(Wrapper[blocking.Channel[T]]):
 
     else:
         supplier = opening(blocking.Channel.supplier, Supplier)
-        derive = making(
-            blocking.Channel.derive,
-            lambda made, calls: Channel(made, calls),
-            undo=blocking.Channel._take_back,
-        )
-        derive_each = making(
-            blocking.Channel.derive_each,
-            lambda made, calls: Channel(made, calls),
-            undo=blocking.Channel._take_back,
-        )
+        derive = deriving(blocking.Channel.derive)
+        derive_each = deriving(blocking.Channel.derive_each)
         log = making(blocking.Channel.log, lambda made, calls: Channel(made, calls))
 
     async def reconfigure(self, *, timeout: float = 10.0, **values: object) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from os import PathLike, fspath
-from typing import Any, Generic, Unpack, overload
+from typing import Any, Unpack, overload
 
 from msgspec import structs
 
@@ -30,11 +30,13 @@ from activebroker.fabric.session.membership import Described, Membership
 from activebroker.fabric.session.process_bound import Bound
 from activebroker.fabric.subscription import NamedSubscription, Subscription
 from activebroker.fabric.supplier import Supplier, check_keep
+from activebroker.fabric.transforms import Transforms
 from activebroker.fabric.type_hints import Placement, Record, Selector, Transformer
 from activebroker.filters import FilterSpec, analyse, pack
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.filter import Everything
 from activebroker.filters.shipping.each import pack_each
+from activebroker.filters.transforms.transform import Transform
 from activebroker.io import Sink, Source
 from activebroker.matching import EVERYTHING
 from activebroker.node.group_member import EVERY, Options
@@ -51,7 +53,7 @@ from activebroker.spark import SparkPlace
 from predicate_extract import Extraction, Predicate
 
 
-class Channel(FilterHandle, Bound, Generic[T]):
+class Channel(FilterHandle, Bound, Transforms[T]):
     """A named stream of events; `Channel[T]` has contents of type `T`.
 
     Get it from `fabric.channel(name, type)` or `channel.derive(filter)`.
@@ -288,7 +290,7 @@ class Channel(FilterHandle, Bound, Generic[T]):
         return membership.steadily(subscribe)
 
     @overload
-    def derive(self, filter: Operator, **kw: Unpack[Placement]) -> Channel: ...
+    def derive(self, filter: Operator | Transform, **kw: Unpack[Placement]) -> Channel: ...
     @overload
     def derive(
         self, filter: type[Transformer[T, Record]], **kw: Unpack[Placement]

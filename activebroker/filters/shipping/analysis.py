@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from contextlib import suppress
 from dataclasses import replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from types import FunctionType
 from typing import TYPE_CHECKING
 
@@ -48,6 +48,9 @@ def extraction_of(
         # Any event may confirm a jump.
         return found if spec.operator.watermark.max_jump is None else replace(found, predicate=TRUE)
     schema, content = _known(input_type)
+    if spec.transform is not None:
+        extract = partial(predicate_extract.extract, schema=schema, content=content, header=header)
+        return spec.transform._extraction(extract, input_type, header)
     target: object = spec.cls if spec.instance is None else spec.instance
     args = spec.args if spec.instance is None else ()
     if spec.cls is FunctionFilter:

@@ -26,6 +26,7 @@ from activebroker.filters.shipping.partitioning import scheme_of
 from activebroker.filters.shipping.runner_settings import Filter, setting_names, variant
 from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.filters.shipping.validation import check_class, check_function
+from activebroker.filters.transforms.transform import Transform
 from predicate_extract import Extraction
 
 
@@ -80,8 +81,14 @@ class FilterSpec:
     @property
     def module(self) -> str:
         """The name of the module where its code is."""
-        written = self.args[0] if self.cls is FunctionFilter else self.cls
-        return getattr(written, "__module__", None) or ""
+        return getattr(self.written, "__module__", None) or ""
+
+    @property
+    def written(self) -> Any:
+        """What the user has written: the function of a shorthand, or else the class."""
+        if self.transform is not None:
+            return self.transform.function
+        return self.args[0] if self.cls is FunctionFilter else self.cls
 
     @cached_property
     def classes(self) -> dict[type, None]:
@@ -130,7 +137,7 @@ class FilterSpec:
                     f"{head.__qualname__} has no enqueue of its own: define enqueue(self, event) "
                     "and forward with super().enqueue(event)."
                 )
-            if issubclass(head, Operator) and instance is None:
+            if issubclass(head, Operator | Transform) and instance is None:
                 return cls(head, (), head(*args))
             return cls(head, args, instance)
         if callable(head) and not args:
@@ -146,6 +153,8 @@ class FilterSpec:
         """Raise InvalidFilter if it is evident that the filter cannot run, or does nothing."""
         if self.cls is FunctionFilter:
             check_function(self.name, self.args[0])
+        elif self.transform is not None:
+            self.transform._check(self.name)
         elif self.operator is None:
             check_class(self.cls, self.args, self.instance, found)
 
@@ -173,13 +182,13 @@ class FilterSpec:
     @property
     def name(self) -> str:
         """The name to show: the class's, or the function's for the shorthand."""
-        if self.cls is FunctionFilter:
-            return getattr(self.args[0], "__name__", repr(self.args[0]))
+        if (written := self.written) is not self.cls:
+            return getattr(written, "__name__", None) or repr(written)
         return self.cls.__qualname__ if self.operator is None else self.operator.operator_name
 
     @property
     def output(self) -> type | None:
-        return self.cls.output
+        return self.cls.output if self.transform is None else self.transform._output
 
     def output_type(self, input: EventType | Inputs) -> EventType:
         """The event type of what the filter forwards, given that of its parent, or those of several
@@ -197,6 +206,10 @@ class FilterSpec:
     @property
     def operator(self) -> Operator | None:
         return self.instance if isinstance(self.instance, Operator) else None
+
+    @property
+    def transform(self) -> Transform | None:
+        return self.instance if isinstance(self.instance, Transform) else None
 
 
 def event_type_of(cls: type) -> EventType:

@@ -31,7 +31,7 @@ def pack_join(
     Raises as `pack` does; UnknownField for a field that the events of no parent have.
     """
     subject = f"{spec.name} cannot have several parents"
-    if spec.cls is FunctionFilter:
+    if spec.cls is FunctionFilter or spec.transform is not None:
         raise InvalidFilter(f"{subject}: that takes a FIFOFilter class.")
     if intercepts(spec.cls):
         check(subject, Feature.JOIN, Feature.INTERCEPTS)

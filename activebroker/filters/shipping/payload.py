@@ -23,7 +23,7 @@ from activebroker.events import (
     Unreadable,
     describe,
 )
-from activebroker.filters.filter import FIFOFilter, FunctionFilter
+from activebroker.filters.filter import FIFOFilter
 from activebroker.filters.pickling.definitions import is_live
 from activebroker.filters.pickling.namespace import Namespace
 from activebroker.filters.pickling.pickler import load_code
@@ -160,14 +160,14 @@ def unpack(envelope: Envelope, key: bytes) -> Payload:
         event_type_of(input_cls),
         event_type_of(output_cls),
         {name: value for name, value in values.items() if name not in spec.settings},
-        live=is_live(args[0] if cls is FunctionFilter else cls),
+        live=is_live(spec.written if spec.original is None else cls),
         cls=spec.cls,
         spec=spec,
         parents={name: event_type_of(each) for name, each in parents.items()},
         namespace=Namespace(defined, imported, cls),
     )
-    if cls is FunctionFilter and isinstance(args[0], FunctionType):
-        note_function(payload.namespace, args[0])
+    if isinstance(spec.written, FunctionType):
+        note_function(payload.namespace, spec.written)
     for each in (
         payload.input,
         payload.output,

@@ -1,0 +1,71 @@
+"""The shorthands for `derive`, for asyncio."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Unpack, overload
+
+import activebroker.fabric as blocking
+from activebroker.aio.blocking_calls import Calls
+from activebroker.aio.wrapper import Wrapper, making
+from activebroker.core.generics import T
+from activebroker.fabric.type_hints import Placement, Record
+
+if TYPE_CHECKING:
+    from activebroker.aio.channel import Channel
+
+
+def deriving(method: Callable[..., blocking.Channel]) -> Any:
+    """The method that awaits a derived channel, and closes it if the caller is cancelled."""
+
+    def wrap(made: blocking.Channel, calls: Calls) -> Channel:
+        from activebroker.aio.channel import Channel  # which imports this module
+
+        return Channel(made, calls)
+
+    return making(method, wrap, undo=blocking.Channel._take_back)
+
+
+class Transforms(Wrapper[blocking.Channel[T]]):
+    """A base class of `Channel`."""
+
+    if TYPE_CHECKING:  # `making` loses type parameters and overloads
+
+        @overload
+        async def map(
+            self, function: Callable[[T], object], *, output: type[Record], **kw: Unpack[Placement]
+        ) -> Channel[Record]: ...
+        @overload
+        async def map(
+            self, function: Callable[[T], Record | None], **kw: Unpack[Placement]
+        ) -> Channel[Record]: ...
+        @overload
+        async def map(
+            self,
+            function: Callable[[T], object],
+            *,
+            output: type | None = ...,
+            **kw: Unpack[Placement],
+        ) -> Channel: ...
+        async def map(self, function: object, **options: Any) -> Channel: ...
+        @overload
+        async def flat_map(
+            self, function: Callable[[T], object], *, output: type[Record], **kw: Unpack[Placement]
+        ) -> Channel[Record]: ...
+        @overload
+        async def flat_map(
+            self, function: Callable[[T], Iterable[Record | None] | None], **kw: Unpack[Placement]
+        ) -> Channel[Record]: ...
+        @overload
+        async def flat_map(
+            self,
+            function: Callable[[T], object],
+            *,
+            output: type | None = ...,
+            **kw: Unpack[Placement],
+        ) -> Channel: ...
+        async def flat_map(self, function: object, **options: Any) -> Channel: ...
+
+    else:
+        map = deriving(blocking.Channel.map)
+        flat_map = deriving(blocking.Channel.flat_map)

@@ -1,0 +1,73 @@
+"""The methods of a channel that are shorthands for `derive` with a ready-made filter."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Generic, Unpack, cast, overload
+
+from activebroker.core.generics import T
+from activebroker.fabric.type_hints import Placement, Record
+from activebroker.filters.transforms.map import FlatMap, Map
+from activebroker.filters.transforms.transform import Transform
+
+if TYPE_CHECKING:
+    from activebroker.fabric.channel import Channel
+
+
+class Transforms(Generic[T]):
+    """A base class of `Channel`."""
+
+    @overload
+    def map(
+        self, function: Callable[[T], object], *, output: type[Record], **kw: Unpack[Placement]
+    ) -> Channel[Record]: ...
+    @overload
+    def map(
+        self, function: Callable[[T], Record | None], **kw: Unpack[Placement]
+    ) -> Channel[Record]: ...
+    @overload
+    def map(
+        self, function: Callable[[T], object], *, output: type | None = ..., **kw: Unpack[Placement]
+    ) -> Channel: ...
+    def map(
+        self, function: Callable[[T], object], *, output: type | None = None, **options: Any
+    ) -> Channel:
+        """Create a channel of what a function returns for each content; None drops the event.
+
+        Each result keeps the header of its event. Events for which the function would only return
+        None stay at their supplier.
+
+        The type of the results is `output`, or else the function's return annotation, or else the
+        class that it evidently returns, or else `Json`. A result of another type is a dead letter.
+        The other `options` and the errors are those of `derive`.
+        """
+        return self._transform(Map, function, output=output, **options)
+
+    @overload
+    def flat_map(
+        self, function: Callable[[T], object], *, output: type[Record], **kw: Unpack[Placement]
+    ) -> Channel[Record]: ...
+    @overload
+    def flat_map(
+        self, function: Callable[[T], Iterable[Record | None] | None], **kw: Unpack[Placement]
+    ) -> Channel[Record]: ...
+    @overload
+    def flat_map(
+        self, function: Callable[[T], object], *, output: type | None = ..., **kw: Unpack[Placement]
+    ) -> Channel: ...
+    def flat_map(
+        self, function: Callable[[T], object], *, output: type | None = None, **options: Any
+    ) -> Channel:
+        """Create a channel of the items that a function returns or yields for each content.
+
+        None stands for no item. If the function raises, no item of that event is forwarded.
+        `output` is the type of one item; all else is as for `map`.
+        """
+        return self._transform(FlatMap, function, output=output, **options)
+
+    def _transform(
+        self, make: Callable[..., Transform], function: object, **options: Any
+    ) -> Channel:
+        """Give `derive` its options, and the filter all others."""
+        where = {name: options.pop(name) for name in Placement.__annotations__ if name in options}
+        return cast("Channel", self).derive(make(function, **options), **where)

@@ -1,0 +1,47 @@
+"""The base of the filters that consist of a user's function and some options."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, ClassVar
+
+from activebroker.core.errors import InvalidFilter
+from activebroker.events import EventType
+from activebroker.filters.attributes import state_of
+from activebroker.filters.filter import FIFOFilter
+from activebroker.filters.state.format import dumps, is_as_shipped
+from predicate_extract import Extraction
+
+# `predicate_extract.extract`, with the arguments that describe the input events.
+Extract = Callable[..., Extraction]
+
+
+class Transform(FIFOFilter[Any]):
+    """`derive` takes an instance like any filter. Unlike other filters, the instance has the name,
+    the output type and the predicate, and its class does not."""
+
+    # These are code, which an upgrade replaces.
+    __not_state__: ClassVar[frozenset[str]] = FIFOFilter.__not_state__ | {"function", "_output"}
+
+    def __init__(self, function: Callable[..., Any], *, output: type | None = None) -> None:
+        kind = type(self).__name__
+        if not callable(function):
+            raise InvalidFilter(f"{kind} takes a function; got {function!r}.")
+        if output is not None and not isinstance(output, type):
+            raise InvalidFilter(
+                f"The output of {kind} is a class with fields, ab.Json or object; got {output!r}."
+            )
+        self.function = function
+        self._output = output  # None: the type of the input
+
+    def _check(self, name: str) -> None:
+        """Raise InvalidFilter if it is evident that the function cannot work."""
+
+    def _extraction(self, extract: Extract, events: EventType, header: bool) -> Extraction:
+        """Which events it needs, and what else is known of it."""
+        raise NotImplementedError
+
+    def snapshot(self) -> bytes:
+        # A function that has changed its closure or its globals can only be saved with its code.
+        changed = {} if is_as_shipped(self.function) else {"function": self.function}
+        return dumps((state_of(self) | changed, ()))
