@@ -32,3 +32,11 @@ def test_a_program_prints_what_its_page_says(
 
 def test_every_program_says_what_it_prints() -> None:
     assert len(PROGRAMS) == sum(page.read_text().count("```python") for page in PAGES)
+
+
+def test_each_recipe_is_one_program_of_at_most_25_lines() -> None:
+    _, *recipes = re.split(r"^## ", (DOCS / "guide" / "recipes.md").read_text(), flags=re.MULTILINE)
+    assert recipes
+    for recipe in recipes:
+        ((program, _),) = PROGRAM.findall(recipe)
+        assert len(program.splitlines()) <= 25, recipe.partition("\n")[0]
