@@ -22,8 +22,9 @@ from predicate_extract.analysis.effects.fields import Reader, field_uses
 from predicate_extract.analysis.effects.side_effects import may_change_something
 from predicate_extract.analysis.filters import Analysis, Found
 from predicate_extract.analysis.interpreter.paths import Hazards
+from predicate_extract.analysis.mappers import Mapper, MapperAnalysis, MapperOutputs
 from predicate_extract.analysis.outputs import outputs_of
-from predicate_extract.analysis.source.function import code_of
+from predicate_extract.analysis.source.function import Code, code_of
 from predicate_extract.analysis.source.trusted import Source, trusted_source
 from predicate_extract.analysis.values.content import Content, is_frozen
 from predicate_extract.analysis.values.instance import FilterInstance
@@ -105,6 +106,8 @@ def _extract(
     parameters: Mapping[str, object] | None,
     carried: Collection[str],
 ) -> Extraction:
+    if isinstance(target, Mapper):
+        return _of_mapper(target, known)
     if isinstance(target, FunctionType):
         _refuse_arguments(target.__qualname__, args, kwargs)
         return _of_function(_extract_function(target, known), known)
@@ -141,6 +144,25 @@ def _of_function(found: Extraction, content: Content) -> Extraction:
     """With what holds for every function: its events continue as they came."""
     outputs = None if found.stateful else (Output(TRUE, content.scalars()),)
     return replace(found, in_step=True, outputs=outputs)
+
+
+def _of_mapper(mapper: Mapper, content: Content) -> Extraction:
+    """It is never exact, for the function has to run."""
+    function = mapper.function
+    target = function if isinstance(function, functools.partial) else None
+    function = function if target is None else target.func
+    if isinstance(function, FunctionType):
+        found = _extract_function(function, content, target, mapper=mapper)
+        if content.typed and not (found.stateful or mapper.many or target):
+            with suppress(Weaken, RecursionError, TooMuchWork), bounded(MAX_WORK):
+                found = replace(found, outputs=MapperOutputs(content, code_of(function)).outputs())
+    else:
+        name = getattr(function, "__qualname__", type(function).__qualname__)
+        weaken = Weaken("no-source", f"{name} is not a plain function", "give a def or a lambda")
+        found = _unknown(name, weaken, _Text())
+    made = Reason(found.first_line, found.name, "transforms", "its results are forwarded")
+    found = replace(found, predicate=widened(found.predicate), reasons=found.reasons or (made,))
+    return replace(found, exact=False, raises=False, as_it_is=False, in_step=not mapper.many)
 
 
 def _of_filter(instance: FilterInstance, content: Content) -> Extraction:
@@ -214,19 +236,23 @@ def _extract_function(
     content: Content,
     target: functools.partial[object] | None = None,
     hazards: Hazards | None = None,
+    mapper: Mapper | None = None,
 ) -> Extraction:
     name = function.__qualname__
     try:
         source = trusted_source(function)
     except Weaken as weaken:
         return _unknown(name, weaken, _Text(as_it_is=True))
-    analysis = Analysis(content, hazards=hazards)
+    analysis = (
+        MapperAnalysis(content, mapper.many) if mapper else Analysis(content, hazards=hazards)
+    )
     given = target.args if target is not None else ()
     names = _parameters(source)[len(given) :]
     text = _Text.of_function(source, names[0] if names else None)
     try:
         keywords = target.keywords if target is not None else {}
-        found = _followed(lambda: analysis.of_function(code_of(function), given, keywords))
+        code = Code(source, function) if mapper else code_of(function)
+        found = _followed(lambda: analysis.of_function(code, given, keywords))
     except Weaken as weaken:
         return _unknown(name, weaken, text)
     return _result(name, found, lambda: may_change_something(source, function), text)

@@ -78,13 +78,13 @@ class Analysis(Statements):
         """
         more = {name: fixed_argument(value) for name, value in keywords.items()}
         frame, state = self._start(code, (*map(fixed_argument, given), Field(())), more)
+        ends = self.block(code.body, frame, state)
+        return self._found(bind(ends, lambda at: self.forwards_for(at.value, frame)), code)
 
-        def decide(point: Point) -> Tree[bool]:
-            return self.by_truth(
-                point.value, code.source.node, frame, lambda: Leaf(True), lambda: Leaf(False)
-            )
-
-        return self._found(bind(self.block(code.body, frame, state), decide), code)
+    def forwards_for(self, returned: Value, frame: Frame) -> Tree[bool]:
+        """Whether anything is forwarded when the function has returned this."""
+        node = frame.code.source.node
+        return self.by_truth(returned, node, frame, lambda: Leaf(True), lambda: Leaf(False))
 
     def of_filter(self) -> Found:
         """The condition under which the filter's `enqueue` does anything.

@@ -63,11 +63,11 @@ def outputs_of(
 
     Raises: Weaken.
     """
-    return _Outputs(content, instance, harmless).outputs()
+    return Outputs(content, instance, harmless).outputs()
 
 
-class _Outputs(Analysis):
-    def __init__(self, content: Content, instance: FilterInstance, harmless: bool) -> None:
+class Outputs(Analysis):
+    def __init__(self, content: Content, instance: FilterInstance | None, harmless: bool) -> None:
         super().__init__(content, instance)
         self._harmless = harmless
         self._skipped = False  # a call was not followed

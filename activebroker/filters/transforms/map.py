@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import replace
 from typing import Any, ClassVar
 
 from activebroker.core.errors import InvalidFilter
@@ -11,7 +10,7 @@ from activebroker.events import Event, EventType
 from activebroker.filters.filter import refuse_unrun
 from activebroker.filters.transforms.output_type import output_of
 from activebroker.filters.transforms.transform import Extract, Transform
-from predicate_extract import TRUE, Extraction
+from predicate_extract import Extraction
 
 
 class Map(Transform):
@@ -33,8 +32,9 @@ class Map(Transform):
         return () if returned is None else (returned,)
 
     def _extraction(self, extract: Extract, events: EventType, header: bool) -> Extraction:
-        found = replace(extract(self.function), predicate=TRUE, exact=False, raises=False)
-        return replace(found, as_it_is=False, in_step=not self._many, outputs=None)
+        from predicate_extract.analysis.mappers import Mapper  # brokers do not need it
+
+        return extract(Mapper(self.function, self._many))
 
 
 class FlatMap(Map):

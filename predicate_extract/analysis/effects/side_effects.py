@@ -83,14 +83,14 @@ def may_change_something(
                 ast.Global()
                 | ast.Nonlocal()
                 | ast.Await()
-                | ast.Yield()
-                | ast.YieldFrom()
                 | ast.Import()
                 | ast.ImportFrom()
                 | ast.With()
                 | ast.AsyncWith()
             ):
                 return True
+            case ast.Yield() | ast.YieldFrom() if within or methods or not outer.stays:
+                return True  # only the outermost generator is surely run to its end
             case ast.Call(func=called) if not _is_harmless(called):
                 if not (_may_be_harmless(called, first, methods, outer.names) and outer.stays):
                     return True

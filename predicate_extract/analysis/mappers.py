@@ -1,0 +1,67 @@
+"""Functions that return what is forwarded, where a condition returns whether to forward."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+from predicate_extract.algebra.terms import Const, Field
+from predicate_extract.analysis.filters import Analysis
+from predicate_extract.analysis.interpreter.paths import Frame
+from predicate_extract.analysis.interpreter.statements import NONE, Point
+from predicate_extract.analysis.outputs import Outputs
+from predicate_extract.analysis.source.function import Code
+from predicate_extract.analysis.values.content import Content
+from predicate_extract.analysis.values.decision_tree import Leaf, Tree, bind
+from predicate_extract.analysis.values.kinds import Display, Value
+from predicate_extract.analysis.values.operations import compare
+
+
+@dataclass(frozen=True, slots=True)
+class Mapper:
+    """A target of `extract`: a function that returns a content or None; with `many`, any number of
+    contents. Its caller runs a generator or a coroutine to its end."""
+
+    function: Callable[..., object]
+    many: bool = False
+
+
+class MapperAnalysis(Analysis):
+    """A path needs its event unless it returns nothing. `yield` and `await` end a path."""
+
+    def __init__(self, content: Content, many: bool) -> None:
+        super().__init__(content)
+        self._many = many
+
+    def forwards_for(self, returned: Value, frame: Frame) -> Tree[bool]:
+        node = frame.code.source.node
+
+        def decide(values: tuple[Value, ...]) -> Tree[bool]:
+            match value := values[0]:
+                case Display(kind, items):
+                    return Leaf(not self._many or bool(items) or kind == "dict")
+                case Const() | Field(()):
+                    return Leaf(value != NONE)
+            return self.when(
+                lambda: compare(ast.IsNot(), value, NONE, self.content.typed),
+                *(node, frame, lambda: Leaf(True), lambda: Leaf(False)),
+            )
+
+        return self.checked(returned, self.chosen((returned,), node, frame, decide))
+
+
+class MapperOutputs(Outputs):
+    """The fields of what a function without effects returns, as terms of its input."""
+
+    def __init__(self, content: Content, code: Code) -> None:
+        super().__init__(content, None, harmless=True)
+        self._code = code
+
+    def paths(self) -> tuple[Tree[Point], Code]:
+        def end(at: Point) -> Tree[Point]:
+            fields = None if at.value == NONE else self._fields(at.value)
+            return Leaf(replace(at, state=replace(at.state, forwarded=fields)))
+
+        frame, state = self._start(self._code, (Field(()),), {})
+        return bind(self.block(self._code.body, frame, state), end), self._code
