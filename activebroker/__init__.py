@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from activebroker.filters.rules.loader import NotLoaded, Rules, load_rules
     from activebroker.filters.shared import Shared
     from activebroker.filters.statedict import StateDict
+    from activebroker.filters.tables.table import Table
     from activebroker.filters.transforms.map import FlatMap, Map
     from activebroker.runtime import Gap
     from activebroker.spark import SparkPlace
@@ -80,6 +81,7 @@ __all__ = [
     "Subscribers",
     "Subscription",
     "Supplier",
+    "Table",
     "Watermark",
     "Zone",
     "connect",
@@ -107,6 +109,7 @@ _MODULES = {
     "activebroker.filters.shared": "Shared",
     "activebroker.filters.statedict": "StateDict",
     "activebroker.filters.transforms.map": "FlatMap Map",
+    "activebroker.filters.tables.table": "Table",
     "activebroker.runtime": "Gap",
     "activebroker.spark": "SparkPlace",
     "activebroker.transport": "generate_key",

@@ -22,6 +22,9 @@ MAX_PORTION_BYTES = 256 << 20  # of a helper's work or result; other messages wa
 # Filters on several brokers
 MAX_KEY_GROUPS = 256  # of one filter; each costs a parcel for each round
 
+# Tables
+MAX_TABLE_BYTES = 256 << 20  # as stored, unless a table gives its own `max_bytes`
+
 # Dead letters
 MAX_DEAD_LETTER_EVENT_BYTES = 4 << 20  # of a larger event only the failure is kept
 

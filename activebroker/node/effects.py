@@ -18,6 +18,7 @@ from activebroker.filters import Envelope
 from activebroker.filters.event_time.alignment import Facts
 from activebroker.filters.intercepts import Interception
 from activebroker.filters.shared import News
+from activebroker.filters.tables.store import Pin
 from activebroker.matching import EVERYTHING, Chunk, Interest
 from activebroker.protocol.copies import ToCopy
 from activebroker.protocol.flows import StreamEnded
@@ -205,6 +206,8 @@ class RunStage(Struct, frozen=True):
     facts: Facts | None = None  # for an aligned filter, which also gets `spans`
     cuts: tuple[bytes, ...] = ()  # for a partitioner, as is the next: see `RunContext`
     counts: tuple[bytes, ...] = ()
+    pins: dict[str, Pin] = {}  # the versions of the tables that it reads, by name
+    floor: int = 0  # for a table's keeper: the oldest version that a reader may need
 
 
 class DriveSource(Struct, frozen=True):

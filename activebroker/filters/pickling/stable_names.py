@@ -47,6 +47,8 @@ INTERNAL = {
     "#replica": "activebroker.filters.shared:_replica",
     "#struct": "activebroker.filters.pickling.event_classes:struct",
     "#struct_object": "activebroker.filters.pickling.event_classes:struct_object",
+    "#table": "activebroker.filters.tables.table:referred",
+    "#table_keeper": "activebroker.filters.shipping.system_envelopes:TableKeeper",
     "#typeddict": "activebroker.filters.pickling.event_classes:typed_dict",
     "#where": "activebroker.filters.where:Where",
 }

@@ -27,6 +27,7 @@ from activebroker.filters.pickling.namespace import Namespace
 from activebroker.filters.runners.dormant_key import Asleep, Each, State
 from activebroker.filters.runners.keyed_snapshot import Saves
 from activebroker.filters.runners.watch import WATCH
+from activebroker.filters.tables.binding import timed
 
 # What is due of an instance; at the same time, timers run before it expires.
 TIMER, EXPIRY = 0, 1
@@ -96,7 +97,7 @@ class KeyedStream:
         """Filter events, where nothing depends on the watermark."""
         forwarded, get = self.forwarded, self.instances.get
         kept = len(forwarded)
-        for event, key, barred in zip(events, keys, WATCH.get().events(), strict=False):
+        for event, key, barred in zip(timed(events), keys, WATCH.get().events(), strict=False):
             self.event = event
             try:
                 if barred is not None:
@@ -136,7 +137,7 @@ class KeyedStream:
             self._watermark,
             -self._lateness,
         )
-        for event, key, time, at in zip(events, keys, times, newest, strict=True):
+        for event, key, time, at in zip(timed(events), keys, times, newest, strict=True):
             if at > so_far:
                 if not aligned:
                     self.event = event

@@ -65,6 +65,7 @@ class RunContext(msgspec.Struct, frozen=True):
     cuts: Sequence[bytes] = ()
     # And of each item, its rows' offsets as int64; empty if those are their sequence numbers.
     counts: Sequence[bytes] = ()
+    floor: int = 0  # for a table's keeper: the oldest version that a reader may need
 
     @property
     def offsets(self) -> list[tuple[int, int]]:

@@ -38,6 +38,7 @@ from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.filters.state.blocks import of_stream
 from activebroker.filters.state.format import untagged
+from activebroker.filters.tables.binding import timed
 
 SHARED = ""  # the stream key of a filter whose one instance sees all suppliers
 
@@ -158,7 +159,7 @@ class FilterRunner:
     ) -> None:
         enqueue, forwarded = instance.enqueue, instance._forwarded
         kept, attributes = len(forwarded), vars(instance)
-        for event, barred in zip(events, WATCH.get().events(), strict=False):
+        for event, barred in zip(timed(events), WATCH.get().events(), strict=False):
             attributes[CURRENT] = event
             try:
                 if barred is not None:
@@ -218,7 +219,9 @@ class FilterRunner:
     ) -> None:
         """Forward the events, as they came, for which a plain function is true."""
         kept: list[int] = []
-        for row, (event, barred) in enumerate(zip(events, WATCH.get().events(), strict=False)):
+        for row, (event, barred) in enumerate(
+            zip(timed(events), WATCH.get().events(), strict=False)
+        ):
             try:
                 if barred is not None:
                     raise barred

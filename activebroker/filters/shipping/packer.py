@@ -39,6 +39,8 @@ from activebroker.filters.shipping.findings import findings_of
 from activebroker.filters.shipping.outputs import PackedOutput
 from activebroker.filters.shipping.partitioning import check_partitioned
 from activebroker.filters.shipping.signed_envelope import Envelope, signed
+from activebroker.filters.tables.checks import check_times
+from activebroker.filters.tables.table import pickled_tables
 from predicate_extract import TRUE, Extraction
 
 # Whatever the analysis has found in an operator's conditions, it is no filter that selects events.
@@ -91,7 +93,8 @@ def pack(
     try:
         special = [cls for each in inputs for cls in subtypes(spec.classes, each)]
         classes = {name: each.cls for name, each in (parents or {}).items()}
-        body = dumps((*spec.code, input_type.cls, output.cls, special, classes))
+        with pickled_tables() as tables:
+            body = dumps((*spec.code, input_type.cls, output.cls, special, classes))
         digest, text = spec.identity, spec.lineage.text
         if named and not digest:
             cls, args, instance, _ = spec.code
@@ -102,6 +105,12 @@ def pack(
             f"Filter {spec.name} cannot be shipped: {error}. Create such objects in on_start, "
             "which runs where the filter runs."
         ) from error
+    if tables:
+        check_times(spec.name, tables.values(), inputs)
+        # Offsets cannot say which version a timer, a hook or a held event has seen.
+        commits |= bool(alignment or tracking or spec.cls.idle_after or intercepts(spec.cls))
+        reads = None if any(ref.time for ref in tables) else extraction.reads
+        extraction = replace(extraction, exact=False, reads=reads)
     outputs = None
     if extraction.outputs is not None and not commits:
         outputs = tuple(PackedOutput.of(each, input_type, output) for each in extraction.outputs)
@@ -130,6 +139,7 @@ def pack(
         alignment=alignment,
         tracking=tracking,
         keys_apart=keyed and not parents and declared(spec.cls, "shared") is UNSET,
+        tables=tuple(sorted(tables, key=repr)),
         needs=needs_of(spec.cls),
         identity=digest,
         lineage=msgspec.structs.replace(

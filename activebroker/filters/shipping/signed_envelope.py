@@ -30,6 +30,7 @@ from activebroker.filters.needs import Needs
 from activebroker.filters.shipping.findings import Findings
 from activebroker.filters.shipping.lineage import Lineage
 from activebroker.filters.shipping.outputs import PackedOutput
+from activebroker.filters.tables.reference import TableRef, TableSpec
 
 PAYLOAD_VERSION = 8
 OLDEST_VERSION = 8  # that is read: the first one that data directories have
@@ -67,6 +68,8 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
     tracking: Tracking | None = None  # if time has to advance by events that it does not want
     absorbed: tuple[str, ...] = ()  # parents of a join: it forwards nothing with their headers
     keys_apart: bool = False  # it is keyed, and has not said that each supplier has its own keys
+    tables: tuple[TableRef, ...] = ()  # that it reads
+    table: TableSpec | None = None  # if it is the keeper of a table
     needs: Needs = Needs()
     author: str = ""  # the invited member whose code it is; empty for a holder of the fabric's key
     identity: str = ""  # of a named filter: equal in each run of its program, unlike `body`

@@ -1,14 +1,19 @@
 """The envelopes of stages that run no code of users: a sequencer, which puts the events of all
-suppliers of a channel in one order, and a sink."""
+suppliers of a channel in one order, a sink, and the keeper of a table."""
 
 from __future__ import annotations
 
+from msgspec.structs import astuple
+
+from activebroker.core.errors import InvalidArgument
 from activebroker.events import ANY, EventType, describe
 from activebroker.filters.filter import Everything
 from activebroker.filters.shipping.analysis import analyse
 from activebroker.filters.shipping.filter_spec import FilterSpec
 from activebroker.filters.shipping.packer import pack
 from activebroker.filters.shipping.signed_envelope import Envelope, signed
+from activebroker.filters.tables.checks import check_definition
+from activebroker.filters.tables.reference import TableSpec
 
 
 def pack_sequencer(type: EventType, *, key: bytes) -> Envelope:
@@ -42,3 +47,26 @@ def pack_sink(type: EventType, *, key: bytes) -> Envelope:
         in_step=False,
         outputs=None,
     )
+
+
+class TableKeeper(Everything):
+    """What an envelope has in place of a filter. `KeeperRunner` does the work."""
+
+    shared = True
+
+    def __init__(self, deleted: object, definition: tuple[object, ...]) -> None:
+        """The `definition` is only part of its identity."""
+
+
+def pack_keeper(
+    type: EventType, table: TableSpec, deleted: object = None, *, key: bytes
+) -> Envelope:
+    """It wants all events, and forwards none. Raises as `pack` does, and InvalidArgument."""
+    check_definition(type, table, deleted)
+    spec = FilterSpec(TableKeeper, (deleted, astuple(table)))
+    envelope = pack(spec, type, analyse(FilterSpec.of(Everything), type), key=key, named=True)
+    if envelope.tables:
+        raise InvalidArgument("deleted= cannot read a table: set a field with map, and name that.")
+    plain = dict.fromkeys(("exact", "only_looks", "in_step"), False)
+    unknown = dict.fromkeys(("reads", "outputs", "source", "findings"))
+    return signed(envelope, key, name="table", table=table, stateful=True, **plain, **unknown)

@@ -71,6 +71,7 @@ class SnapshotWriter:
     journals: dict[str, dict[Journal, None]] = field(default_factory=dict)  # by stream
     blocks: dict[str, list[str]] = field(default_factory=dict)  # by stream; see `refer`
     stream: str | None = None  # whose snapshot is taken now
+    uncut: bool = False  # however large, since the directory reads it
 
     def put(self, block: bytes) -> str:
         self.made[name := next(self.names)] = block
@@ -169,7 +170,7 @@ class States:
         for stream, data in snapshots.items():
             journals = tuple(tuple(each.blocks) for each in writing.journals.get(stream, ()))
             blocks = tuple(writing.blocks.get(stream, ()))
-            if len(data) > LARGE * self._size:
+            if len(data) > LARGE * self._size and not writing.uncut:
                 self._cut[stream] = _cut(data, before.get(stream, {}), writing)
                 states[stream] = InBlocks(b"", tuple(self._cut[stream]), journals, blocks)
             else:

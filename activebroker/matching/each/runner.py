@@ -33,6 +33,7 @@ from activebroker.filters.runners.watch import WATCH
 from activebroker.filters.shipping.each import Each, only_selects
 from activebroker.filters.shipping.event_time import tracking_of
 from activebroker.filters.state.format import dumps, loads, untagged
+from activebroker.filters.tables.binding import timed
 from activebroker.matching.each.output import Row, in_order, rows_of
 from activebroker.matching.each.rules import (
     Given,
@@ -247,8 +248,8 @@ class EachRunner(FilterRunner):
     ) -> list[int]:
         """The rows for which a function is true. It has no instances, and so needs no runner."""
         chosen = []
-        for row, barred in zip(rows, WATCH.get().events(), strict=False):
-            event = events[row]
+        given = timed(map(events.__getitem__, rows))
+        for event, row, barred in zip(given, rows, WATCH.get().events(), strict=False):
             try:
                 if barred is not None:
                     raise barred

@@ -43,8 +43,10 @@ from activebroker.filters.partitioned.runners import part_runner
 from activebroker.filters.runners.failed_events import failed_rows
 from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.results import RunContext
+from activebroker.filters.runners.table_keeper import KeeperRunner
 from activebroker.filters.shared import News, Replicas
 from activebroker.filters.state.blocks import Ahead, States, Taken
+from activebroker.filters.tables.binding import Lookups
 from activebroker.matching.each.aligned import AlignedEachRunner
 from activebroker.matching.each.runner import EachRunner
 from activebroker.matching.interest import interest_in
@@ -105,6 +107,8 @@ def python_runner(payload: Payload, envelope: Envelope, stage: StageSpec) -> Fil
     """Runs the filter in this process."""
     if isinstance(stage.role, PartRole):
         return part_runner(payload, envelope, stage.role.part)
+    if envelope.table is not None:
+        return KeeperRunner.of(payload, envelope, stage.channel)
     if envelope.several and envelope.alignment is not None:
         return AlignedEachRunner(payload, envelope, stage.channel)
     if envelope.several:
@@ -138,6 +142,7 @@ class Executor:
         self._engines = engines
         self._runner: Runner | LogWriter | SinkWriter | None = None
         self._replicas: Replicas | None = None
+        self._lookups = Lookups()
         self._payload: Payload | None = None
         self._stands_in = False  # the payload is that of its successor
         self._unrestored = ""  # why it lacks some of its state
@@ -186,9 +191,7 @@ class Executor:
             if asked == prepared[0].spec.envelope:
                 return self._become(*prepared)
             prepared[0].close()
-        if self._replicas is None:
-            return self._carry_out(work)
-        return self._replicas.during(lambda: self._carry_out(work))
+        return self._lookups.during(self._during, lambda: self._carry_out(work))
 
     def save_shared(self) -> bytes | None:
         """Its replica of the shared objects, which is in no snapshot; None if that fails."""
@@ -246,7 +249,11 @@ class Executor:
         return [*told, StageChanged(stage, taken.state, None, taken.blocks)]
 
     def _run(self, runner: Runner, work: RunStage) -> RunResult:
+        late: list[Failure] = []
+
         def run() -> RunResult:
+            if work.pins:
+                late.extend(map(self._failure, self._lookups.advance(work.pins)))
             if work.news is not None:
                 return RunResult()
             if work.interception is not None:
@@ -255,7 +262,9 @@ class Executor:
                 return runner.idle()
             if work.end:
                 return runner.end_all()
-            context = RunContext(work.spans, work.facts, work.only, work.cuts, work.counts)
+            context = RunContext(
+                work.spans, work.facts, work.only, work.cuts, work.counts, work.floor
+            )
             return runner.run(work.items, context)
 
         result, failed = self._attempt(run)
@@ -263,6 +272,7 @@ class Executor:
         result = result or RunResult(failures=failed, stopped=work.facts is not None)
         if self._replicas is not None:
             self._share(self._replicas, work.news, result)
+        result.failures += late
         given, result.given = result.given or work.items, []
         if lost := [*result.failures, *result.late_samples]:
             result.rows = self._attempt(lambda: failed_rows(lost, given))[0] or []

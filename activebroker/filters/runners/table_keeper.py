@@ -1,0 +1,206 @@
+"""The runner of a table's keeper: events in, numbered changes out.
+
+Its state is the segments of the present generation. A checkpoint writes only the new ones.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from itertools import compress, takewhile
+from typing import Any, NamedTuple, Self
+
+import numpy as np
+
+from activebroker.core.encoding import exactly
+from activebroker.core.errors import EventRefused, LimitExceeded
+from activebroker.events import Batch
+from activebroker.filters.filter import truth
+from activebroker.filters.runners.fast_paths import sketch_of
+from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
+from activebroker.filters.runners.runner import SHARED, FilterRunner
+from activebroker.filters.shipping.payload import Payload
+from activebroker.filters.shipping.signed_envelope import Envelope
+from activebroker.filters.state.blocks import FETCHING, WRITING
+from activebroker.filters.tables.compaction import compacted, segments_of
+from activebroker.filters.tables.keys import (
+    SORTS,
+    as_sorts,
+    field_values,
+    parts_of,
+    plain,
+    sorts_of,
+)
+from activebroker.filters.tables.reference import SECOND, TableSpec, nanoseconds
+from activebroker.filters.tables.segment import Segment
+from activebroker.filters.tables.store import (
+    FORMAT,
+    Generation,
+    TableHead,
+    head_of,
+    segments_in,
+)
+
+LEAST_COMPACTED = 1 << 20  # bytes
+
+
+class _Block(NamedTuple):
+    name: str
+    segments: list[Segment]
+
+    @property
+    def nbytes(self) -> int:
+        return sum(segment.nbytes for segment in self.segments)
+
+
+class KeeperRunner(FilterRunner):
+    """Its filter's first argument is the field or function that marks deletions, or None."""
+
+    @classmethod
+    def of(cls, payload: Payload, envelope: Envelope, channel: str) -> Self:
+        assert envelope.table is not None and payload.spec is not None
+        runner = super().of(payload, envelope, channel)
+        runner._begin(envelope.table, payload.spec.args[0])
+        return runner
+
+    def _begin(self, spec: TableSpec, deleted: Any) -> None:
+        self._spec, self._deleted = spec, deleted
+        self.generation = Generation()
+        self._sorts: tuple[str, ...] = ()  # of all keys: the first row decides
+        self._times: dict[str, float] = {}  # the newest of each supplier, in seconds
+        self._blocks: list[_Block] = []
+        self._checked = 0  # its bytes after the last attempt to compact
+
+    def run(self, items: Sequence[Batch | str], context: RunContext = NO_CONTEXT) -> RunResult:
+        before = self.generation.version
+        result = super().run(items, context)
+        if self.generation.version > before:  # so no two generations have one number
+            self._bound(context.floor, result)
+        return result
+
+    def _run(self, batch: Batch, result: RunResult) -> None:
+        batch, spec = self._payload.own(batch), self._spec
+        if callable(self._deleted):
+            batch, events = self._read(batch, result)
+            marks = [event.content for event in events]
+        else:
+            marks = field_values(batch, self._deleted) if self._deleted else []
+        columns = [field_values(batch, field) for field in spec.key]
+        keys = columns[0] if len(columns) == 1 else list(zip(*columns, strict=True))
+        times = field_values(batch, spec.time) if spec.time else []
+        if marks or times or batch.tombstones is not None or not self._are_plain(keys, batch):
+            batch, keys, times = self._checked_rows(batch, keys, times, marks, result)
+        generation = self.generation
+        versions = generation.version + 1 + np.arange(len(batch))
+        generation.extend(segments_of(batch, keys, versions, times))
+
+    def _are_plain(self, keys: list[Any], batch: Batch) -> bool:
+        classes = set(map(type, keys))
+        is_simple = classes in ({str}, {int}) and not batch.type.untyped
+        return is_simple and (SORTS[classes.pop()],) == self._sorts
+
+    def _checked_rows(
+        self, batch: Batch, keys: list[Any], times: list[Any], marks: list[Any], result: RunResult
+    ) -> tuple[Batch, list[Any], list[int]]:
+        """The rows that have a key and a time, with deletions as tombstones. Others are lost."""
+        deletes = [False] * len(batch) if batch.tombstones is None else batch.tombstones.tolist()
+        good = np.ones(len(batch), np.bool_)
+        for row, is_tombstone in enumerate(deletes):
+            try:
+                keys[row] = self._key(keys[row], is_tombstone)
+                if marks and not is_tombstone:
+                    deletes[row] = self._deletes(marks[row])
+                if is_tombstone and not self._sorts:  # nothing to delete, and no sort to go by
+                    good[row] = False
+                    continue
+                if times:
+                    times[row] = self._time(times[row], is_tombstone, batch)
+                self._sorts = self._sorts or sorts_of(keys[row])
+            except BaseException as error:  # noqa: BLE001 - user code
+                good[row] = False
+                seq = int(batch.seqs[row])
+                self._fail(result, error, batch.supplier, seq, sketch_of(batch, row))
+        marked = Batch(
+            batch.supplier, batch.type, batch.columns, tombstones=np.array(deletes, bool)
+        )
+        return marked.filter(good), list(compress(keys, good)), list(compress(times, good))
+
+    def _deletes(self, mark: Any) -> bool:
+        if callable(self._deleted):
+            return truth(self._deleted(mark))
+        if isinstance(mark, str) and mark.lower() not in ("", "true", "false"):
+            raise EventRefused(
+                f"The field {self._deleted!r} has {mark!r}, which is neither true nor false. Give "
+                "deleted= a function of the row."
+            )
+        return mark.lower() == "true" if isinstance(mark, str) else bool(mark)
+
+    def _key(self, given: Any, is_tombstone: bool) -> Any:
+        if (key := plain(given)) is None:
+            raise EventRefused(f"The row has no key in {', '.join(map(repr, self._spec.key))}.")
+        if self._spec.text:
+            key = plain(tuple(map(str, parts_of(key))))
+        elif is_tombstone and self._sorts:  # the key of a Kafka record is text
+            key = as_sorts(key, self._sorts)
+        if self._sorts not in ((), sorts_of(key)):
+            raise EventRefused(
+                f"The row's key {given!r} is {' and '.join(sorts_of(key))}, and that of earlier "
+                f"rows is {' and '.join(self._sorts)}. Convert the keys with map."
+            )
+        exactly(key)  # a number may be too large
+        return key
+
+    def _time(self, given: Any, is_tombstone: bool, batch: Batch) -> int:
+        field, unit = self._spec.time or "", self._spec.unit
+        time = nanoseconds(given, unit)
+        if is_tombstone:
+            default = batch.type.defaults.get(field)
+            if time is None or (default and time == nanoseconds(default[0].as_py(), unit)):
+                return round(max(self._times.values()) * 10**6 + 1) * 1000  # after all rows
+        if time is None or abs(time) >= SECOND << 63:
+            raise EventRefused(f"The row needs a datetime or a number in {field!r}; got {given!r}.")
+        self._times[batch.supplier] = max(time / SECOND, self._times.get(batch.supplier, -math.inf))
+        return time
+
+    def _bound(self, floor: int, result: RunResult) -> None:
+        """Compact when the table has doubled, and more often near its limit."""
+        old, limit = self.generation, self._spec.max_bytes
+        doubled = old.nbytes > max(2 * self._checked, LEAST_COMPACTED)
+        if not doubled and old.nbytes <= max(limit, self._checked * 9 // 8):
+            return
+        new = compacted(old, min(max(floor, old.floor), old.version), self._payload.types)
+        if new is not old and (old.nbytes > limit or 4 * new.nbytes <= 3 * old.nbytes):
+            self.generation, self._blocks = new, []
+        self._checked = self.generation.nbytes
+        if self._checked > limit:
+            error = LimitExceeded(
+                f"Table {self._channel!r} has {self._checked:_} bytes, more than max_bytes = "
+                f"{limit:_}. That includes replaced rows that a reader may still need, and with "
+                "time= all rows. Raise max_bytes, or keep fewer fields with map."
+            )
+            self._fail(result, error, "", -1)
+            result.stopped = True
+
+    def snapshot(self) -> dict[str, bytes]:
+        generation, writing = self.generation, WRITING.get()
+        assert writing is not None
+        blocks = list(takewhile(lambda block: block.name in writing.known, self._blocks))
+        for segment in generation.segments[sum(len(block.segments) for block in blocks) :]:
+            new = _Block("", [segment])
+            # As in a binary counter, so that few blocks are small and few are written again.
+            while blocks and blocks[-1].nbytes < min(2 * new.nbytes, writing.size // 2):
+                new = _Block("", blocks.pop().segments + new.segments)
+            blocks.append(new)
+        self._blocks = [_Block(name or writing.put(exactly(its)), its) for name, its in blocks]
+        writing.blocks[SHARED], writing.uncut = [block.name for block in self._blocks], True
+        names = tuple((name, segments[-1].last) for name, segments in self._blocks)
+        head = TableHead(FORMAT, generation.number, generation.floor, names, self._times)
+        return {SHARED: exactly(head)}
+
+    def restore(self, states: dict[str, bytes]) -> None:
+        head = head_of(states.get(SHARED))
+        self._blocks = [_Block(name, segments_in(FETCHING.get()(name))) for name, _ in head.blocks]
+        self.generation = generation = Generation(head.generation, head.floor)
+        generation.extend(segment for block in self._blocks for segment in block.segments)
+        self._times, self._checked = head.times, generation.nbytes
+        self._sorts = sorts_of(generation.segments[0].keys()[0]) if head.blocks else ()

@@ -1,0 +1,119 @@
+"""Which versions of its tables a filter sees during a piece of work, and as of which event."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextvars import ContextVar
+from typing import Any, TypeVar
+
+from activebroker.core.errors import InvalidFilter, LateEvent
+from activebroker.events import Event, EventType
+from activebroker.filters.tables.index import Contents, Index
+from activebroker.filters.tables.keys import NUMBER, SORTS, plain, sorts_of
+from activebroker.filters.tables.reference import SECOND
+from activebroker.filters.tables.store import Pin
+
+T = TypeVar("T")
+
+
+class View:
+    """One reader's version of one table."""
+
+    def __init__(self, name: str, pin: Pin) -> None:
+        self.name = name
+        self.asked: float = -math.inf  # the latest time as of which it has looked up
+        self.contents: dict[type, Contents] = {}
+        self._enter(pin)
+
+    def _enter(self, pin: Pin) -> None:
+        self.pin = pin
+        self.index, self.end = Index.of(pin)
+        # The classes of keys that need no conversion.
+        self.classes = {cls for cls, sort in SORTS.items() if (sort,) == self.index.sorts}
+        self._numeric: dict[tuple[str, ...], Index] = {}
+
+    def advance(self, pin: Pin) -> LateEvent | None:
+        """Continue with another version. Reports its rows that earlier lookups have missed."""
+        before = self.pin
+        self._enter(pin)
+        if pin.generation is not before.generation:
+            self.contents = {}
+        if self.asked == -math.inf or pin.version <= before.version:
+            return None
+        _, first = Index.of(Pin(pin.generation, before.version))
+        if not (
+            late := [time for time in self.index.times[first : self.end] if time <= self.asked]
+        ):
+            return None
+        return LateEvent(
+            f"Table {self.name!r} got {len(late):,} late row(s), up to "
+            f"{(self.asked - min(late)) / SECOND:,.3f} s older than an event that was already "
+            "looked up. They count for later events only. Publish rows before their events."
+        )
+
+    def find(self, given: Any, time: float | None, text: bool) -> int:
+        """As `Index.find`, for any key. Raises TypeError for one that no row could have."""
+        if (key := plain(given)) is None or not self.end:
+            return -1
+        if (sorts := sorts_of(key)) == self.index.sorts:
+            return self.index.find(key, self.end, time)
+        if text and NUMBER in sorts and len(sorts) == len(self.index.sorts):
+            if sorts not in self._numeric:
+                self._numeric[sorts], _ = Index.of(self.pin, sorts)
+            return self._numeric[sorts].find(key, self.end, time)
+        raise InvalidFilter(
+            f"The key of table {self.name!r} is {' and '.join(self.index.sorts)}, and {given!r} is "
+            f"{' and '.join(sorts)}, so it would never be found. Convert the key, or declare the "
+            "table's type."
+        )
+
+    def contents_as(self, type: EventType) -> Contents:
+        shared = self.index.contents.setdefault(type.cls, Contents(self.index, type))
+        return self.contents.setdefault(type.cls, shared)
+
+
+class Lookups:
+    """The views of one filter."""
+
+    def __init__(self) -> None:
+        self.views: dict[str, View] = {}
+        self.is_timed = False  # some table has times, or is empty and may have
+
+    def advance(self, pins: Mapping[str, Pin]) -> list[LateEvent]:
+        """Continue with these tables and versions."""
+        self.views = {name: view for name, view in self.views.items() if name in pins}
+        late = []
+        for name, pin in pins.items():
+            if (view := self.views.get(name)) is None:
+                self.views[name] = View(name, pin)
+            elif view.pin != pin and (error := view.advance(pin)) is not None:
+                late.append(error)
+        self.is_timed = any(view.index.times or not view.end for view in self.views.values())
+        return late
+
+    def during(self, action: Callable[..., T], *args: Any) -> T:
+        token = LOOKUPS.set(self)
+        try:
+            return action(*args)
+        finally:
+            LOOKUPS.reset(token)
+
+
+LOOKUPS: ContextVar[Lookups | None] = ContextVar("lookups", default=None)  # None in the program
+CURRENT_EVENT: ContextVar[Event | None] = ContextVar("current_event", default=None)
+
+
+def timed(events: Iterable[Event]) -> Iterable[Event]:
+    """The events, each of which is the current one until the next is taken."""
+    lookups = LOOKUPS.get()
+    return _each_current(events) if lookups is not None and lookups.is_timed else events
+
+
+def _each_current(events: Iterable[Event]) -> Iterator[Event]:
+    try:
+        for event in events:
+            CURRENT_EVENT.set(event)
+            yield event
+    finally:
+        CURRENT_EVENT.set(None)

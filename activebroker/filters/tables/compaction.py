@@ -1,0 +1,52 @@
+"""Drops the rows of a table that no reader can see any more, and merges small segments."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import compress, groupby
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from activebroker.events import Batch, TypeRegistry, concat
+from activebroker.filters.tables.segment import Segment
+from activebroker.filters.tables.store import Generation
+
+SEGMENT_BYTES = 256 << 10
+
+
+def segments_of(
+    batch: Batch, keys: list[Any], versions: npt.NDArray[np.int64], times: list[int]
+) -> Iterator[Segment]:
+    rows = max(1, len(batch) * SEGMENT_BYTES // max(1, batch.nbytes))
+    for first in range(0, len(batch), rows):
+        part = slice(first, first + rows)
+        yield Segment.of(batch.slice(first, rows), keys[part], versions[part], times[part])
+
+
+def compacted(old: Generation, floor: int, types: TypeRegistry) -> Generation:
+    """A generation with the same versions from `floor` on; the old one, if that gains nothing."""
+    keys = [key for segment in old.segments for key in segment.keys()]  # noqa: SIM118 - no dict
+    times = [time for segment in old.segments for time in segment.times()]
+    versions = np.concatenate([segment.versions() for segment in old.segments])
+    settled = int(versions.searchsorted(floor, "right"))
+    identities = zip(keys, times, strict=True) if times else keys
+    needed = versions > floor
+    needed[list(dict(zip(identities, range(settled), strict=False)).values())] = True
+    first = 0
+    for segment in () if times else old.segments:  # with times, a deletion ends an earlier row
+        needed[[first + row for row in segment.deleted if first + row < settled]] = False
+        first += len(segment.versions())
+    needed[-1] = True  # it has the table's version
+    if needed.all() and len(keys) > 32 * len(old.segments):
+        return old
+    segments: list[Segment] = []
+    part = slice(0, 0)
+    for _, run in groupby((each.batch(types) for each in old.segments), lambda each: each.type):
+        batch = concat(list(run))
+        part = slice(part.stop, part.stop + len(batch))
+        mask = needed[part]
+        its_keys, its_times = (list(compress(each[part], mask)) for each in (keys, times))
+        segments += segments_of(batch.filter(mask), its_keys, versions[part][mask], its_times)
+    return Generation(old.version, floor, segments, sum(each.nbytes for each in segments))

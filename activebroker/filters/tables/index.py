@@ -1,0 +1,145 @@
+"""Finds the rows of a table by key, version and time. All readers in a process share one index."""
+
+from __future__ import annotations
+
+import copy
+import threading
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable
+from dataclasses import is_dataclass
+from operator import attrgetter
+from typing import Any
+from weakref import WeakValueDictionary
+
+import pyarrow as pa
+
+from activebroker.events import EventType, TypeRegistry
+from activebroker.events.columns.records import Record
+from activebroker.filters.tables.keys import SORTS, as_sorts, sorts_of
+from activebroker.filters.tables.segment import Segment
+from activebroker.filters.tables.store import Pin
+
+_SCALARS = frozenset({*SORTS, type(None)})
+
+
+class Index:
+    """Rows are numbered in the order of their versions, so a version is the rows before an `end`.
+    Readers take no lock: what is added meanwhile lies beyond their end."""
+
+    def __init__(self, segments: list[Segment], sorts: tuple[str, ...]) -> None:
+        self.segments, self.sorts = segments, sorts
+        self.starts = [0]  # the first row of each segment
+        self.deleted: set[int] = set()
+        self.newest: dict[Any, int] = {}
+        self.previous: dict[int, int] = {}  # the row that a row has replaced
+        self.history: dict[Any, list[tuple[int, int]]] = {}  # times and rows, sorted
+        self.times: list[int] = []
+        self.contents: WeakValueDictionary[type, Contents] = WeakValueDictionary()
+        self._converts = bool(sorts)
+        self._lock = threading.Lock()
+
+    @classmethod
+    def of(cls, pin: Pin, sorts: tuple[str, ...] = ()) -> tuple[Index, int]:
+        """The index and the end of a version; with `sorts`, by the numbers that its keys spell."""
+        indexes, segments = pin.generation.indexes, pin.generation.segments
+        index: Index = indexes.get(sorts) or indexes.setdefault(sorts, cls(segments, sorts))
+        if not pin.version:
+            return index, 0
+        last = bisect_left(segments, pin.version, key=attrgetter("last"))
+        with index._lock:
+            for segment in segments[len(index.starts) - 1 : last + 1]:
+                index._add(segment)
+        within = segments[last].versions().searchsorted(pin.version, "right")
+        return index, index.starts[last] + int(within)
+
+    def _add(self, segment: Segment) -> None:
+        keys, first, newest = segment.keys(), self.starts[-1], self.newest
+        if self._converts:
+            keys = [as_sorts(key, self.sorts) for key in keys]
+        self.sorts = self.sorts or sorts_of(keys[0])
+        self.deleted.update(first + row for row in segment.deleted)
+        if times := segment.times():
+            self.times += times
+            added: dict[Any, list[tuple[int, int]]] = {}
+            for row, (key, time) in enumerate(zip(keys, times, strict=True), first):
+                added.setdefault(key, []).append((time, row))
+            for key, rows in added.items():
+                rows.sort()
+                if (known := self.history.get(key, [])) and known[-1] < rows[0]:
+                    known += rows
+                else:  # not in place, where a reader may be searching
+                    self.history[key] = sorted(known + rows)
+        else:
+            for row, key in enumerate(keys, first):
+                if (before := newest.setdefault(key, row)) != row:
+                    self.previous[row] = before
+                    newest[key] = row
+        self.starts.append(first + len(keys))
+
+    def find(self, key: Any, end: int, time: float | None) -> int:
+        """The row of a plain key, or -1. Of rows with equal times, the last to arrive counts."""
+        if time is None:
+            row = self.newest.get(key, -1)
+            while row >= end:
+                row = self.previous.get(row, -1)
+        else:
+            rows = self.history.get(key, ())
+            place = bisect_right(rows, (time, end))
+            while place and rows[place - 1][1] >= end:
+                place -= 1
+            row = rows[place - 1][1] if place else -1
+        return -1 if row in self.deleted else row
+
+
+class Contents:
+    """The rows as objects of one class, decoded a segment at a time when one is first needed."""
+
+    def __init__(self, index: Index, type: EventType) -> None:
+        self.index, self._type = index, type
+        self._types = TypeRegistry()
+        self._types.register(type)
+        self._decoded: dict[int, tuple[list[Any], Callable[[Any], Any] | None]] = {}
+
+    def get(self, row: int) -> Any:
+        """A content that the caller may change."""
+        starts = self.index.starts
+        number = bisect_right(starts, row) - 1
+        contents, copier = self._decoded.get(number) or self._decode(number)
+        content = contents[row - starts[number]]
+        return content if copier is None else copier(content)
+
+    def _decode(self, number: int) -> tuple[list[Any], Callable[[Any], Any] | None]:
+        batch = self.index.segments[number].batch(self._types)
+
+        def alone(row: int) -> Any:
+            return self._types.conform(batch.slice(row, 1), self._type).contents()[0]
+
+        try:
+            own = self._types.conform(batch, self._type)
+            self._decoded[number] = own.contents(), _copier(own.type)
+        except Exception:  # noqa: BLE001 - a row that cannot be built fails only its own lookups
+            self._decoded[number] = list(range(len(batch))), alone
+        return self._decoded[number]
+
+
+def _copier(type: EventType) -> Callable[[Any], Any] | None:
+    """The cheapest copy that protects a row; None if the row cannot be changed."""
+    cls: Any = type.cls
+    if not isinstance(type.codec, Record) or type.is_dict:
+        return _copy_deeply
+    if any(kind.mutable or pa.types.is_nested(kind.arrow) for kind in type.codec.fields.values()):
+        return copy.deepcopy
+    if getattr(getattr(cls, "__dataclass_params__", None), "frozen", issubclass(cls, tuple)):
+        return None
+    return _copy_attributes if is_dataclass(cls) and not hasattr(cls, "__slots__") else copy.copy
+
+
+def _copy_attributes(content: Any) -> Any:
+    made = object.__new__(content.__class__)
+    made.__dict__ = content.__dict__.copy()
+    return made
+
+
+def _copy_deeply(content: Any) -> Any:
+    is_flat = content.__class__ is dict and _SCALARS.issuperset(map(type, content.values()))
+    return content.copy() if is_flat else copy.deepcopy(content)

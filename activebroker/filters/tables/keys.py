@@ -1,0 +1,76 @@
+"""A table's keys as plain values, which any process can compare without the user's classes."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from enum import Enum
+from typing import Any
+from uuid import UUID
+
+import numpy as np
+
+from activebroker.events import Batch
+from activebroker.events.paths import find_path
+
+STRING, NUMBER = "a string", "a number"
+SORTS: dict[type, str] = {str: STRING, int: NUMBER, float: NUMBER, bool: NUMBER, bytes: "bytes"}
+_DECIMAL = re.compile(r"[-+]?[0-9]{1,100}(\.[0-9]+)?")
+
+
+def plain(key: Any) -> Any:
+    """The key as a table has it; None if it, or a part, is None or NaN. Raises TypeError."""
+    if key is None or key.__class__ in SORTS:
+        return key if key == key else None
+    if isinstance(key, tuple):
+        parts = tuple(map(plain, key))
+        return None if None in parts else parts[0] if len(parts) == 1 else parts
+    if isinstance(key, Enum):
+        return plain(key.value)
+    if isinstance(key, np.generic):
+        return plain(key.item())
+    if isinstance(key, Decimal):
+        return int(key) if key.is_finite() and key == int(key) else plain(float(key))
+    if isinstance(key, date):
+        return (
+            key.astimezone(UTC) if isinstance(key, datetime) and key.tzinfo else key
+        ).isoformat()
+    if isinstance(key, UUID | str):
+        return str(key)
+    raise TypeError(
+        f"A {type(key).__name__} cannot be the key of a table: use strings, numbers, bytes, enums, "
+        "UUIDs or dates, or a tuple of these."
+    )
+
+
+def sorts_of(key: Any) -> tuple[str, ...]:
+    """Of each part of a plain key. Keys of different sorts are never equal."""
+    return tuple([SORTS.get(type(part), "a tuple") for part in parts_of(key)])
+
+
+def parts_of(key: Any) -> tuple[Any, ...]:
+    return key if isinstance(key, tuple) else (key,)
+
+
+def as_number(text: Any) -> Any:
+    """The number that a string spells, as "0042" does; anything else as it is."""
+    if not isinstance(text, str) or not (found := _DECIMAL.fullmatch(text)):
+        return text
+    return float(text) if found[1] else int(text)
+
+
+def as_sorts(key: Any, sorts: tuple[str, ...]) -> Any:
+    """A key that was read as text, with numbers where `sorts` has them."""
+    pairs = zip(parts_of(key), sorts, strict=False)
+    parts = tuple([as_number(part) if sort == NUMBER else part for part, sort in pairs])
+    return parts if len(parts) > 1 else parts[0]
+
+
+def field_values(batch: Batch, field: str) -> list[Any]:
+    """A field of each content, None where it is missing."""
+    if (path := find_path(batch.type, field)) is None:
+        return [None] * len(batch)
+    if path.is_column and path.kind is not None and not batch.type.is_dict:
+        return path.kind.decode(path.column(batch.columns))
+    return path.values(batch)

@@ -1,0 +1,66 @@
+"""What envelopes say about tables, and the times of their rows."""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from datetime import UTC, date, datetime, timedelta
+from numbers import Integral, Real
+from typing import Any
+
+import msgspec
+
+from activebroker.core.limits import MAX_TABLE_BYTES
+from activebroker.events import Batch
+from activebroker.events.columns.temporal import timestamp_of_text
+from activebroker.filters.event_time.settings import PER_SECOND
+from activebroker.filters.tables.keys import field_values
+
+SECOND = 10**9
+_NAIVE, _AWARE = datetime(1970, 1, 1), datetime(1970, 1, 1, tzinfo=UTC)
+_MICROSECOND = timedelta(microseconds=1)
+
+
+class TableSpec(msgspec.Struct, frozen=True):
+    """How a keeper makes rows of events."""
+
+    key: tuple[str, ...]
+    time: str | None = None
+    unit: str = "s"  # of a numeric time
+    max_bytes: int = MAX_TABLE_BYTES
+    text: bool = False  # its source has no types: keys are strings, and numbers find them too
+
+
+class TableRef(msgspec.Struct, frozen=True):
+    """A table that a filter reads."""
+
+    name: str  # of the keeper's channel
+    time: str | None = None  # the field of the filter's events as of which it looks up
+    unit: str = "s"
+
+    def latest(self, batch: Batch) -> float:
+        """The time in seconds that the table has to pass before these events are filtered."""
+        values = () if self.time is None else field_values(batch, self.time)
+        times = (nanoseconds(value, self.unit) for value in values)
+        return max((time for time in times if time is not None), default=-math.inf) / SECOND
+
+
+def nanoseconds(value: Any, unit: str) -> int | None:
+    """A time since 1970, in UTC unless it has a zone; None for what is no time."""
+    if value.__class__ is int:
+        return int(value) * (SECOND // PER_SECOND[unit])
+    if isinstance(value, datetime):
+        return (value - (_NAIVE if value.tzinfo is None else _AWARE)) // _MICROSECOND * 1000
+    if isinstance(value, date):
+        return (value - _NAIVE.date()).days * 86_400 * SECOND
+    if isinstance(value, str):
+        with suppress(ValueError):
+            return nanoseconds(timestamp_of_text(value), unit)
+    if isinstance(value, bool) or not isinstance(value, Real) or not math.isfinite(value):
+        return None
+    if isinstance(value, Integral):
+        return nanoseconds(int(value), unit)
+    # A float has no more than microseconds of a date; rounded, it equals the same datetime.
+    whole, part = divmod(float(value), 1)
+    scale = SECOND // PER_SECOND[unit]
+    return int(whole) * scale + round(part * scale / 1000) * 1000

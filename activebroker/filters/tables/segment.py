@@ -1,0 +1,61 @@
+"""Consecutive changes of a table, as they are sent and stored."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+import numpy as np
+import numpy.typing as npt
+
+from activebroker.events import Batch, TypeDescription, TypeRegistry, describe, dump, load
+from activebroker.filters.tables.reference import SECOND
+
+
+class Segment(msgspec.Struct, frozen=True):
+    """Rows of one event type. Checkpoints store these fields by name."""
+
+    last: int  # the version that its last row has made
+    type: TypeDescription
+    rows: bytes  # a batch
+    packed_keys: bytes
+    packed_versions: bytes
+    packed_times: bytes = b""  # seconds and nanoseconds
+    deleted: tuple[int, ...] = ()  # the rows that remove their keys
+
+    @classmethod
+    def of(
+        cls, batch: Batch, keys: list[Any], versions: npt.NDArray[np.int64], times: Sequence[int]
+    ) -> Segment:
+        """The tombstones of the batch remove their keys."""
+        return cls(
+            int(versions[-1]),
+            describe(batch.type),
+            bytes(dump(batch)[0]),
+            msgspec.msgpack.encode(keys),
+            versions.astype("<i8").tobytes(),
+            np.array([divmod(time, SECOND) for time in times], "<i8").tobytes(),
+            () if batch.tombstones is None else tuple(np.flatnonzero(batch.tombstones).tolist()),
+        )
+
+    @property
+    def nbytes(self) -> int:
+        packed = self.packed_keys, self.packed_versions, self.packed_times
+        return sum(map(len, (self.type.schema, self.rows, *packed)))
+
+    def keys(self) -> list[Any]:
+        """The plain key of each row."""
+        keys: list[Any] = msgspec.msgpack.decode(self.packed_keys)
+        return list(map(tuple, keys)) if keys and isinstance(keys[0], list) else keys
+
+    def versions(self) -> npt.NDArray[np.int64]:
+        return np.frombuffer(self.packed_versions, "<i8")
+
+    def times(self) -> list[int]:
+        """In nanoseconds; none if the table has no time."""
+        pairs = np.frombuffer(self.packed_times, "<i8").reshape(-1, 2).tolist()
+        return [seconds * SECOND + rest for seconds, rest in pairs]
+
+    def batch(self, types: TypeRegistry) -> Batch:
+        return load(types.resolve(self.type), "", [self.rows])

@@ -1,0 +1,200 @@
+"""The table that users hold. Its pickle is only a reference."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from datetime import date
+from typing import Any, Generic, NoReturn, Self, TypeVar, overload
+
+from activebroker.core.errors import EventRefused, InvalidArgument, InvalidFilter
+from activebroker.core.generics import T_co
+from activebroker.events import ANY, EventType
+from activebroker.events.paths import value_at
+from activebroker.filters.event_time.settings import PER_SECOND, TimeUnit
+from activebroker.filters.event_time.unit_check import FIRST_DATE, LAST_DATE
+from activebroker.filters.tables.binding import CURRENT_EVENT, LOOKUPS, View
+from activebroker.filters.tables.reference import SECOND, TableRef, TableSpec, nanoseconds
+from activebroker.filters.tables.store import Pin
+
+D = TypeVar("D")
+Time = date | float | str
+_FOUND: ContextVar[dict[TableRef, Table] | None] = ContextVar("tables", default=None)
+_FACTORS = tuple(1000.0**power / SECOND for power in range(-3, 4))
+
+
+class Table(Generic[T_co]):
+    """The last row for each key; `Table[T]` has rows of type `T`.
+
+    Get it from `channel.table(key=...)` or `fabric.table(source, key=...)`. A filter that refers to
+    it can use `table[key]`, `table.get(key)` and `key in table` wherever it runs, and so can the
+    program. A key of several fields is a tuple. Changing a row does not change the table.
+
+    A lookup raises InvalidFilter for a key that no row could have, such as a number among strings.
+    """
+
+    def __init__(self, name: str, spec: TableSpec, type: EventType) -> None:
+        self.name, self.spec, self.type = name, spec, type
+        self.ref = TableRef(name, spec.time, spec.unit)
+        self._own: View | None = None  # the program's
+
+    def __getitem__(self, key: object) -> T_co:
+        view, row = self._find(key, None)
+        if row < 0:
+            raise KeyError(key)
+        contents = view.contents.get(self.type.cls) or view.contents_as(self.type)
+        return contents.get(row)  # type: ignore[no-any-return]
+
+    def __contains__(self, key: object) -> bool:
+        return self._find(key, None)[1] >= 0
+
+    @overload
+    def get(self, key: object, *, at: Time | None = None) -> T_co | None: ...
+    @overload
+    def get(self, key: object, default: D, *, at: Time | None = None) -> T_co | D: ...
+    def get(self, key: object, default: Any = None, *, at: Time | None = None) -> Any:
+        """Return the row of a key, or `default`.
+
+        In a table with `time=`, `at` replaces the time of the current event. It is needed where a
+        filter has no current event: in hooks and in `map_batches`.
+        """
+        if at is not None:
+            self._require_time()
+        view, row = self._find(key, at)
+        if row < 0:
+            return default
+        return (view.contents.get(self.type.cls) or view.contents_as(self.type)).get(row)
+
+    def as_of(self, time: str, *, time_unit: TimeUnit | None = None) -> Self:
+        """Return the same table for events whose time has another field or unit than its rows'.
+
+        Raises InvalidArgument if the table has no `time`.
+        """
+        self._require_time()
+        other = object.__new__(type(self))
+        ref = TableRef(self.name, time, checked_unit(time, time_unit or self.spec.unit))
+        vars(other).update(vars(self), ref=ref)
+        return other
+
+    def _require_time(self) -> None:
+        if self.spec.time is None:
+            raise InvalidArgument(
+                f"Table {self.name!r} has only the newest row of each key: create it with time=."
+            )
+
+    def _find(self, key: object, at: Time | None) -> tuple[View, int]:
+        if (lookups := LOOKUPS.get()) is None:
+            view = self._present()
+        else:
+            view = lookups.views.get(self.name) or self._unbound()
+        time: float | None = None
+        if self.spec.time is not None:
+            time = math.inf if lookups is None and at is None else self._time(view, at)
+        if key.__class__ in view.classes:
+            return view, view.index.find(key, view.end, time)
+        return view, view.find(key, time, self.spec.text)
+
+    def _time(self, view: View, at: object) -> int:
+        field = self.ref.time or ""
+        if at is None:
+            if (event := CURRENT_EVENT.get()) is None:
+                raise InvalidFilter(
+                    f"Table {self.name!r} is read as of an event's time, and there is no current "
+                    "event here. Give the time: table.get(key, at=time)."
+                )
+            at = value_at(event.content, field)
+        if (time := nanoseconds(at, self.ref.unit)) is None:
+            raise EventRefused(
+                f"Table {self.name!r} needs a datetime or a number in the event's field {field!r}. "
+                'If its time is in another field, look up in table.as_of("field").'
+            )
+        if view.end and _units_differ(time, last := view.index.times[view.end - 1]):
+            raise EventRefused(
+                f"The time {at!r} is {time // SECOND:,} s after 1970, and that of the last row of "
+                f"table {self.name!r} is {last // SECOND:,} s. Give the units of both: "
+                f'table(time_unit="ms"), table.as_of({field!r}, time_unit="s").'
+            )
+        if time > view.asked:
+            view.asked = time
+        return time
+
+    def _present(self) -> View:
+        pin, view = self._pin(), self._own
+        if view is None or view.pin != pin:  # a new one, since other threads may be reading
+            before, view = view, View(self.name, pin)
+            if before is not None and before.index is view.index:
+                view.contents = before.contents
+            self._own = view
+        return view
+
+    def _pin(self) -> Pin:
+        """Its present rows, outside a filter."""
+        self._unbound()
+
+    def _unbound(self) -> NoReturn:
+        raise InvalidFilter(
+            f"Table {self.name!r} is not available here. A filter reads the tables that it "
+            "referred to when it was derived, in its own thread, from its first event on."
+        )
+
+    def __lookup__(self) -> str | None:
+        """For the static analysis: the name under which its keys may go upstream."""
+        return self.name if self.spec.time is None else None
+
+    def __iter__(self) -> NoReturn:  # or Python would try table[0], table[1], ...
+        raise TypeError("A table cannot be iterated: look up keys, or subscribe to its channel.")
+
+    def __deepcopy__(self, memo: object) -> Self:
+        return self
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        if (found := _FOUND.get()) is not None:
+            found[self.ref] = self
+        spec, ref = self.spec, self.ref
+        rows = self.type.cls, spec.key, spec.time, spec.unit, spec.text
+        return referred, (self.name, ref.time, ref.unit, *rows)
+
+    def __repr__(self) -> str:
+        return f"<table {self.name!r} of {self.type.name} by {', '.join(self.spec.key)}>"
+
+
+def referred(name: str, as_of: str | None, as_of_unit: str, cls: type, *rows: Any) -> Table:
+    """Stored pickles call this."""
+    key, time, unit, text = rows
+    type = ANY if cls is object else EventType.of(cls)
+    table: Table = Table(name, TableSpec(key, time, unit, text=text), type)
+    table.ref = TableRef(name, as_of, as_of_unit)
+    return table
+
+
+@contextmanager
+def pickled_tables() -> Iterator[dict[TableRef, Table]]:
+    """Collects the tables that are pickled meanwhile."""
+    found: dict[TableRef, Table] = {}
+    token = _FOUND.set(found)
+    try:
+        yield found
+    finally:
+        _FOUND.reset(token)
+        if (outer := _FOUND.get()) is not None:
+            outer |= found
+
+
+def checked_unit(time: object, unit: str) -> str:
+    if not isinstance(time, str) or unit not in PER_SECOND:
+        raise InvalidArgument(
+            f"A table's time is the name of a field, and its time_unit one of "
+            f"{', '.join(PER_SECOND)}; got {time!r} and {unit!r}."
+        )
+    return unit
+
+
+def _units_differ(one: int, other: int) -> bool:
+    """Whether each is a recent date in some unit, but not in the same. Small times are exempt,
+    since they may count from zero."""
+    low, high = (one, other) if one < other else (other, one)
+    if high < 400 * low or low < 10**6 * SECOND:
+        return False
+    return all(any(FIRST_DATE <= time * f < LAST_DATE for f in _FACTORS) for time in (low, high))
