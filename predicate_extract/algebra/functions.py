@@ -36,6 +36,7 @@ from predicate_extract.algebra.cost import (
     shifted,
 )
 from predicate_extract.algebra.linear import NotLinear, linear
+from predicate_extract.algebra.lookups import IN_TABLE, in_table
 from predicate_extract.algebra.timestamps import local_text, utc_text
 
 Family = str
@@ -367,6 +368,7 @@ FUNCTIONS: dict[str, Function] = {
     "isinstance": Function(_isinstance, {}),
     "has_class": Function(instances.has_class, {}),
     "is_member": Function(instances.is_member, {}),
+    IN_TABLE: Function(in_table, {}),
     "local_text": Function(local_text, {}),
     "utc_text": Function(utc_text, {}),
     "keyword_get": Function(_keyword_get, {}),

@@ -15,6 +15,7 @@ import pyarrow as pa
 from predicate_extract.algebra.constants import Member, Plain
 from predicate_extract.algebra.functions import FUNCTIONS, MATCHING, compiles
 from predicate_extract.algebra.kinds import is_wrapped, kind_of
+from predicate_extract.algebra.lookups import IN_TABLE
 from predicate_extract.algebra.predicate import Always, Compare, In, Predicate, Truthy
 from predicate_extract.algebra.terms import Call, Const, Field, Key, Term
 
@@ -157,6 +158,8 @@ def _family_of_term(term: Term, schema: pa.Schema) -> str | None:
             return "float" if term.function == "/" or "float" in kinds else "integer"
         case Call("encode", (Field() as text,)):  # no column holds a lone surrogate
             return "bytes" if family_of_term(text, schema) == "str" else None
+        case Call(function, (key, Const(str()))) if function == IN_TABLE:
+            return None if can_raise(key, schema) else "integer"
         case Call(function, args):
             families = tuple(family_of_term(arg, schema) for arg in args)
             return FUNCTIONS[function].safe.get(families)  # type: ignore[arg-type]

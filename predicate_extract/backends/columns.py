@@ -24,6 +24,7 @@ import pyarrow.compute as pc
 from predicate_extract.algebra.constants import Member, Plain
 from predicate_extract.algebra.functions import MATCHING
 from predicate_extract.algebra.kinds import kind_of
+from predicate_extract.algebra.lookups import IN_TABLE, KEYS
 from predicate_extract.algebra.predicate import (
     COMPARISONS,
     MIRRORED,
@@ -218,6 +219,12 @@ class Masks(Backend[Bools]):
             ):
                 hits = _PARTS[how](column.data, pattern=_scalar(part, column.type).as_py())
                 return self._settle("<", column, _bools(hits), column.valid)
+            case Truthy(Call(how, (Field() as key, Const(str() as table)))) if how == IN_TABLE:
+                column, keys = self._values(key), KEYS.get().get(table)
+                if keys is None:
+                    return self._reach(column, self.constant(True))
+                if column.family in ("integer", "str"):
+                    return self._reach(column, keys.mask(column_of(self._batch, key).array))
             case Truthy(Call("isdisjoint")) if search := search_of(Not(condition)):
                 return self._inverted(self._search(search))
             case _ if search := search_of(condition):

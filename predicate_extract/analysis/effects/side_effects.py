@@ -21,6 +21,7 @@ from types import BuiltinFunctionType, CodeType, FunctionType, MethodDescriptorT
 from typing import Any
 
 from predicate_extract.algebra.constants import is_plain
+from predicate_extract.algebra.lookups import is_table
 from predicate_extract.analysis.effects.instance_changes import PURE_BUILTINS, self_name
 from predicate_extract.analysis.effects.read_only import is_mutable, nesting, only_reads
 from predicate_extract.analysis.source.bindings import bound_name
@@ -63,11 +64,12 @@ def may_change_something(
     function: FunctionType,
     methods: frozenset[str] = frozenset(),
     within: frozenset[CodeType] = frozenset(),
+    tables: frozenset[str] = frozenset(),
 ) -> bool:
     """Whether a function may change anything that outlives its call.
 
     `methods` are the names of methods that are looked at on their own, `within` the code that is
-    being looked at.
+    being looked at, `tables` the attributes of its instance that are lookup tables.
     """
     parents = source.file.parents
     first = self_name(source) if methods else None
@@ -97,7 +99,7 @@ def may_change_something(
             case ast.Attribute(value=ast.Name(id=name), ctx=ast.Load()) if name == first:
                 parent = parents.get(node)
                 is_method = isinstance(parent, ast.Call) and parent.func is node
-                if not (is_method or isinstance(parent, _READERS)):
+                if not (is_method or isinstance(parent, _READERS) or node.attr in tables):
                     return True
     return False
 
@@ -222,7 +224,7 @@ def _globals(code: CodeType) -> Iterator[str]:
 def _is_constant(value: object) -> bool:
     if type(value) in (tuple, frozenset):
         return all(map(_is_constant, value))  # type: ignore[call-overload]
-    return is_plain(value) or isinstance(value, Enum | re.Pattern)
+    return is_plain(value) or isinstance(value, Enum | re.Pattern) or is_table(value)
 
 
 def _is_only_named(place: ast.AST, parents: dict[ast.AST, ast.AST]) -> bool:

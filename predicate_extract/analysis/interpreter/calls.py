@@ -18,6 +18,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from predicate_extract.algebra.functions import METHODS, PATHS
+from predicate_extract.algebra.lookups import is_table
 from predicate_extract.algebra.terms import Const, Field, Term
 from predicate_extract.analysis.interpreter.arguments import (
     bound_arguments,
@@ -218,6 +219,18 @@ class Calls(BuiltinCalls):
                         value = self.content.item(of, key, (*args, Const(None))[1])
                         return Leaf(Got(value, state))
                 raise Weaken("unsupported", "get is analysed with constant arguments only")
+            case Method(Known(it) as table, "get") if is_table(it):
+                if keywords or len(args) not in (1, 2):
+                    raise Weaken("table", "get is analysed with a key and a default only")
+                default = (*args, Const(None))[1]
+                tree = self.when(
+                    lambda: self.has_key(table, args[0], node, frame),
+                    node,
+                    frame,
+                    lambda: Leaf(Got(Unknown(None, "a row of a table", "table"), state)),
+                    lambda: Leaf(Got(default, state)),
+                )
+                return self.checked(default, tree)
             case Method(of, name):
                 return self._by_value(
                     (of, *args),
@@ -325,7 +338,7 @@ class Calls(BuiltinCalls):
                 return Leaf(Got(Method(of, name), got.state))
             case Term() | Display() | Unknown() | Choice():
                 return Leaf(Got(Method(of, name), got.state))
-            case Known(re.Pattern()):
+            case Known(it) if isinstance(it, re.Pattern) or (name == "get" and is_table(it)):
                 return Leaf(Got(Method(of, name), got.state))
             case Known(it) if not isinstance(it, type | ModuleType):
                 raise Weaken(

@@ -9,20 +9,24 @@ from __future__ import annotations
 import ast
 from abc import abstractmethod
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
-from predicate_extract.algebra.predicate import FALSE, TRUE, Defined, Predicate
-from predicate_extract.algebra.simplify import conjunction, disjunction
+from predicate_extract.algebra.header import HEADER
+from predicate_extract.algebra.lookups import IN_TABLE, is_table
+from predicate_extract.algebra.predicate import FALSE, TRUE, Defined, Predicate, Truthy
+from predicate_extract.algebra.simplify import conjunction, disjunction, negation
 from predicate_extract.algebra.terms import Call, Const, Field
 from predicate_extract.analysis.interpreter.closures import Closures
 from predicate_extract.analysis.interpreter.paths import Frame, Got, GotAll, State, collapsed
 from predicate_extract.analysis.interpreter.reasons import describe
 from predicate_extract.analysis.interpreter.unpacking import iterated
-from predicate_extract.analysis.values.arithmetic import BEFORE, BINARY, apply, arithmetic
+from predicate_extract.analysis.values.arithmetic import BEFORE, BINARY, apply, arithmetic, as_term
 from predicate_extract.analysis.values.decision_tree import Leaf, Tree, bind, branch, remember
 from predicate_extract.analysis.values.kinds import (
     ITERATOR,
     Answer,
     Display,
+    Known,
     Unknown,
     Value,
     key_of,
@@ -314,7 +318,11 @@ class Expressions(Closures):
         op, typed = ops[0], self.content.typed
         one, two, with_numpy = plainly(op, *pair) or (pair[0], pair[1], None)
         try:
-            test = self.settled(lambda: compare(op, one, two, typed), node, frame)
+            if isinstance(op, ast.In | ast.NotIn) and isinstance(two, Known) and is_table(two.it):
+                test = self.has_key(two, one, node, frame)
+                test = test if isinstance(op, ast.In) else negation(test)
+            else:
+                test = self.settled(lambda: compare(op, one, two, typed), node, frame)
             if with_numpy is not None:
                 test = conjunction(self._plain_number(with_numpy), test)
         except Weaken as weaken:
@@ -332,6 +340,21 @@ class Expressions(Closures):
             case Leaf(Got(Predicate() as more, after)) if after == state and is_bool:
                 return Leaf(Got(conjunction(test, more), state))
         return branch(test, rest, Leaf(Got(FALSE if is_bool else Answer(FALSE), state)))
+
+    def has_key(self, table: Known, key: Value, node: ast.AST, frame: Frame) -> Predicate:
+        """Whether a lookup table has a key.
+
+        Raises: Weaken, where the filter may catch the error for a key of the wrong type.
+        """
+        reason = Weaken("table", "the rows of a table change, so the filter looks the key up")
+        if self.notes.catches:
+            raise reason
+        found, name, term = self.maybe(reason, node, frame), table.it.__lookup__(), as_term(key)
+        fields = () if term is None or self.notes.in_round else term.fields()
+        # Conditions on constants, or on the supplier, are decided once and remembered.
+        if name is not None and term is not None and set(fields).difference(HEADER.values()):
+            found = replace(found, implies=Truthy(Call(IN_TABLE, (term, Const(name)))))
+        return conjunction(*self.checks(key), found)
 
     def _plain_number(self, value: Value) -> Predicate:
         """A check that leaves to the filter what numpy compares in its own way.
@@ -358,6 +381,9 @@ class Expressions(Closures):
                 if -len(items) <= index < len(items):
                     return items[index]
                 raise Weaken("raises", f"there is no item {index}")
+            case Known(it), _ if is_table(it):
+                why = "this raises if the table lacks the key"
+                raise Weaken("table", why, "test the key with `in` first, or use get")
             case Unknown(what=what), _:
                 raise Weaken("state", f"this looks into {what}", BEFORE)
         return apply("item", owner, key)

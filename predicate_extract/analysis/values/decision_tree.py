@@ -181,13 +181,15 @@ def size(predicate: Predicate) -> int:
 
 
 def settle(predicate: Predicate) -> Predicate:
-    """Weaken what depends on something unknown to TRUE.
+    """Weaken what depends on something unknown to what that implies, mostly TRUE.
 
     That is sound because `NOT` stands only in front of single conditions: every condition counts
     for the event, none against it.
     """
     match predicate:
-        case Maybe() | Not(Maybe()):
+        case Maybe(implies=implied):
+            return implied
+        case Not(Maybe()):
             return TRUE
         case And(parts):
             # An alternative that is treated as true hides what those after it raise. That counts

@@ -10,6 +10,7 @@ from enum import Enum
 from types import FunctionType
 
 from predicate_extract.algebra.constants import is_plain
+from predicate_extract.algebra.lookups import is_table
 
 _COPY_HOOKS = frozenset(
     ("__getstate__", "__setstate__", "__reduce__", "__reduce_ex__", "__deepcopy__", "__copy__")
@@ -55,6 +56,8 @@ def _parts(value: object) -> set[int] | None:
             case dict() if type(each) is dict:
                 pending += [*each, *each.values()]
             case FunctionType() if not each.__closure__:
+                pass
+            case _ if is_table(each):
                 pass
             case _ if dataclasses.is_dataclass(each) and hasattr(each, "__dict__"):
                 pending += vars(each).values()

@@ -13,11 +13,13 @@ import ast
 import inspect
 import re
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from functools import cached_property
 from types import FunctionType, MemberDescriptorType, MethodType
 from typing import Any
 
 from predicate_extract.algebra.constants import is_plain
+from predicate_extract.algebra.lookups import is_table
 from predicate_extract.analysis.effects.escapes import forward_uses, forwards_unseen
 from predicate_extract.analysis.effects.instance_changes import leaks_self, self_name, stores
 from predicate_extract.analysis.effects.methods import (
@@ -300,9 +302,24 @@ class FilterInstance:
             names |= {"forward"}  # in a hook, it needs the last event's header, which is state
         return any(
             method.name != "__init__"
-            and may_change_something(method.source, method.function, names)
+            and may_change_something(method.source, method.function, names, tables=self._tables)
             for method in self._later
         )
+
+    @cached_property
+    def _tables(self) -> frozenset[str]:
+        """The attributes that always hold a lookup table."""
+        holders = (self._kept, *map(vars, self.classes))
+        names = {name for each in holders for name, value in each.items() if is_table(value)}
+        if any(map(is_table, (*self._args, *self._kwargs.values()))):  # else no instance is made
+            names.update(self._init_values)
+        found, assumed = set(), set(self.assumed)
+        for name in names:
+            with suppress(Weaken):
+                if isinstance(value := self.attribute(name), Known) and is_table(value.it):
+                    found.add(name)
+        self.assumed = assumed | found
+        return frozenset(found)
 
     # -- the methods' code ---------------------------------------------------------------------
 

@@ -15,7 +15,7 @@ from types import FunctionType
 from typing import Any
 
 from predicate_extract.algebra.enums import compares_plainly, payload
-from predicate_extract.algebra.predicate import Predicate
+from predicate_extract.algebra.predicate import TRUE, Predicate
 from predicate_extract.algebra.terms import Const, Field, Read, Term
 from predicate_extract.analysis.source.function import Code
 
@@ -212,6 +212,7 @@ class Maybe(Predicate):
     """
 
     key: int
+    implies: Predicate = TRUE  # true wherever this is; it does not raise here
 
     def holds(self, read: Read) -> bool:
         raise NotImplementedError

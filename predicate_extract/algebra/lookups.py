@@ -1,0 +1,48 @@
+"""`in_table(key, 'name')`: false only if the lookup table of that name surely lacks the key.
+
+A table changes, so a predicate only names it. Whoever evaluates the predicate may supply a superset
+of its keys; without one the condition is true. The analysis never puts it under a `NOT`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from types import MappingProxyType
+from typing import Any, Protocol
+
+IN_TABLE = "in_table"
+
+
+class Keys(Protocol):
+    """A superset of a table's keys, and of the values for which a lookup raises."""
+
+    def may_have(self, key: object) -> bool: ...
+
+    def mask(self, column: Any) -> Any:
+        """`may_have` for each value of an Arrow array, as a numpy array."""
+
+
+KEYS: ContextVar[Mapping[str, Keys]] = ContextVar("keys", default=MappingProxyType({}))
+
+
+@contextmanager
+def using_keys(keys: Mapping[str, Keys]) -> Iterator[None]:
+    """Evaluate predicates in this thread with these keys, by table."""
+    token = KEYS.set(keys)
+    try:
+        yield
+    finally:
+        KEYS.reset(token)
+
+
+def in_table(key: object, table: str) -> bool:
+    keys = KEYS.get().get(table)
+    return keys is None or keys.may_have(key)
+
+
+def is_table(value: object) -> bool:
+    """Whether `in`, `[]` and `get` only read a value, whose rows others change. Its class says so
+    by a method `__lookup__`, which returns its name for predicates, or None to stay out of them."""
+    return any("__lookup__" in vars(cls) for cls in type(value).__mro__)
