@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING
 from activebroker.core.release import __version__ as __version__
 
 if TYPE_CHECKING:
+    from activebroker.batches.map_batches import MapBatches
     from activebroker.core import errors
     from activebroker.core.errors import ActiveBrokerError
     from activebroker.events import Batch, Event, Json, Precision, Shape, Zone
@@ -66,6 +67,7 @@ __all__ = [
     "KeyedFilter",
     "Load",
     "Map",
+    "MapBatches",
     "Match",
     "Needs",
     "NotLoaded",
@@ -94,6 +96,7 @@ __all__ = [
 
 # Each name is imported from its module on first use.
 _MODULES = {
+    "activebroker.batches.map_batches": "MapBatches",
     "activebroker.core.errors": "ActiveBrokerError",
     "activebroker.events": "Batch Event Json Precision Shape Zone",
     "activebroker.events.match": "Match",

@@ -9,7 +9,14 @@ import activebroker.fabric as blocking
 from activebroker.aio.blocking_calls import Calls
 from activebroker.aio.wrapper import Wrapper, making
 from activebroker.core.generics import T
-from activebroker.fabric.type_hints import Placement, Record
+from activebroker.fabric.type_hints import (
+    BatchFunction,
+    BatchOptions,
+    Model,
+    Placement,
+    Record,
+    Where,
+)
 
 if TYPE_CHECKING:
     from activebroker.aio.channel import Channel
@@ -65,7 +72,39 @@ class Transforms(Wrapper[blocking.Channel[T]]):
             **kw: Unpack[Placement],
         ) -> Channel: ...
         async def flat_map(self, function: object, **options: Any) -> Channel: ...
+        @overload
+        async def map_batches(
+            self,
+            function: BatchFunction,
+            *,
+            output: type[Record],
+            where: Where[T] = ...,
+            **kw: Unpack[BatchOptions],
+        ) -> Channel[Record]: ...
+        @overload
+        async def map_batches(
+            self,
+            function: type[Model[Record]],
+            *,
+            where: Where[T] = ...,
+            **kw: Unpack[BatchOptions],
+        ) -> Channel[Record]: ...
+        @overload
+        async def map_batches(
+            self, function: BatchFunction, *, where: Where[T] = ..., **kw: Unpack[BatchOptions]
+        ) -> Channel[T]: ...
+        @overload
+        async def map_batches(
+            self,
+            function: BatchFunction,
+            *,
+            output: type | None,
+            where: Where[T] = ...,
+            **kw: Unpack[BatchOptions],
+        ) -> Channel: ...
+        async def map_batches(self, function: object, **options: Any) -> Channel: ...
 
     else:
         map = deriving(blocking.Channel.map)
         flat_map = deriving(blocking.Channel.flat_map)
+        map_batches = deriving(blocking.Channel.map_batches)

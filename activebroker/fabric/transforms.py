@@ -6,7 +6,14 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Generic, Unpack, cast, overload
 
 from activebroker.core.generics import T
-from activebroker.fabric.type_hints import Placement, Record
+from activebroker.fabric.type_hints import (
+    BatchFunction,
+    BatchOptions,
+    Model,
+    Placement,
+    Record,
+    Where,
+)
 from activebroker.filters.transforms.map import FlatMap, Map
 from activebroker.filters.transforms.transform import Transform
 
@@ -64,6 +71,64 @@ class Transforms(Generic[T]):
         `output` is the type of one item; all else is as for `map`.
         """
         return self._transform(FlatMap, function, output=output, **options)
+
+    @overload
+    def map_batches(
+        self,
+        function: BatchFunction,
+        *,
+        output: type[Record],
+        where: Where[T] = ...,
+        **kw: Unpack[BatchOptions],
+    ) -> Channel[Record]: ...
+    @overload
+    def map_batches(
+        self, function: type[Model[Record]], *, where: Where[T] = ..., **kw: Unpack[BatchOptions]
+    ) -> Channel[Record]: ...
+    @overload
+    def map_batches(
+        self, function: BatchFunction, *, where: Where[T] = ..., **kw: Unpack[BatchOptions]
+    ) -> Channel[T]: ...
+    @overload
+    def map_batches(
+        self,
+        function: BatchFunction,
+        *,
+        output: type | None,
+        where: Where[T] = ...,
+        **kw: Unpack[BatchOptions],
+    ) -> Channel: ...
+    def map_batches(self, function: BatchFunction, **options: Any) -> Channel:
+        """Create a channel of what a function makes of up to `batch_size` events at once.
+
+        `function` may be a class with `__call__`, or `(class, argument, …)`. One instance is then
+        made in each process that runs the filter, and may load a model. It is never saved.
+
+        The function returns a boolean mask, or a table with a row for each event. Each row keeps
+        the header of its event, and the fields for which the table has no column. If a call raises,
+        its halves are tried, so that only the events that fail alone become dead letters.
+
+        `format`
+            `"arrow"` (the default, a `Table`), `"pandas"`, `"polars"`, or `"numpy"` (a dict).
+        `batch_size`
+            The most events in one call; by default 1,024.
+        `max_wait`
+            The seconds for which events may wait for a batch to fill. By default none waits.
+        `where`
+            A condition, as a string or a function of the content. Other events are dropped, at
+            their supplier if possible.
+        `fields`
+            The columns that the function gets; by default all.
+        `output`
+            The type of the table's rows; by default the class's `output`, or else this channel's.
+        `deterministic`
+            False if an event's result depends on the rest of its batch, or on chance or time.
+
+        The other `options` and the errors are those of `derive`.
+        """
+        from activebroker.batches.map_batches import MapBatches  # which imports the windows
+
+        return self._transform(MapBatches, function, **options)
 
     def _transform(
         self, make: Callable[..., Transform], function: object, **options: Any

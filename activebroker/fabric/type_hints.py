@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, ClassVar, Protocol, TypeAlias, TypedDict, TypeVar
+from datetime import timedelta
+from typing import Any, ClassVar, Literal, Protocol, TypeAlias, TypedDict, TypeVar
 
 from msgspec import Struct
 
@@ -11,6 +12,7 @@ from activebroker.events import Event
 from activebroker.fabric.requests.since import Since
 from activebroker.filters import FIFOFilter
 from activebroker.spark import SparkPlace
+from predicate_extract import Predicate
 
 In = TypeVar("In", contravariant=True)
 Out = TypeVar("Out", covariant=True)
@@ -58,3 +60,25 @@ class Placement(TypedDict, total=False):
     since: Since | None
     groups: int | None
     ordered: bool
+
+
+class BatchOptions(Placement, total=False):
+    """The keyword arguments of `Channel.map_batches` that involve no content type."""
+
+    format: Literal["arrow", "pandas", "numpy", "polars"]
+    batch_size: int
+    max_wait: float | timedelta | None
+    fields: Sequence[str] | None
+    deterministic: bool
+
+
+class Model(Protocol[Out]):
+    """A class for `map_batches` with an `output`."""
+
+    @property
+    def output(self) -> type[Out]: ...
+    def __call__(self, batch: Any, /) -> object: ...
+
+
+BatchFunction: TypeAlias = Callable[..., object] | tuple[Any, ...]
+Where: TypeAlias = Callable[[In], object] | Predicate | str | None

@@ -409,7 +409,7 @@ class Node(Components):
                 self.stages.idle(number)
             case "log", int(number):
                 self.stages.tend_log(number)
-            case "watermark", int(number):
+            case "watermark" | "batch", int(number):
                 self.plane.touch(number)
             case "progress", int(number):
                 self.outlets.send_progress(number)

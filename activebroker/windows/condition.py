@@ -89,7 +89,12 @@ class Condition:
     """Decides on columns as far as the predicate is exact, and in Python for the other rows."""
 
     def __init__(
-        self, where: Test, predicate: str, exact: bool, type_: EventType, results: Results
+        self,
+        where: Test,
+        predicate: str,
+        exact: bool,
+        type_: EventType,
+        results: Results | None = None,
     ) -> None:
         self._where, self._type, self._results = where, type_, results
         self._predicate, self._exact = Predicate.from_json(predicate), exact
@@ -102,16 +107,17 @@ class Condition:
         errors: dict[int, BaseException] = {}  # by the row counted through all batches
         masks, start = [], 0
         for batch in events.batches:
-            masks.append(self._mask(batch, start, errors))
+            masks.append(self.mask(batch, start, errors))
             start += len(batch)
-        if errors:
+        if errors and self._results is not None:
             rows = np.arange(len(events)) if events.order is None else events.order
             for index in np.flatnonzero(np.isin(rows, list(errors))).tolist():
                 self._results.lose(errors[int(rows[index])], events, index)
         chosen = events.arrange(masks).nonzero()[0]
         return None if len(chosen) == len(events) else chosen
 
-    def _mask(self, batch: Batch, start: int, errors: dict[int, BaseException]) -> Mask:
+    def mask(self, batch: Batch, start: int, errors: dict[int, BaseException]) -> Mask:
+        """The rows that count. Those that raise are added to `errors`, numbered from `start`."""
         if self._type.untyped or isinstance(batch, SmallBatch):
             chosen, unsure = np.zeros(len(batch), np.bool_), list(range(len(batch)))
         else:

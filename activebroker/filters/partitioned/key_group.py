@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pickle
-from itertools import accumulate
+from itertools import accumulate, chain, islice
 
 from msgspec.structs import replace
 
@@ -28,6 +28,7 @@ from activebroker.filters.runners.keyed_runner import KeyedRunner
 from activebroker.filters.runners.output_order import numbered, stream_of
 from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
 from activebroker.filters.runners.runner import SHARED
+from activebroker.filters.transforms.transform import BatchTransform
 
 
 class RowGroup(PartRunner):
@@ -35,6 +36,8 @@ class RowGroup(PartRunner):
 
     def run(self, items: Items, context: RunContext = NO_CONTEXT) -> RunResult:
         result, offsets = RunResult(), context.offsets
+        if offsets and issubclass(self._payload.cls, BatchTransform):
+            return self._with(self._together(items, result), result)
         made: list[Parcel] = []
         for number, item in enumerate(items):
             if not offsets:
@@ -47,6 +50,20 @@ class RowGroup(PartRunner):
                     result.given += (batches := batches_of(parcel, self._payload.types))
                     made.append(self._round(parcel, batches, result))
         return self._with(made, result)
+
+    def _together(self, items: Items, result: RunResult) -> list[Parcel]:
+        """Parcels are small, so one call of `map_batches` takes the events of several."""
+        parcels = [p for item in items if not isinstance(item, str) for _, p in parcels_in(item)]
+        given = [batches_of(parcel, self._payload.types) for parcel in parcels]
+        result.given += chain.from_iterable(given)
+        mapped, made = iter(self._map_batches(result.given)), []
+        for parcel, batches in zip(parcels, given, strict=True):
+            result.output = []
+            for own in islice(mapped, len(batches)):
+                result.extend(own)
+            places = packed_places(places_of(parcel)[:1].tolist() * sum(map(len, result.batches)))
+            made.append(Parcel(parcel.supplier, parcel.round, pieces_of(result.batches), places))
+        return made
 
     def _with(self, made: list[Parcel], result: RunResult) -> RunResult:
         by_supplier: dict[str, list[tuple[int, Parcel]]] = {}

@@ -21,6 +21,7 @@ from activebroker.filters.filter import (
 )
 from activebroker.filters.intercepts import Interception
 from activebroker.filters.keyed import KeyedFilter
+from activebroker.filters.runners.batch_runs import mapper_of, run_batches
 from activebroker.filters.runners.fast_paths import (
     Rows,
     check_itself,
@@ -39,6 +40,7 @@ from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.filters.state.blocks import of_stream
 from activebroker.filters.state.format import untagged
 from activebroker.filters.tables.binding import timed
+from activebroker.filters.transforms.transform import BatchMapper, BatchTransform
 
 SHARED = ""  # the stream key of a filter whose one instance sees all suppliers
 
@@ -86,6 +88,7 @@ class FilterRunner:
         self._immutable = is_frozen(payload.input.cls)
         self._keeps_header = forwards_later(payload.cls)
         self._instances: dict[str, FIFOFilter] = {}
+        self._mapper: BatchMapper | None = None  # of `map_batches`, from its first events on
 
     @classmethod
     def of(cls, payload: Payload, envelope: Envelope, channel: str) -> Self:
@@ -108,7 +111,13 @@ class FilterRunner:
             if not result.stopped:
                 self._fail(result, error, row.supplier, row.first_seq)
 
-        for item in watch.items(items, lose):
+        given = watch.items(items, lose)
+        if issubclass(self._payload.cls, BatchTransform):
+            for some in [items] if given is items else ([row] for row in given):
+                for mapped in () if result.stopped else self._map_batches(some):
+                    result.extend(mapped)
+            return result
+        for item in given:
             if result.stopped:
                 break
             if isinstance(item, str):
@@ -117,6 +126,11 @@ class FilterRunner:
                 self._run_held(item, result)
                 watch.rest()
         return result
+
+    def _map_batches(self, items: Sequence[Batch | str]) -> list[RunResult]:
+        self._mapper = self._mapper or mapper_of(self._payload, self._channel)
+        batches = [item for item in items if not isinstance(item, str)]
+        return run_batches(self._mapper, self._payload, batches, self._fail, self._emit)
 
     def _run_held(self, batch: Batch, result: RunResult) -> None:
         """Run the events that the filter's version of their type can hold; the others are lost."""
@@ -253,6 +267,7 @@ class FilterRunner:
 
     def close(self) -> None:
         """Drop everything at once."""
+        self._mapper = None
         self._instances.clear()
 
     def _end(self, supplier: str, result: RunResult) -> None:
@@ -326,6 +341,11 @@ class FilterRunner:
         migration raises."""
         if change := self._differs(old):
             migration.refuse_state(old._states(), change)
+            return
+        if issubclass(self._payload.cls, BatchTransform):
+            if old._mapper or old._instances:  # so a model that cannot load replaces none
+                self._mapper = mapper_of(self._payload, self._channel)
+                WATCH.get().hook("on_start", self._mapper.load)
             return
         for name, state in zip(old._instances, migration.carried(old._states()), strict=True):
             self._instances[name] = instance = self._payload.make()
@@ -409,6 +429,9 @@ class FilterRunner:
         for (_, type_), run in groupby(typed, key=lambda pair: (pair[0].supplier, pair[1])):
             build = partial(build_batch, type_)
             made += piecewise([event for event, _ in run], build, fail)
+        self._emit(made, result)
+
+    def _emit(self, made: list[Batch], result: RunResult) -> None:
         most = WATCH.get().output
         if most < math.inf and sum(each.nbytes for each in made) > most:
             made, over = within(made, most, self._stop_on_error)

@@ -41,6 +41,7 @@ from activebroker.filters.shipping.partitioning import check_partitioned
 from activebroker.filters.shipping.signed_envelope import Envelope, signed
 from activebroker.filters.tables.checks import check_times
 from activebroker.filters.tables.table import pickled_tables
+from activebroker.filters.transforms.transform import BatchTransform
 from predicate_extract import TRUE, Extraction
 
 # Whatever the analysis has found in an operator's conditions, it is no filter that selects events.
@@ -140,6 +141,7 @@ def pack(
         tracking=tracking,
         keys_apart=keyed and not parents and declared(spec.cls, "shared") is UNSET,
         tables=tuple(sorted(tables, key=repr)),
+        batches=spec.instance._limits if isinstance(spec.instance, BatchTransform) else None,
         needs=needs_of(spec.cls),
         identity=digest,
         lineage=msgspec.structs.replace(

@@ -54,6 +54,7 @@ class Payload:
     parents: Mapping[str, EventType] = field(default_factory=dict)  # if it has several
     namespace: Namespace = field(default_factory=Namespace)
     spec: FilterSpec | None = None  # as it was packed
+    digest: str = ""  # equal for the stages of one version of a filter
 
     def held(self, batch: Batch) -> tuple[Batch, list[Unreadable]]:
         """The events that the filter's version of their type can hold, as that; and the others."""
@@ -163,6 +164,7 @@ def unpack(envelope: Envelope, key: bytes) -> Payload:
         live=is_live(spec.written if spec.original is None else cls),
         cls=spec.cls,
         spec=spec,
+        digest=envelope.code_hash,
         parents={name: event_type_of(each) for name, each in parents.items()},
         namespace=Namespace(defined, imported, cls),
     )

@@ -24,6 +24,7 @@ from activebroker.core.errors import (
 from activebroker.events import (
     TypeDescription,
 )
+from activebroker.filters.batch_limits import BatchLimits
 from activebroker.filters.event_time.alignment import Alignment
 from activebroker.filters.event_time.progress import Tracking
 from activebroker.filters.needs import Needs
@@ -70,6 +71,7 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
     keys_apart: bool = False  # it is keyed, and has not said that each supplier has its own keys
     tables: tuple[TableRef, ...] = ()  # that it reads
     table: TableSpec | None = None  # if it is the keeper of a table
+    batches: BatchLimits | None = None  # of `map_batches`
     needs: Needs = Needs()
     author: str = ""  # the invited member whose code it is; empty for a holder of the fabric's key
     identity: str = ""  # of a named filter: equal in each run of its program, unlike `body`

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, ClassVar
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, ClassVar, Protocol
 
 from activebroker.core.errors import InvalidFilter
-from activebroker.events import EventType
+from activebroker.events import Batch, EventType
 from activebroker.filters.attributes import state_of
+from activebroker.filters.batch_limits import BatchLimits
 from activebroker.filters.filter import FIFOFilter
 from activebroker.filters.state.format import dumps, is_as_shipped
 from predicate_extract import Extraction
@@ -45,3 +46,25 @@ class Transform(FIFOFilter[Any]):
         # A function that has changed its closure or its globals can only be saved with its code.
         changed = {} if is_as_shipped(self.function) else {"function": self.function}
         return dumps((state_of(self) | changed, ()))
+
+
+# The number of a batch, with events that were made of it; or with one of its own, and its error.
+Mapped = tuple[int, Batch, BaseException | None]
+
+
+class BatchMapper(Protocol):
+    def load(self) -> None: ...
+    def map(self, batches: Sequence[Batch]) -> Iterator[Mapped]: ...
+
+
+class BatchTransform(Transform):
+    """Takes many events at once, of any suppliers. It has no instances, and so no state."""
+
+    @property
+    def _limits(self) -> BatchLimits:
+        raise NotImplementedError
+
+    def _mapper(
+        self, input: EventType, output: EventType, channel: str, digest: str
+    ) -> BatchMapper:
+        raise NotImplementedError

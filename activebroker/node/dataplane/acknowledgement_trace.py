@@ -39,6 +39,8 @@ class Passage:
                 continue
             if outlet.id not in self._upto:
                 works = stage is not None and stage.works_on(supplier, upto)
+                if works and hurries and stage and stage.batcher and stage.batcher.hurry():
+                    self._plane.touch(outlet.id)
                 if works or outlet.error is not None or source.holds_back(name, supplier, upto):
                     yield outlet
                     continue

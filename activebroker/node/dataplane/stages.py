@@ -167,6 +167,8 @@ class Stages:
         if unloads:
             self._context.effects.append(UnloadStage(id))
         self._context.effects.append(CancelTimer(("idle", id)))
+        if stage.batcher is not None:
+            self._context.effects.append(CancelTimer(("batch", id)))
         if isinstance(stage.order, TimeOrder):
             self._context.effects.append(CancelTimer(("watermark", id)))
         if isinstance(stage, LogStage):
@@ -300,6 +302,11 @@ class Stages:
         beside = () if stage.changer.change is None else self._suppliers()
         if isinstance(stage.order, TimeOrder):
             self._tend(stage, stage.order)
+        if stage.batcher is not None:
+            ends = stage.inlet.quiet or stage.inlet.closing or stage.termination.is_planned
+            is_urgent = ends or stage.handover.is_under_way or stage.changer.is_under_way
+            if (after := stage.batcher.tend(self._context.now, is_urgent)) is not None:
+                self._context.effects.append(SetTimer(("batch", stage.spec.id), after))
         if (work := stage.pump(beside)) is not None:
             self._ask_driver(work)
             stage.validate()

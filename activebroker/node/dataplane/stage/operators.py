@@ -13,6 +13,7 @@ from msgspec import structs
 from activebroker.core.streams import ROUNDS
 from activebroker.events.positioned import as_array
 from activebroker.filters import Envelope, RunResult
+from activebroker.filters.batch_limits import BatchLimits
 from activebroker.filters.event_time.progress import is_progress
 from activebroker.filters.partitioned.parcels import group_prefix, suppliers_in
 from activebroker.filters.partitioned.part import KEY_GROUP, PARTITIONER, Part
@@ -43,6 +44,7 @@ class Operator:
     cuts: tuple[Cut, ...] | None = None  # of earlier places, if its output depends on such
     has_fixed_time, growth = False, 2  # see `Pace`
     most_bytes: float = WORK_BYTES  # of a piece of work
+    batches: BatchLimits | None = None  # in which it takes its events
     always_ends = False  # its end hook runs even if it has not had all events
     prefix = ""  # that it puts before the names of its streams
 
@@ -102,7 +104,8 @@ class Filter(Operator):
         self.stateless = envelope.exact and not envelope.lineage.carries
         self.aligns = self.reorders = envelope.alignment is not None
         self.commits = envelope.commits
-        self.has_fixed_time = spec.engine == "spark"
+        self.batches = envelope.batches
+        self.has_fixed_time = self.batches is not None or spec.engine == "spark"
         if spec.engine == "spark":  # whose jobs take all that credit lets wait
             self.most_bytes = math.inf
         self._is_sequenced = spec.sequenced
@@ -151,6 +154,9 @@ class Partitioner(Filter):
         super().__init__(spec, envelope)
         self.reorders, self.commits, self.cuts = True, False, cuts
         self.merges = envelope.shared
+        if self.batches is not None and isinstance(spec.role, roles.PartRole):  # one for each group
+            size = self.batches.size * spec.role.part.groups
+            self.batches = structs.replace(self.batches, size=size)
 
     def counts(self, piece: Piece) -> tuple[bytes, ...]:
         known = (item.positions if isinstance(item, Chunk) else None for item in piece.items)
@@ -179,6 +185,7 @@ class KeyGroup(Filter):
         super().__init__(spec, envelope)
         self.aligns = self.reorders = False
         self.prefix, self._groups = group_prefix(part.number), part.groups
+        self.batches = None  # its rows are parcels
 
     def begins(self, piece: Piece) -> Offsets:
         """It answers each round once. Rounds that were lost with their supplier count too, or the
@@ -200,7 +207,7 @@ class KeyGroup(Filter):
 class Merger(Filter):
     def __init__(self, spec: StageSpec, envelope: Envelope, part: Part) -> None:
         super().__init__(spec, envelope)
-        self.aligns, self.reorders = False, True
+        self.aligns, self.reorders, self.batches = False, True, None
         self.commits = not part.ordered  # recovery would interleave the groups in another way
 
 

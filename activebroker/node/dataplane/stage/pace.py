@@ -11,8 +11,8 @@ import math
 WORK_BYTES = 1 << 20  # that a piece may hold
 WORK_SECONDS = 0.25  # that it should take
 GROWTH = 16  # times the bytes of the last piece; the first one is a single event
-# A Spark job, or a write to a sink, has a fixed time. It may take so many times that, up to so many
-# seconds; smaller pieces would lower its throughput, and would hardly be shorter.
+# A Spark job, a model's call or a write to a sink has a fixed time. It may take so many times that,
+# up to so many seconds; smaller pieces would lower its throughput, and would hardly be shorter.
 AMORTISED, LONGEST = 8, 4.0
 
 
@@ -22,7 +22,7 @@ class Pace:
 
     def __init__(self, has_fixed_time: bool, growth: int = 2) -> None:
         self.is_known = False
-        self._has_fixed_time = has_fixed_time
+        self.has_fixed_time = has_fixed_time
         self._growth = growth
         self._fixed = 0.0  # seconds
         self._for_byte = 0.0  # and those beyond it
@@ -45,7 +45,7 @@ class Pace:
         kept = 0.5 if made else 1.0
         self._taken, self._made = kept * (self._taken + taken), kept * (self._made + made)
         self._last = taken
-        if self._has_fixed_time and (events == 1 or seconds < self._fixed):
+        if self.has_fixed_time and (events == 1 or seconds < self._fixed):
             self._fixed = seconds
         fixed = self._fixed
         allowed = max(WORK_SECONDS, min(AMORTISED * fixed, LONGEST), 2 * fixed)

@@ -38,15 +38,20 @@ class Piece:
             self.nbytes += item.nbytes
 
     def fill(
-        self, inbox: Inbox, limit: float, passes: Callable[[Item], bool]
+        self, inbox: Inbox, limit: float, passes: Callable[[Item], bool], events: int = 0
     ) -> list[tuple[InFlow | None, int]]:
-        """Take about `limit` bytes, up to an item that `passes` without a run. Returns the credit
-        that is owed for them."""
+        """Take about `limit` bytes, or else so many `events`, up to an item that `passes` without a
+        run. Returns the credit that is owed for them."""
         owed = []
-        while self.end is None and inbox.has_new() and self.nbytes < limit:
+        while self.end is None and inbox.has_new():
+            if self.events >= events if events else self.nbytes >= limit:
+                break
             _, item = inbox.items[0]
             if isinstance(item, Mark) or passes(item) or not self._continues_with(item):
                 break
+            if events and isinstance(item, Chunk):
+                share = (events - self.events + 0.5) / max(1, item.batch.num_rows)
+                limit = self.nbytes + share * item.nbytes
             flow, item = inbox.take(limit - self.nbytes)
             assert not isinstance(item, Mark)
             self.add(item)

@@ -21,6 +21,7 @@ from activebroker.node.dataplane.flow.inlet import InFlow, Inlet, supplier_of
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.window import STEPS
 from activebroker.node.dataplane.stage.activity import Task
+from activebroker.node.dataplane.stage.batcher import Batcher
 from activebroker.node.dataplane.stage.checkpointer import Checkpointer
 from activebroker.node.dataplane.stage.counters import StageCounters
 from activebroker.node.dataplane.stage.cut_commit import CutCommit
@@ -69,6 +70,7 @@ class Stage:
         self.marks = SwitchMarks(spec.id, spec.input.gated)
         self.termination = Termination()
         self.hooks: InterceptHooks | None = None
+        self.batcher: Batcher | None = None
         self.replica: Replica | None = None
         is_relay = isinstance(spec.role, RelayRole)  # and so not among the channel's filters
         self.counters = StageCounters(Counts() if is_relay else outlet.totals)
@@ -90,6 +92,8 @@ class Stage:
             self.hooks = InterceptHooks(hooks, horizon, outlet, checkpointer) if hooks else None
         if envelope.shares and self.replica is None:
             self.replica = Replica(spec.id, envelope.shares == "by lease")
+        self.batcher = Batcher(operator.batches, self.inbox) if operator.batches else None
+        self._pace.has_fixed_time = operator.has_fixed_time
         self.order.changed(envelope)
         if (operator.aligns or operator.merges) and not isinstance(self.order, TimeOrder):
             kind = TimeOrder if operator.aligns else RecordedOrder
@@ -103,7 +107,7 @@ class Stage:
     def _register(self) -> None:
         self.scheduler.register(
             *(self.inbox, self.checkpointer, self.order, self.output, self.handover, self.changer),
-            *(self.hooks, self.replay, self.outbox, self.marks, self.termination),
+            *(self.hooks, self.replay, self.outbox, self.marks, self.termination, self.batcher),
         )
 
     # --- how it stands ------------------------------------------------------------------------
@@ -197,6 +201,8 @@ class Stage:
     def hurry(self, held: Offsets) -> None:
         """Take a checkpoint as soon as the filter has had what is here, and what is `held`."""
         self.checkpointer.hurry(self._piece.upto | self.inbox.upto | held)
+        if self.batcher is not None:
+            self.batcher.hurry()
 
     # --- work ---------------------------------------------------------------------------------
 
@@ -334,7 +340,8 @@ class Stage:
         self.scheduler.enter(StageState.WORKING)  # first, so that the stage is `busy` throughout
         piece, limit = self._piece, max(1, self._pace.limit(self.outlet.room))
         limit = min(limit, self.operator.most_bytes)
-        owed = piece.fill(self.inbox, limit, self.operator.passes) if takes else []
+        events = 0 if self.batcher is None else self.batcher.events_for(limit)
+        owed = piece.fill(self.inbox, limit, self.operator.passes, events) if takes else []
         self.inbox.give_back_over(owed, seconds := self._pace.seconds_for(piece.nbytes))
         if seconds < 2 * WORK_SECONDS:
             self.inbox.pay_all()

@@ -1,0 +1,1 @@
+"""`map_batches`: a function that takes many events at once, as columns."""

@@ -1,0 +1,115 @@
+"""The events of one call as columns, in the format that the function wants.
+
+A column's dtype follows from the declared type alone, so that an event looks the same in every
+batch. What the function can change is a copy: other subscribers share the events' buffers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from importlib import import_module
+from itertools import chain
+from typing import Any, Literal
+
+import numpy as np
+import pyarrow as pa
+
+from activebroker.events import Batch, EventType
+from activebroker.events.columns.libraries import model_of
+from activebroker.events.columns.nested import ArrayOf
+from activebroker.events.columns.records import Record
+
+Format = Literal["arrow", "pandas", "numpy", "polars"]
+
+
+class Frame:
+    """The function gets the `columns`. That of untyped events is a list if its values are nested,
+    or of several types."""
+
+    def __init__(self, batches: Sequence[Batch], type: EventType, fields: Sequence[str]) -> None:
+        self.type, self.rows, self._batches = type, sum(map(len, batches)), batches
+        self._kinds = type.codec.fields if isinstance(type.codec, Record) else {}
+        self._records = [_record(c) for batch in batches if type.untyped for c in batch.contents()]
+        names = fields or self._kinds or dict.fromkeys(chain.from_iterable(self._records))
+        self.columns: dict[str, Any] = {name: self._read(name) for name in names}
+
+    def column(self, name: str) -> Any:
+        """Of any field of the events; None if they have none of this name."""
+        if name in self.columns:
+            return self.columns[name]
+        is_known = name in self._kinds or any(name in record for record in self._records)
+        return self._read(name) if is_known else None
+
+    def _read(self, name: str) -> Any:
+        if self.type.untyped:
+            return _inferred([record.get(name) for record in self._records])
+        chunks = [batch.columns.column(name) for batch in self._batches]
+        return pa.concat_arrays(chunks) if chunks[1:] else chunks[0]
+
+    def in_format(self, format: Format) -> Any:
+        if format == "numpy":
+            return {name: self._for_numpy(name) for name in self.columns}
+        if format == "pandas":
+            columns = {name: self._for_pandas(name) for name in self.columns}
+            return import_module(format).DataFrame(columns, range(self.rows), copy=False)
+        table = pa.table(self.columns)
+        return table if format == "arrow" else import_module(format).from_arrow(table)
+
+    def _for_numpy(self, name: str) -> Any:
+        column, kind = self.columns[name], self._kinds.get(name)
+        if isinstance(kind, ArrayOf):
+            return _writable(column.flatten()).reshape(self.rows, *kind.shape)
+        if (objects := self._objects(name)) is not None:
+            return objects
+        if self._needs_nulls(name):
+            if column.type != pa.bool_():
+                with suppress(pa.ArrowInvalid):  # a float would round an integer beyond 2**53
+                    return _writable(column.cast(pa.float64()))
+            return np.array(column.to_pylist(), object)
+        return _writable(column)
+
+    def _for_pandas(self, name: str) -> Any:
+        if (objects := self._objects(name)) is not None:
+            return objects
+        column, arrays = self.columns[name], import_module("pandas").arrays
+        if self._needs_nulls(name):
+            masked = arrays.BooleanArray if column.type == pa.bool_() else arrays.IntegerArray
+            values = column.fill_null(pa.scalar(0).cast(column.type))
+            return masked(_writable(values), _writable(column.is_null()))
+        if pa.types.is_temporal(column.type):
+            return column.to_pandas().array.copy()
+        return _writable(column)
+
+    def _needs_nulls(self, name: str) -> bool:
+        """Whether a column may have nulls, for which its dtype in numpy has no value."""
+        column, kind = self.columns[name], self._kinds.get(name)
+        nullable = column.null_count > 0 if kind is None else kind.nullable
+        return nullable and (pa.types.is_integer(column.type) or column.type == pa.bool_())
+
+    def _objects(self, name: str) -> Any:
+        """The values as a filter would see them, if no dtype holds them; else None."""
+        column, kind = self.columns[name], self._kinds.get(name)
+        if kind is not None and not pa.types.is_primitive(column.type):
+            column = kind.decode(column)
+        return np.fromiter(column, object, self.rows) if isinstance(column, list) else None
+
+
+def _writable(column: pa.Array) -> Any:
+    return column.to_numpy(zero_copy_only=False, writable=True)
+
+
+def _record(content: Any) -> Mapping[str, Any]:
+    if type(content) is dict or isinstance(content, Mapping):
+        return content
+    if (model := model_of(type(content))) is not None:
+        return {name: getattr(content, name) for name in model.fields}
+    return vars(content) if hasattr(content, "__dict__") else {"value": content}
+
+
+def _inferred(values: list[Any]) -> Any:
+    classes = set(map(type, values)) - {type(None)}
+    if classes <= {int, float} or classes in ({str}, {bool}):
+        with suppress(ValueError, OverflowError):  # a number that 64 bits do not hold
+            return pa.array(values, None if classes else pa.float64())
+    return values

@@ -1,0 +1,113 @@
+"""`MapBatches`: its options, and what the rest of the runtime learns of them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from datetime import timedelta
+from functools import partial
+from typing import Any, ClassVar, get_args
+
+from activebroker.batches.frames import Format
+from activebroker.batches.mapper import Mapper, Options
+from activebroker.core.errors import InvalidFilter, UnknownField, suggestion
+from activebroker.events import Event, EventType
+from activebroker.filters.batch_limits import LONGEST_WAIT, BatchLimits
+from activebroker.filters.needs import Needs
+from activebroker.filters.shipping.validation import check_constructor, check_function
+from activebroker.filters.transforms.transform import BatchTransform, Extract
+from activebroker.windows.condition import as_part_of, extraction_of, stored
+from predicate_extract import TRUE, Extraction, Predicate
+
+Function = Callable[..., object] | tuple[Any, ...]
+# What a model's class may declare as a filter's does. In another form, the name is its own.
+_SETTINGS: dict[str, Callable[[object], bool]] = {
+    "deterministic": lambda value: value is False,
+    "on_error": lambda value: isinstance(value, str) and value == "stop",
+    "needs": lambda value: isinstance(value, Needs),
+}
+
+
+class MapBatches(BatchTransform):
+    """The filter of `Channel.map_batches`, for `upgrade`, `activebroker run`, tests and Spark's
+    `apply`."""
+
+    __not_state__: ClassVar[frozenset[str]] = BatchTransform.__not_state__ | {"_options"}
+
+    def __init__(
+        self,
+        function: Function,
+        *,
+        format: Format = "arrow",
+        batch_size: int = 1024,
+        max_wait: float | timedelta | None = None,
+        where: Callable[[Any], object] | Predicate | str | None = None,
+        fields: Sequence[str] | None = None,
+        output: type | None = None,
+        deterministic: bool = True,
+    ) -> None:
+        code, args, keywords = _with_arguments(function)
+        if output is None and isinstance(getattr(code, "output", None), type):
+            output = code.output
+        super().__init__(code, output=output)
+        wait = max_wait.total_seconds() if isinstance(max_wait, timedelta) else max_wait or 0
+        is_wait = isinstance(wait, int | float) and 0 <= wait <= LONGEST_WAIT
+        is_size = type(batch_size) is int and 0 < batch_size < 1 << 31
+        names = () if fields is None or isinstance(fields, str) else tuple(dict.fromkeys(fields))
+        are_names = fields is None or (names and all(isinstance(name, str) for name in names))
+        for option, given, fits, expected in (
+            ("format", format, format in get_args(Format), f"one of {get_args(Format)}"),
+            ("batch_size", batch_size, is_size, "a number of events, from 1 on"),
+            ("max_wait", max_wait, is_wait, "a number of seconds or a timedelta, up to a day"),
+            ("fields", fields, are_names, "a list of one or more names"),
+            ("deterministic", deterministic, isinstance(deterministic, bool), "True or False"),
+        ):
+            if not fits:
+                raise InvalidFilter(f"The {option} of map_batches is {expected}; got {given!r}.")
+        options = Options(format, batch_size, float(wait), stored(where), names, args, keywords)
+        self._options = options._asdict()  # it is stored, and so has no class of ours
+        found = {name: getattr(code, name, None) for name in _SETTINGS}
+        found |= {} if deterministic else {"deterministic": False}
+        if settings := {name: value for name, value in found.items() if _SETTINGS[name](value)}:
+            # The runtime reads settings from the filter's class.
+            self.__class__ = type("Batches", (type(self),), {"__module__": "__main__", **settings})
+
+    def enqueue(self, event: Event[Any]) -> None:
+        raise InvalidFilter("MapBatches takes whole batches: derive a channel of its own from it.")
+
+    @property
+    def _limits(self) -> BatchLimits:
+        return BatchLimits(self._options["batch_size"], self._options["max_wait"])
+
+    def _check(self, name: str) -> None:
+        code: Any = self.function
+        if not isinstance(code, type):
+            return check_function(name, code)
+        if not any("__call__" in vars(base) for base in code.__mro__):
+            raise InvalidFilter(f"{name} needs a method __call__(self, batch) for map_batches.")
+        if not self._options["keywords"]:
+            check_constructor(code, self._options["args"])
+        return None
+
+    def _extraction(self, extract: Extract, events: EventType, header: bool) -> Extraction:
+        name = getattr(self.function, "__name__", type(self.function).__name__)
+        for field in () if events.untyped else self._options["fields"]:
+            if field not in events.field_names:
+                raise UnknownField(
+                    f"The fields of {name} include {field!r}, which events of type {events.name} "
+                    f"lack.{suggestion(field, events.field_names)}"
+                )
+        found = extraction_of(self._options["where"] or TRUE.to_json(), events, header)
+        return replace(as_part_of(name, found), stateful=False, in_step=True)
+
+    def _mapper(self, input: EventType, output: EventType, channel: str, digest: str) -> Mapper:
+        return Mapper(self.function, Options(**self._options), input, output, channel, digest)
+
+
+def _with_arguments(given: Function) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
+    """A function, or a class with the arguments of its constructor."""
+    if isinstance(given, tuple) and given and isinstance(given[0], type):
+        return given[0], given[1:], {}
+    if isinstance(given, partial) and isinstance(given.func, type):
+        return given.func, given.args, given.keywords
+    return given, (), {}

@@ -1,0 +1,174 @@
+"""Calls the function of `map_batches`, and finds the events on which it fails."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from bisect import bisect_right
+from collections.abc import Callable, Iterator, Sequence
+from importlib import import_module
+from itertools import accumulate
+from typing import Any, NamedTuple
+from weakref import WeakValueDictionary
+
+import numpy as np
+
+from activebroker.batches.frames import Format, Frame
+from activebroker.batches.results import Result, result_of
+from activebroker.core.errors import error_line
+from activebroker.events import Batch, EventType
+from activebroker.filters.runners.watch import WATCH
+from activebroker.filters.transforms.transform import Mapped
+from activebroker.windows.condition import Condition, Test
+from predicate_extract import TRUE
+
+log = logging.getLogger(__name__)
+
+
+class Options(NamedTuple):
+    """They are stored by name, so a new one needs a default."""
+
+    format: Format
+    batch_size: int
+    max_wait: float
+    where: Test | None
+    fields: tuple[str, ...]  # empty: all
+    args: tuple[Any, ...]  # of a class
+    keywords: dict[str, Any]
+
+
+class Model:
+    """What the stages of one filter share in a process. It need not be thread-safe."""
+
+    def __init__(self) -> None:
+        self.call: Callable[[Any], object] | None = None
+        self.lock = threading.RLock()
+
+
+_models: WeakValueDictionary[tuple[str, str], Model] = WeakValueDictionary()
+_lock = threading.Lock()
+
+
+class Mapper:
+    """Keeps no events between two runs. `digest` tells the versions of a channel's filter apart."""
+
+    def __init__(
+        self,
+        code: Callable[..., Any],
+        options: Options,
+        input: EventType,
+        output: EventType,
+        channel: str,
+        digest: str,
+    ) -> None:
+        self._code, self._options, self._channel = code, options, channel
+        self._input, self._output = input, output
+        self._has_warned = False
+        self._condition = None
+        if (where := options.where) is not None:
+            self._condition = Condition(where, TRUE.to_json(), isinstance(where, str), input)
+        self._model = Model()
+        if isinstance(code, type):
+            with _lock:
+                self._model = _models.setdefault((channel, digest), self._model)
+
+    def load(self) -> None:
+        code, options, model = self._code, self._options, self._model
+        with model.lock:
+            if model.call is None:
+                if options.format in ("pandas", "polars"):
+                    import_module(options.format)
+                is_class = isinstance(code, type)
+                made = code(*options.args, **options.keywords) if is_class else code
+                model.call = made
+
+    def map(self, batches: Sequence[Batch]) -> Iterator[Mapped]:
+        waiting: list[tuple[int, Batch]] = []
+        for number, batch in enumerate(batches):
+            if self._condition is not None:  # suppliers may send more than the predicate selects
+                errors: dict[int, BaseException] = {}
+                chosen = self._condition.mask(batch, 0, errors)
+                for row in sorted(errors):
+                    yield number, batch.slice(row, 1), errors[row]
+                batch = batch.filter(chosen)
+            if len(batch):
+                waiting.append((number, batch))
+        if waiting:
+            yield from self._map(waiting)
+
+    def _map(self, batches: list[tuple[int, Batch]]) -> Iterator[Mapped]:
+        """Rows are counted through all batches, so one call has the events of many suppliers."""
+        starts = [0, *accumulate(len(batch) for _, batch in batches)]
+
+        def parts(rows: range) -> list[tuple[int, Batch]]:
+            found = []
+            for at in range(bisect_right(starts, rows[0]) - 1, bisect_right(starts, rows[-1])):
+                (number, batch), first = batches[at], max(rows.start - starts[at], 0)
+                count = min(rows.stop - starts[at], len(batch)) - first
+                found.append((number, batch if count == len(batch) else batch.slice(first, count)))
+            return found
+
+        def bisect(rows: range) -> Iterator[Mapped]:
+            given = parts(rows)
+            result = self._call([batch for _, batch in given])
+            if not isinstance(result, BaseException):
+                yield from self._with_headers(given, result)
+            elif len(rows) == 1:
+                yield *given[0], result
+            else:
+                why, is_explained, half = error_line(result), False, len(rows) // 2
+                del result  # its traceback holds the memory that the call may have run out of
+                for some in rows[:half], rows[half:]:
+                    for mapped in bisect(some):
+                        is_explained |= mapped[2] is not None
+                        yield mapped
+                if not is_explained:
+                    self._warn(len(rows), why)
+
+        every, size = range(starts[-1]), self._options.batch_size
+        try:
+            # Also if it is loaded: a worker that repeats a job has to count the same hooks.
+            WATCH.get().hook("on_start", self.load)
+        except BaseException as error:  # noqa: BLE001 - user code
+            for row in every:
+                yield *parts(every[row : row + 1])[0], error
+            return
+        for first in every[::size]:
+            yield from bisect(every[first : first + size])
+
+    def _call(self, batches: list[Batch]) -> Result | BaseException:
+        """A worker watches a call as it does an event, so a crash is bisected like an error."""
+        watch, model, options = WATCH.get(), self._model, self._options
+        assert model.call is not None
+        try:
+            with model.lock:
+                if (barred := next(watch.events())) is not None:
+                    raise barred
+                frame = Frame(batches, self._input, options.fields)
+                returned = model.call(frame.in_format(options.format))
+                return result_of(returned, frame, self._output, self._channel)
+        except BaseException as error:  # noqa: BLE001 - even SystemExit must not end a broker
+            return error
+        finally:
+            watch.rest()
+
+    def _with_headers(self, given: list[tuple[int, Batch]], result: Result) -> Iterator[Mapped]:
+        first = 0
+        for number, batch in given:
+            rows, first = slice(first, first + len(batch)), first + len(batch)
+            if isinstance(result, np.ndarray):
+                made = batch.filter(result[rows])
+            else:
+                columns = result if len(given) == 1 else [column[rows] for column in result]
+                made = batch.with_content(self._output, columns)
+            if len(made):
+                yield number, made, None
+
+    def _warn(self, events: int, why: str) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            log.warning(
+                "map_batches of channel %r failed on %d events together, but on none of them in "
+                "smaller batches, which take longer; fix the cause or lower batch_size: %s",
+                *(self._channel, events, why),
+            )

@@ -1,0 +1,152 @@
+"""Reads what the function of `map_batches` has returned: a mask, or a row for each event."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from activebroker.batches.frames import Frame
+from activebroker.core.errors import EventRefused, InvalidFilter, suggestion
+from activebroker.events import EventType, from_table
+from activebroker.events.batch import Mask, concat
+from activebroker.events.builder import bounded, encode
+from activebroker.events.columns.kinds import Misfit, Origin
+from activebroker.events.columns.records import Record
+from activebroker.events.types import refusal
+from activebroker.filters.filter import refuse_unrun
+
+Result = Mask | list[pa.Array]  # the latter: the columns of the output type
+_EXPECTED = "Return a boolean mask, or a table with a row for each event"
+
+
+def result_of(returned: Any, frame: Frame, output: EventType, channel: str) -> Result:
+    """Raises InvalidFilter and EventRefused."""
+    refuse_unrun(returned)
+    if isinstance(returned, pa.Table | pa.RecordBatch):
+        returned = dict(zip(returned.column_names, returned.columns, strict=True))
+    elif _is(returned, "polars", "DataFrame"):
+        returned = returned.to_dict()
+    elif not (isinstance(returned, Mapping) or _is(returned, "pandas", "DataFrame")):
+        return _mask(returned, frame, output)
+    columns = {str(name): _column(values, frame.rows) for name, values in returned.items()}
+    if isinstance(record := output.codec, Record):
+        try:
+            columns = _fields(columns, frame, record)
+        except Misfit as misfit:
+            raise refusal(channel, misfit) from None
+        made = concat(from_table(output, pa.record_batch(columns), channel, "", 0, 0))
+    else:
+        rows = zip(*map(_values, columns.values()), strict=True) if columns else [()] * frame.rows
+        contents = [output.check(dict(zip(columns, row, strict=True)), channel) for row in rows]
+        made = encode(output, contents, "", 0, 0)
+    for name in columns.keys() & frame.columns.keys():
+        _check_order(name, frame.columns[name], columns[name])
+    return list(bounded(made).columns.columns[2:])
+
+
+def _mask(returned: Any, frame: Frame, output: EventType) -> Mask:
+    if not isinstance(mask := _column(returned, frame.rows), pa.Array):
+        with suppress(pa.ArrowException):
+            mask = pa.array(mask, from_pandas=True)
+    if not isinstance(mask, pa.Array) or mask.type not in (pa.bool_(), pa.null()):
+        raise InvalidFilter(
+            f"The function returned a {type(returned).__name__} that is no mask. {_EXPECTED}, as "
+            'in {"score": scores}.'
+        )
+    if output != frame.type:
+        raise InvalidFilter(
+            f"A mask forwards events as they are, and the output is {output.name}: return a table, "
+            "or leave out output=."
+        )
+    return np.asarray(mask.cast(pa.bool_()).fill_null(False) if mask.null_count else mask)
+
+
+def _column(values: Any, rows: int) -> Any:
+    """One value for each event, in their order: an array of Arrow or of numpy, or a list. Arrays
+    of numpy and pandas are copied, since a model may use its buffers again."""
+    if isinstance(values, str | bytes) or not hasattr(values, "__len__"):
+        raise InvalidFilter(f"The function returned a single {type(values).__name__}. {_EXPECTED}.")
+    if len(values) != rows:
+        raise InvalidFilter(
+            f"The function returned {len(values)} rows for {rows} of its events. {_EXPECTED}; "
+            "only a mask drops events."
+        )
+    if _is(values, "pandas", "Series"):
+        index = values.index
+        is_sorted = index.name is None and not index.is_monotonic_increasing
+        if is_sorted and index.dtype.kind == "i" and (np.sort(index) == np.arange(rows)).all():
+            values = values.sort_index()
+        values = values.to_numpy() if isinstance(values.dtype, np.dtype) else values.array
+    elif _is(values, "polars", "Series"):
+        values = values.to_arrow()
+    if hasattr(values, "isna") or isinstance(values, np.ma.MaskedArray):  # they know their nulls
+        values = pa.array(values.copy(), from_pandas=True)
+    if isinstance(values, pa.ChunkedArray):
+        return values.chunk(0) if values.num_chunks == 1 else values.combine_chunks()
+    if isinstance(values, pa.Array):
+        return values
+    if hasattr(values, "__array__"):
+        values = np.asarray(values).copy()
+        return values.tolist() if values.dtype.kind in "OU" else values
+    return list(values)
+
+
+def _fields(columns: dict[str, Any], frame: Frame, record: Record) -> dict[str, pa.Array]:
+    """The output's fields, in its order: those that were returned, or else the events' own."""
+    for name in columns:
+        if name not in record.names and name not in frame.columns:
+            raise EventRefused(
+                f"The function returned a column {name!r}, which {record.cls.__name__} lacks. Give "
+                f"output=, a class with that field or ab.Json.{suggestion(name, record.fields)}"
+            )
+    given = {record.names[name]: columns[name] for name in columns if name in record.names}
+    arrays = {}
+    for name, kind in record.fields.items():
+        if (values := given[name] if name in given else frame.column(name)) is None:
+            continue
+        if isinstance(values, np.ndarray) and values.ndim == 1:
+            values = pa.array(values, from_pandas=kind.nullable)
+        elif isinstance(values, list) and not kind.metadata and set(map(type, values)) == {str}:
+            values = pa.array(values, pa.string())  # much faster than one by one
+        if not isinstance(values, pa.Array):
+            present = map(_or_none, values) if kind.nullable else values
+            values = kind.encode([record.convert_field(name, v, Origin.ROWS) for v in present])
+        arrays[name] = values
+    return arrays or {name: pa.nulls(frame.rows) for name in record.fields}
+
+
+def _values(column: Any) -> list[Any]:
+    """For an output without declared fields. NaN is None, as JSON has no such number."""
+    if isinstance(column, np.ndarray):
+        column = pa.array(column) if column.ndim == 1 else column.tolist()
+    return list(map(_or_none, column.to_pylist() if isinstance(column, pa.Array) else column))
+
+
+def _or_none(value: Any) -> Any:
+    if isinstance(value, float):
+        return value if value == value else None
+    return None if type(value).__name__ in ("NAType", "NaTType") else value
+
+
+def _check_order(name: str, given: Any, returned: Any) -> None:
+    """Rows that were sorted would get the headers and fields of other events. A false alarm costs
+    only time: the halves are called again, and one row is always in order."""
+    if returned is given or not isinstance(given, pa.Array) or given.type == pa.bool_():
+        return
+    with suppress(pa.ArrowException, OverflowError):  # it has other values, or they have no order
+        returned = returned if isinstance(returned, pa.Array) else pa.array(returned)
+        returned = returned if returned.type == given.type else returned.cast(given.type)
+        if not returned.equals(given) and returned.sort().equals(given.sort()):
+            raise InvalidFilter(
+                f"The function returned the values of {name!r} in another order. Keep the order "
+                "of the rows, or with pandas their index."
+            )
+
+
+def _is(value: object, module: str, name: str) -> bool:
+    return isinstance(value, getattr(sys.modules.get(module), name, ()))

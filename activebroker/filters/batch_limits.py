@@ -1,0 +1,14 @@
+"""What a stage knows of a filter that takes whole batches."""
+
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+LONGEST_WAIT = 86_400  # seconds
+
+
+class BatchLimits(Struct, frozen=True):
+    """It is stored in envelopes."""
+
+    size: Annotated[int, Meta(ge=1, lt=1 << 31)]  # events
+    max_wait: Annotated[float, Meta(ge=0, le=LONGEST_WAIT)]  # for a batch to fill

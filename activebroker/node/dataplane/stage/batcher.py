@@ -1,0 +1,62 @@
+"""Sizes a stage's pieces of work in whole batches, and lets a batch fill for up to `max_wait`.
+
+The events wait in the inbox, so moves and recoveries treat them as any backlog.
+"""
+
+from __future__ import annotations
+
+import math
+
+from activebroker.filters.batch_limits import BatchLimits
+from activebroker.matching import Chunk
+from activebroker.node.dataplane.stage.activity import Activity, Task, blocks
+from activebroker.node.dataplane.stage.inbox import Inbox
+
+
+class Batcher(Activity):
+    def __init__(self, limits: BatchLimits, inbox: Inbox) -> None:
+        self._limits, self._inbox = limits, inbox
+        self._deadline: float | None = None  # since the inbox was last empty
+        self._waits = False
+
+    @blocks(Task.EVENTS, Task.SLEEP)
+    def is_filling(self) -> bool:
+        """Fewer events than a batch have waited for less than `max_wait`."""
+        return self._waits
+
+    def tend(self, now: float, is_urgent: bool) -> float | None:
+        """Decide whether to wait. Returns the seconds for a timer, if one has to be set."""
+        if not (self._inbox and self._limits.max_wait):
+            self._deadline, self._waits = None, False
+            return None
+        if self._deadline is None:
+            self._deadline = now + self._limits.max_wait
+        left, waited = self._deadline - now, self._waits
+        self._waits = left > 1e-6 and not is_urgent and self._can_grow()
+        return left if self._waits and not waited else None
+
+    def hurry(self) -> bool:
+        """Someone waits for the events that are here. Returns whether they were held up."""
+        waited, self._waits, self._deadline = self._waits, False, -math.inf
+        return waited
+
+    def events_for(self, nbytes: float) -> int:
+        """The events of the whole batches in the next so many bytes. With `max_wait`, the user has
+        asked for one at least."""
+        events, size = 0.0, self._limits.size
+        for _, item in self._inbox.items:
+            if nbytes <= 0 or not isinstance(item, Chunk):
+                break
+            events += item.batch.num_rows * min(1.0, nbytes / max(1, item.nbytes))
+            nbytes -= item.nbytes
+        return size * max(int(events // size), self._limits.max_wait > 0)
+
+    def _can_grow(self) -> bool:
+        events = 0
+        for flow, item in self._inbox.items:
+            # A mark or the end of a stream ends the piece, and a sender without credit is silent.
+            if not isinstance(item, Chunk) or flow is None or flow.is_filling:
+                return False
+            if (events := events + item.batch.num_rows) >= self._limits.size:
+                return False
+        return True
