@@ -88,6 +88,18 @@ def build_batch(type: EventType, events: list[Event]) -> Batch:
     return _batch(type, columns, events[0].supplier, tombstones)
 
 
+def with_contents(batch: Batch, rows: list[int], type: EventType, contents: list[Any]) -> Batch:
+    """Make a batch of contents that fit a type, with the headers of these rows of another batch.
+    Raises `EventRefused` as `encode` does."""
+    at = np.array(rows, np.int64)
+    seqs, times, tombstones = batch.seqs[at], batch.times[at], batch.tombstones_at(at)
+    if len(rows) < FEW and tombstones is None and (record := type.listed) is not None:
+        lists = [seqs.tolist(), times.tolist(), *record.columns(contents)]
+        return bounded(SmallBatch(batch.supplier, type, lists))
+    columns = [int_column(seqs), int_column(times), *type.codec.encode(contents)]
+    return _batch(type, columns, batch.supplier, tombstones)
+
+
 def _batch(
     type: EventType, arrays: list[pa.Array], supplier: str, tombstones: Mask | None = None
 ) -> Batch:

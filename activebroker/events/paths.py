@@ -89,6 +89,13 @@ class FieldPath:
         return column
 
 
+class ComputedField(str):
+    """The name of a value that is computed from a content. No field of that name is meant."""
+
+    def path(self, type_: EventType) -> FieldPath:
+        raise NotImplementedError
+
+
 def path_of(type_: EventType, name: str, user: str = "The filter") -> FieldPath:
     """Raises UnknownField, whose message begins with `user`."""
     if (path := find_path(type_, name)) is None:
@@ -100,6 +107,8 @@ def path_of(type_: EventType, name: str, user: str = "The filter") -> FieldPath:
 
 def find_path(type_: EventType, name: str) -> FieldPath | None:
     """None if events of this type lack the field."""
+    if isinstance(name, ComputedField):
+        return name.path(type_)
     codec = type_.codec
     return _in_record(codec, name) if isinstance(codec, Record) else FieldPath(rest=name)
 

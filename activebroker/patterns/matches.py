@@ -61,7 +61,7 @@ def key_names(pattern: Operator, steps: Sequence[Step], inputs: Inputs) -> list[
     in the key."""
     taken = {*OWN_FIELDS, *(each.name for each in steps if not each.negated)}
     names = enumerate(pattern.key_fields(next(iter(inputs))))
-    return [(place, name) for place, name in names if is_name(name) and name not in taken]
+    return [(place, str(name)) for place, name in names if is_name(name) and name not in taken]
 
 
 def _common(types: list[EventType]) -> EventType | None:

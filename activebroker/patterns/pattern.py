@@ -10,6 +10,7 @@ from typing import Any, Self
 
 from activebroker.core.errors import InvalidFilter, suggestion
 from activebroker.events import EventType
+from activebroker.filters.event_time.key_function import plain_key
 from activebroker.filters.event_time.operator import Context, Evaluation, Inputs, Key, Operator
 from activebroker.filters.event_time.settings import Span, Watermark, length
 from activebroker.filters.event_time.timescale import Time
@@ -44,7 +45,7 @@ class Pattern(Operator):
     `ended_at` and `causes`.
 
     `key`, `time`, `lateness`, `options`
-        The field or fields of the key; the field with the event time; how far an event may be
+        The key's fields or function; the field with the event time; how far an event may be
         behind its supplier's latest; and the options of `Watermark`, such as `time_unit`.
     `within`
         The last event of a match is less than this after the first. None: partial matches never
@@ -277,7 +278,7 @@ class Pattern(Operator):
             (s.name, s.contiguity, s.inner, s.least, s.most, s.optional, s.greedy, bool(s.until))
             for s in self.steps
         ]
-        return "pattern", self.key, self.time, self.within, shapes, self._skip
+        return "pattern", plain_key(self.key), self.time, self.within, shapes, self._skip
 
     def describe(self) -> str:
         self._check_steps()

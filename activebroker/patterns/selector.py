@@ -22,6 +22,7 @@ from activebroker.events import ANY, Batch, concat
 from activebroker.events.columns.containers import OptionalKey
 from activebroker.events.paths import FieldPath, path_of
 from activebroker.events.small_batch import Ints, SmallBatch
+from activebroker.filters.event_time.key_function import KeyFunction
 from activebroker.filters.event_time.operator import Context, Operator
 from activebroker.filters.event_time.ordered import Ordered
 from activebroker.filters.event_time.timescale import Time
@@ -74,6 +75,7 @@ class Selector:
         self._key_fields = {parent: pattern.key_fields(parent) for parent in tests}
         self._open_keys = {  # only the values tell whether they can be keys
             parent: any(_is_open(path_of(context.inputs[parent], name)) for name in names)
+            or pattern.key_function(parent) is not None
             for parent, names in self._key_fields.items()
         }
         self._results, self._strict = context.results, strict
@@ -158,6 +160,8 @@ class Selector:
         fields = self._key_fields[parent]
         if not fields:
             return [()] * len(batch)
+        if isinstance(fields[0], KeyFunction):
+            return list(map(_hashable, fields[0].keys(batch, _BadKey)))
         paths = [path_of(batch.type, field) for field in fields]
         columns = [_values(batch, path) for path in paths]
         keys = columns[0] if len(fields) == 1 else list(zip(*columns, strict=True))

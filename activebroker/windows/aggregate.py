@@ -13,6 +13,7 @@ import numpy as np
 from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import ChannelTypeConflict, InvalidFilter, suggestion
 from activebroker.events import ANY, EventType
+from activebroker.filters.event_time.key_function import plain_key
 from activebroker.filters.event_time.operator import Added, Context, Evaluation, Inputs, Operator
 from activebroker.filters.event_time.settings import Watermark
 from activebroker.filters.event_time.timescale import Time, TimeScale
@@ -24,7 +25,7 @@ from activebroker.windows.fields import Field
 from activebroker.windows.functions import Collect, Fold, Function
 from activebroker.windows.layouts import Part
 from activebroker.windows.output import result_class
-from activebroker.windows.partial import PaneMerger, Panes, has_plain_keys, partial_columns
+from activebroker.windows.partial import HASH, PaneMerger, Panes, has_plain_keys, partial_columns
 from activebroker.windows.shapes import Session, Shape
 from predicate_extract import Extraction
 
@@ -40,8 +41,8 @@ class Aggregate(Operator):
     events has no result. The other arguments are these, and those of `activebroker.Watermark`:
 
     `key`
-        A field, such as "card" or "user.id", or a tuple of fields. By default, all events have the
-        same key.
+        A field, such as "card" or "user.id", a tuple of fields, or a function of the content, whose
+        value the results have as `key`. By default, all events have the same key.
     `time`
         The field with the event time: a datetime, an int or a float. By default, the time of
         publication.
@@ -127,7 +128,10 @@ class Aggregate(Operator):
         return *self._shape(), tuple(each._layout() for each in first)
 
     def _shape(self) -> Any:
-        window = type(self.window).__name__, *map(Fraction, astuple(self.window))
+        given = (
+            e if isinstance(e, str) else Fraction(e) for e in astuple(self.window) if e is not None
+        )
+        window = type(self.window).__name__, *given
         return tuple(map(str, window)), self.time
 
     def _added(self) -> Added:
@@ -180,7 +184,7 @@ class Aggregate(Operator):
         return *self.key_fields(parent), *named
 
     def describe(self) -> str:
-        by = f" by {self.key}" if self.key else ""
+        by = f" by {plain_key(self.key)}" if self.key else ""
         lines = [f"{self.window}{by}, on {self.time or 'the time of publication'}"]
         return "\n".join(lines + [f"  {name} = {each!r}" for name, each in self.aggregates.items()])
 
@@ -188,7 +192,12 @@ class Aggregate(Operator):
         scale = self.scale(inputs)
         (parent, type_), *others = inputs.items()
         key = self.key_fields(parent)
-        if any(each != type_ or self.key_fields(name) != key for name, each in others):
+        functions = (
+            {getattr(self.key_function(name), "function", None) for name in inputs}
+            if others
+            else ()
+        )
+        if len(functions) > 1 or any(e != type_ or self.key_fields(n) != key for n, e in others):
             raise InvalidFilter(
                 "The parents of an Aggregate must have the same event type and key. Derive "
                 "channels that convert them, or use IntervalJoin."
@@ -312,7 +321,7 @@ class FinalAggregate(Half):
         binding, options = whole._bind({"": events}), whole.watermark
         key = tuple(f"k{i}" for i in range(len(binding.keys))) if has_plain_keys(binding) else None
         super().__init__(
-            key=key,
+            key=HASH if whole.key_function("") else key,
             time="at",
             suppliers=options.suppliers,
             max_waiting=options.max_waiting,

@@ -22,6 +22,7 @@ from activebroker.windows.folds import Folder
 from activebroker.windows.grid import Grid, exact
 from activebroker.windows.keys import KeyReader, key_columns
 from activebroker.windows.layouts import Part, gap_of
+from activebroker.windows.local_grid import LocalGrid
 from activebroker.windows.output import (
     Column,
     Output,
@@ -31,7 +32,7 @@ from activebroker.windows.output import (
     time_values,
 )
 from activebroker.windows.reducers import Gap, Problem, Reducer, State
-from activebroker.windows.shapes import Hopping, Session, Shape
+from activebroker.windows.shapes import Hopping, Session, Shape, Tumbling, zone_named
 from activebroker.windows.slots import Windows
 from activebroker.windows.stores import GridStore, Rows, SessionStore, Store
 
@@ -63,6 +64,8 @@ class BoundAggregate:
             size, offset = exact(scale, window.size), window.offset
             hop = exact(scale, window.hop) if isinstance(window, Hopping) else size
         self.grid = Grid(scale, size, hop, exact(scale, offset))
+        if isinstance(window, Tumbling) and window.zone is not None:
+            self.grid = LocalGrid(scale, size, exact(scale, offset), zone_named(window.zone))
 
     def key_columns(self) -> list[Column]:
         return [

@@ -15,6 +15,7 @@ import pyarrow as pa
 from activebroker.core.errors import InvalidFilter, TooManyKeys
 from activebroker.events import EventType, Unreadable
 from activebroker.events.paths import FieldPath
+from activebroker.filters.event_time.key_function import plain_key
 from activebroker.filters.event_time.operator import Context, Evaluation, Inputs, Key, Operator
 from activebroker.filters.event_time.ordered import Ordered
 from activebroker.filters.event_time.settings import Span
@@ -108,7 +109,7 @@ class IntervalJoin(Operator):
         return self.time, self.between, self.how
 
     def describe(self) -> str:
-        by = f" by {self.key}" if self.key else ""
+        by = f" by {plain_key(self.key)}" if self.key else ""
         low, high = self.between
         return f"{self.how.capitalize()} join{by}: right from {low} to {high} after left"
 

@@ -25,10 +25,12 @@ import pyarrow as pa
 
 from activebroker.core.errors import EventRefused, InvalidFilter, error_line
 from activebroker.events.columns.generic import annotation_of
+from activebroker.events.paths import ComputedField
 from activebroker.events.small_batch import Ints
 from activebroker.filters.event_time.operator import Context
 from activebroker.filters.event_time.ordered import Ordered
 from activebroker.filters.event_time.timescale import Time, Times
+from activebroker.filters.partitioned.key_hash import group_of
 from activebroker.filters.pickling.namespace import current
 from activebroker.filters.state.format import dumps, loads
 from activebroker.filters.state.parts import parts_in, snapshot_of
@@ -45,6 +47,7 @@ from activebroker.windows.slots import Windows
 from activebroker.windows.stores import GridStore, Rows
 
 OPEN, STATE, CLOSE = range(3)  # in the order within a pane
+HASH = "hash"  # the field by which key groups divide the results for a key function
 _ANNOTATIONS = {"i": int, "f": float, "b": bool, "O": bytes}
 
 
@@ -61,6 +64,17 @@ def has_plain_keys(binding: BoundAggregate) -> bool:
     return all(each.raw for each in binding.keys)
 
 
+def _has_hash(binding: BoundAggregate) -> bool:
+    return any(isinstance(each.name, ComputedField) for each in binding.keys)
+
+
+def _hash(key: Any) -> int:
+    try:
+        return group_of(key, 2**63)
+    except InvalidFilter:  # all such keys share a group
+        return 0
+
+
 def partial_columns(binding: BoundAggregate, added: Mapping[str, int]) -> list[Column]:
     """Of partial results. `until` is the end of the pane; in a session's STATE, its last time."""
     time = annotation_of(pa.field("at", binding.scale.arrow, nullable=False))
@@ -68,6 +82,7 @@ def partial_columns(binding: BoundAggregate, added: Mapping[str, int]) -> list[C
     return [
         *(Column("mark", int), Column("at", time), Column("until", time)),
         *(keys if has_plain_keys(binding) else [Column("pickled_key", bytes)]),
+        *[Column(HASH, int)] * _has_hash(binding),
         *(column for columns in _state_columns(binding, added) for column in columns),
     ]
 
@@ -199,6 +214,8 @@ class Panes:
             found = [padded(each.data, None) for each in own]
         else:
             found = [pickled(keys)]
+        if _has_hash(binding):
+            found.append(padded(np.fromiter(map(_hash, keys), np.int64), 0))
         for reducer in binding.reducers:
             for index, (dtype, _) in enumerate(reducer.accumulators):
                 data = next(columns, np.empty(0, dtype))

@@ -6,6 +6,7 @@ import math
 from dataclasses import dataclass, fields
 from datetime import timedelta
 from typing import Any, Self
+from zoneinfo import ZoneInfo
 
 from activebroker.core.errors import InvalidFilter
 from activebroker.filters.event_time.settings import Span, Watermark, length
@@ -36,14 +37,24 @@ class Tumbling(_Window):
     A length is a timedelta, or a number: of seconds, or in the unit of a numeric time field;
     for a timedelta over such a field, see `time_unit`.
     Windows start at multiples of `size`, counted from 0 or from 1970 in UTC, plus `offset`.
+
+    With a `zone`, such as "Europe/Berlin", they follow its clock instead of UTC: a day runs from
+    midnight to midnight, also when daylight saving gives it 23 or 25 hours.
     """
 
     size: float
     offset: float
+    zone: str | None = None
 
-    def __init__(self, size: Span, *, offset: Span = 0) -> None:
+    def __init__(self, size: Span, *, offset: Span = 0, zone: str | ZoneInfo | None = None) -> None:
         vars(self).update(size=length("The size of a window", size), offset=_offset(offset))
         self._note(size=size, offset=offset)
+        if zone is not None:  # without one, a filter that is derived again has its former digest
+            vars(self)["zone"] = zone_named(getattr(zone, "key", zone)).key
+
+    def __repr__(self) -> str:
+        zone = f", zone={self.zone!r}" if self.zone else ""
+        return f"Tumbling(size={self.size!r}, offset={self.offset!r}{zone})"
 
 
 @dataclass(frozen=True, init=False)
@@ -97,6 +108,17 @@ def signed(name: str, span: Span) -> float:
     if isinstance(number, bool) or not isinstance(number, int | float) or not math.isfinite(number):
         raise InvalidFilter(f"{name} is a number of seconds or a timedelta; got {span!r}.")
     return number
+
+
+def zone_named(name: Any) -> ZoneInfo:
+    """Raises InvalidFilter."""
+    try:
+        return ZoneInfo(name)
+    except (KeyError, ValueError, TypeError, OSError):
+        raise InvalidFilter(
+            f'zone is the name of a time zone, as in "Europe/Berlin"; {name!r} is not known here. '
+            "Check the name, or install tzdata. For a fixed difference from UTC, use offset=."
+        ) from None
 
 
 def _offset(span: Span) -> float:

@@ -21,6 +21,7 @@ from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.filter import FunctionFilter
 from activebroker.filters.pickling.origins import is_users_own
 from activebroker.filters.pickling.stable_names import is_ours
+from activebroker.filters.transforms.map import Map
 from predicate_extract import Field, Predicate
 from predicate_extract.analysis.effects.fields import Reader
 from predicate_extract.analysis.source.trusted import trusted_source
@@ -50,8 +51,8 @@ class Access:
     def of(cls, filters: Iterable[object]) -> Access:
         access = cls()
         for spec in map(FilterSpec.of, filters):
-            if spec.cls is FunctionFilter:
-                access._follow(spec.args[0], 0, None)
+            if _takes_content(spec):
+                access._follow(spec.written, 0, None)
                 continue
             if spec.operator is not None:
                 access._of_operator(spec.operator)
@@ -73,7 +74,11 @@ class Access:
         named = [each.field for each in aggregates]
         for fold in (each for each in aggregates if each.field is None):
             self._follow(getattr(fold, "step", None), 1, None)
-        self.columns |= {each for each in (*operator.key_fields(""), self.time, *named) if each}
+        if key := operator.key_function(""):
+            self._follow(key.function, 0, None)
+        else:
+            named += operator.key_fields("")
+        self.columns |= {each for each in (self.time, *named) if each}
         steps = getattr(operator, "steps", ())
         conditions = (each.function for step in steps for each in (step, step.until) if each)
         if isinstance(where := getattr(operator, "where", None), str):
@@ -183,11 +188,15 @@ def longest(fields: Iterable[Field]) -> list[Field]:
     return [each for each in fields if each.path not in leading]
 
 
+def _takes_content(spec: FilterSpec) -> bool:
+    return issubclass(spec.cls, FunctionFilter | Map)
+
+
 def declared_type(filter: object) -> EventType | None:
     """The class in a filter's attribute `input`, or in the annotation of a function's argument."""
     spec = FilterSpec.of(filter)
     found = getattr(spec.cls, "input", None)
-    if spec.cls is FunctionFilter and isinstance(function := spec.args[0], FunctionType):
+    if _takes_content(spec) and isinstance(function := spec.written, FunctionType):
         with suppress(NameError, TypeError, IndexError):
             found = typing.get_type_hints(function).get(function.__code__.co_varnames[0])
         with suppress(EventTypeError):  # such as dict

@@ -175,7 +175,7 @@ def check_successor(old: Payload, new: Payload) -> None:
     """Raise InvalidFilter unless an operator can continue with the state of another."""
     before, after = operator_of(old), operator_of(new)
     keys = [list(map(operator_of(each).key_fields, inputs_of(each))) for each in (old, new)]
-    is_alike = before.operator_name == after.operator_name and keys[0] == keys[1]
+    is_alike = before.operator_name == after.operator_name and repr(keys[0]) == repr(keys[1])
     if conflict := after._conflict(before) if is_alike else "has another kind or key":
         new_one = f"The new {after.operator_name} {conflict}, and so cannot take over the state"
         check(new_one, Feature.UPGRADE, Feature.OTHER_WINDOWS)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from activebroker.core.errors import UnknownField
 from activebroker.events import Batch
 from activebroker.events.columns.generated import ABSENT
-from activebroker.events.paths import path_of
+from activebroker.events.paths import ComputedField, path_of
 from activebroker.filters.event_time.operator import Inputs, Operator
 
 ENOUGH = 1000  # events without a field, after which it is reported in a stream that continues
@@ -22,6 +22,7 @@ class AbsentFields:
             (parent, name): path
             for parent, type_ in inputs.items()
             for name in operator._named_fields(parent)
+            if not isinstance(name, ComputedField)
             if not (path := path_of(type_, name, self._name)).is_column
         }
         self._counts = dict.fromkeys(inputs, 0)

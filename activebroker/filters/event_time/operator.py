@@ -6,7 +6,7 @@ state. The runtime does the rest: watermarks, late events, checkpoints, key grou
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar, Protocol
 
@@ -17,13 +17,15 @@ from activebroker.events import Event, EventType
 from activebroker.events.columns.generic import annotation_name
 from activebroker.events.paths import path_of
 from activebroker.events.small_batch import Ints
+from activebroker.filters.event_time.key_function import KeyFunction, stored_key
 from activebroker.filters.event_time.ordered import Ordered
 from activebroker.filters.event_time.settings import Span, Watermark, length
 from activebroker.filters.event_time.timescale import Time, Times, TimeScale
 from activebroker.filters.filter import FIFOFilter
 from predicate_extract import TRUE, Extraction
 
-Key = str | Sequence[str] | None  # one field, several, or none: all events have the same key
+# One field, several, a function of the content, or none: all events have the same key.
+Key = str | Sequence[str] | Callable[[Any], object] | None
 Inputs = Mapping[str, EventType]  # by parent, in the order of `derive`; a single one is ""
 Added = dict[str, int]  # by part of the state: the upgrade that has added it, or 0
 
@@ -107,7 +109,7 @@ class Operator(FIFOFilter[Any]):
             raise InvalidFilter(
                 f"{self.operator_name} has no option {unknown[0]!r}.{suggestion(unknown[0], known)}"
             )
-        self.key, self.time = key, time
+        self.key, self.time = stored_key(key), time
         # In this order, which is that of its digest.
         watermark = Watermark(**options)
         self.lateness = length("lateness", watermark._in_unit(lateness), zero=True)
@@ -183,9 +185,13 @@ class Operator(FIFOFilter[Any]):
         if not isinstance(names, tuple | list) or not all(isinstance(n, str) for n in names):
             raise InvalidFilter(
                 f'The key of {self.operator_name} is a field, as in key="card", a tuple of fields, '
-                f"or None; got {key!r}."
+                f"a function of the content, or None; got {key!r}."
             )
         return tuple(names)
+
+    def key_function(self, parent: str) -> KeyFunction | None:
+        key = self._of_parent("key", self.key, parent)
+        return key if isinstance(key, KeyFunction) else None
 
     def time_field(self, parent: str) -> str | None:
         time = self._of_parent("time", self.time, parent)
@@ -202,7 +208,7 @@ class Operator(FIFOFilter[Any]):
         if len({len(self.key_fields(parent)) for parent in inputs}) > 1:
             raise InvalidFilter(f"The keys of {name} must have as many fields in each parent.")
         for parent, type_ in inputs.items():
-            for field in self.key_fields(parent):
+            for field in () if self.key_function(parent) else self.key_fields(parent):
                 column = path_of(type_, field, name).field
                 if column is not None and pa.types.is_nested(column.type):
                     raise InvalidFilter(

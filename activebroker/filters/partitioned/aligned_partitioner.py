@@ -191,9 +191,14 @@ class OperatorCutter(RoundCutter):
         """An event whose key has no group is lost."""
         if len(self._groups) > REMEMBERED_KEYS:
             self._groups.clear()
-        fields = operator_of(self._runner.payload).key_fields(parent)
-        examples, codes = distinct_keys(batch, fields)
-        if parent:  # another parent may have equal keys in a column of another kind
+        operator = operator_of(self._runner.payload)
+        fields, function = operator.key_fields(parent), operator.key_function(parent)
+        examples, codes = (
+            (batch, np.arange(len(batch))) if function else distinct_keys(batch, fields)
+        )
+        if function:  # if it raises, the group of None reports that, provided the event counts
+            columns = [function.keys(batch, lambda error: None)]
+        elif parent:  # another parent may have equal keys in a column of another kind
             columns = key_columns(examples, fields) or [
                 values_of(examples, name) for name in fields
             ]

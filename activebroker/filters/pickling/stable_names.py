@@ -40,6 +40,7 @@ INTERNAL = {
     "#function": "activebroker.filters.filter:FunctionFilter",
     "#joined": "activebroker.filters.runners.join_runner:ParentsEvent",
     "#journal": "activebroker.filters.statedict:_read",
+    "#key_function": "activebroker.filters.event_time.key_function:KeyFunction",
     "#member": "activebroker.filters.shipping.each:Member",
     "#members": "activebroker.filters.shipping.each:Members",
     "#named": "activebroker.filters.pickling.namespace:named",

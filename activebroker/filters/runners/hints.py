@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from activebroker.core.errors import shortened
 from activebroker.events import Event, EventType
 from activebroker.filters.runners.results import RunResult
+from activebroker.filters.transforms.map import Map
 
 # A TypeError does not say of which object it is, except in its message.
 _NO_ITEMS = re.compile(r"'(\w+)' object (is not subscriptable|does not support item assignment)")
@@ -52,7 +53,7 @@ def hint(error: BaseException, inputs: Collection[EventType]) -> str:
     return ""
 
 
-def output_hint(content: object, output: EventType) -> str:
+def output_hint(content: object, output: EventType, cls: type) -> str:
     """The remedy for a refused content of a filter without `output`; empty if it is of the right
     class, and so only a value is wrong."""
     kind = type(content)
@@ -64,6 +65,8 @@ def output_hint(content: object, output: EventType) -> str:
         return ""
     is_plain = kind.__module__ == "builtins"
     name = "ab.Json" if kind is dict else "object" if is_plain else kind.__name__
+    if issubclass(cls, Map):
+        return f"For such results, give output={name}, or annotate what the function returns."
     return f"To forward another type than its parent's, set output = {name} in the filter's class."
 
 

@@ -32,6 +32,7 @@ from activebroker.filters.runners.fast_paths import (
 )
 from activebroker.filters.runners.hints import add_hint, hint, output_hint
 from activebroker.filters.runners.intercept_calls import call_hook, comparable_state
+from activebroker.filters.runners.map_runs import plain_contents, run_map
 from activebroker.filters.runners.migration import Migration, begin
 from activebroker.filters.runners.results import NO_CONTEXT, Failure, RunContext, RunResult
 from activebroker.filters.runners.watch import WATCH, within
@@ -40,6 +41,7 @@ from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.filters.state.blocks import of_stream
 from activebroker.filters.state.format import untagged
 from activebroker.filters.tables.binding import timed
+from activebroker.filters.transforms.map import Map
 from activebroker.filters.transforms.transform import BatchMapper, BatchTransform
 
 SHARED = ""  # the stream key of a filter whose one instance sees all suppliers
@@ -156,6 +158,9 @@ class FilterRunner:
         if result.stopped:  # by on_start
             return
         batch = self._payload.own(batch)
+        if isinstance(instance, Map) and type(instance).enqueue is Map.enqueue:
+            self._map(instance, batch, result)
+            return
         reads = None if self._only_looks else self._reads
         rows = row_reader(batch, self._payload.input.cls.__name__, reads)
         if rows is not None:
@@ -167,6 +172,21 @@ class FilterRunner:
             return
         self._enqueue(instance, events, batch.supplier, result)
         self._collect(instance._take(), batch, events, result)
+
+    def _map(self, instance: Map, batch: Batch, result: RunResult) -> None:
+        def lose(row: int, error: BaseException) -> bool:
+            self._fail(result, error, batch.supplier, int(batch.seqs[row]), sketch_of(batch, row))
+            return result.stopped
+
+        contents: Iterable[Any] | None = plain_contents(batch)
+        if contents is None:
+            batch, events = self._read(batch, result)
+            contents = (event.content for event in timed(events))
+        made = run_map(instance, batch, contents, self._payload.output, lose)
+        if isinstance(made, Batch):
+            self._emit([made], result)
+        else:
+            self._append(made, result)
 
     def _enqueue(
         self, instance: FIFOFilter, events: Iterable[Event], supplier: str, result: RunResult
@@ -424,7 +444,7 @@ class FilterRunner:
             except EventRefused as error:
                 fail(event, error)
                 if self._payload.cls.output is None:
-                    add_hint(result, output_hint(event.content, output))
+                    add_hint(result, output_hint(event.content, output, self._payload.cls))
         made: list[Batch] = []
         for (_, type_), run in groupby(typed, key=lambda pair: (pair[0].supplier, pair[1])):
             build = partial(build_batch, type_)

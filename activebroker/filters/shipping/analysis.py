@@ -17,6 +17,7 @@ from activebroker.events import EventType, type_of
 from activebroker.filters.filter import FunctionFilter
 from activebroker.filters.pickling.definitions import subtypes
 from activebroker.filters.shipping.filter_spec import FilterSpec
+from activebroker.filters.shipping.validation import check_function
 from activebroker.filters.where import Where
 from predicate_extract import TRUE, Extraction, Predicate
 from predicate_extract.shapes import is_closed, shape_of
@@ -44,6 +45,9 @@ def extraction_of(
     if spec.cls is Where and spec.instance is None:
         return Where.extraction(*spec.args)
     if spec.operator is not None:
+        if key := spec.operator.key_function(channel or ""):
+            check_function("The key", key.function, "key")
+            analyse(FilterSpec(FunctionFilter, (key.function,)), input_type)  # for its fields
         found = spec.operator.extraction(channel or "", input_type, header)
         # Any event may confirm a jump.
         return found if spec.operator.watermark.max_jump is None else replace(found, predicate=TRUE)

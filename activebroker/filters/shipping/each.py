@@ -169,7 +169,8 @@ def pack_each(
 
 def _analysed(spec: FilterSpec, analyser: Analyser, input_type: EventType) -> Extraction:
     if spec.cls is not FunctionFilter:
-        check(f"{spec.name} cannot be a rule", Feature.EACH, *features_of(spec.cls))
+        features = [Feature.OUTPUT] if spec.transform is not None else features_of(spec.cls)
+        check(f"{spec.name} cannot be a rule", Feature.EACH, *features)
         check_keyed(spec.cls, input_type)
         alignment_of(spec, {"": input_type})
     return analyser.analyse(spec)

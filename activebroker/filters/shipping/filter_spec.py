@@ -25,7 +25,8 @@ from activebroker.filters.shipping.lineage import Lineage
 from activebroker.filters.shipping.partitioning import scheme_of
 from activebroker.filters.shipping.runner_settings import Filter, setting_names, variant
 from activebroker.filters.shipping.signed_envelope import Envelope
-from activebroker.filters.shipping.validation import check_class, check_function
+from activebroker.filters.shipping.validation import check_class, check_function, warn_of_contents
+from activebroker.filters.transforms.output_type import name_of
 from activebroker.filters.transforms.transform import Transform
 from predicate_extract import Extraction
 
@@ -153,6 +154,7 @@ class FilterSpec:
         """Raise InvalidFilter if it is evident that the filter cannot run, or does nothing."""
         if self.cls is FunctionFilter:
             check_function(self.name, self.args[0])
+            warn_of_contents(self.name, self.args[0])
         elif self.transform is not None:
             self.transform._check(self.name)
         elif self.operator is None:
@@ -182,8 +184,10 @@ class FilterSpec:
     @property
     def name(self) -> str:
         """The name to show: the class's, or the function's for the shorthand."""
-        if (written := self.written) is not self.cls:
-            return getattr(written, "__name__", None) or repr(written)
+        if self.transform is not None:
+            return name_of(self.written)
+        if self.cls is FunctionFilter:
+            return getattr(self.args[0], "__name__", repr(self.args[0]))
         return self.cls.__qualname__ if self.operator is None else self.operator.operator_name
 
     @property

@@ -10,17 +10,18 @@ from msgspec import Struct
 from predicate_extract import Extraction
 
 
-class Version(Struct, frozen=True):
+class Version(Struct, frozen=True, omit_defaults=True):
     """Identifies a filter. `identity` holds for one Python; `text`, a digest of its name,
     source and arguments, holds for all."""
 
     identity: str
     python: tuple[int, int]
     text: str
+    former: str = ""  # see `Lineage`
 
     def is_same(self, other: Version) -> bool:
         if self.python == other.python:
-            return bool(self.identity) and self.identity == other.identity
+            return bool({self.identity, self.former} & {other.identity, other.former} - {""})
         return bool(self.text) and self.text == other.text
 
 
@@ -51,6 +52,7 @@ class Lineage(Struct, frozen=True, omit_defaults=True):
     partitioned: str = ""  # how, if the filter runs on several brokers: see `scheme_of`
     # A window's aggregates in the order of their fields, each with the upgrade that added it, or 0.
     parts: tuple[tuple[str, int], ...] = ()
+    former: str = ""  # its `former_identity`, if that differs from its identity
 
     @property
     def carries(self) -> bool:

@@ -51,7 +51,8 @@ class Successor:
 
 
 def version_of(envelope: Envelope) -> Version:
-    return Version(envelope.identity, envelope.python, envelope.lineage.text)
+    lineage = envelope.lineage
+    return Version(envelope.identity, envelope.python, lineage.text, lineage.former)
 
 
 def history(envelope: Envelope) -> tuple[Version, ...]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dis
 import functools
 import inspect
+import sys
 import warnings
 from collections.abc import Collection, Iterator
 from types import CodeType, FunctionType, GetSetDescriptorType, MemberDescriptorType
@@ -25,6 +26,8 @@ from activebroker.filters.declarations import (
 from activebroker.filters.filter import FIFOFilter, forwards_later
 from activebroker.filters.intercepts import INTERCEPTS
 from activebroker.filters.keyed import KeyedFilter
+from activebroker.filters.pickling.stable_names import is_ours
+from activebroker.filters.transforms.output_type import makes_contents
 from predicate_extract import FALSE, Extraction
 
 _METHODS: dict[str, tuple[str, ...]] = {
@@ -66,13 +69,38 @@ def check_class(
         _check_forwards(cls, found)
 
 
-def check_function(name: str, function: Any) -> None:
+def check_function(name: str, function: Any, result: str = "condition") -> None:
     """Raise InvalidFilter for what cannot be called with the content for an answer."""
     _check_call(name, function, ("content",))
     if isinstance(function, FunctionType) and _returns_nothing(function.__code__):
         raise InvalidFilter(
-            f"{name} returns nothing, so that no event passes: return the condition."
+            f"{name} returns nothing, so that no event passes: return the {result}."
         )
+
+
+def check_mapper(cls: type[FIFOFilter], name: str, function: Any, many: bool) -> None:
+    """As `check_function`, for that of a map; if it returns `many`, it may be a generator."""
+    _check_attributes(cls)
+    if not any(map(inspect.isgeneratorfunction, (function, type(function).__call__))):
+        check_function(name, function, "new content")
+    elif not many:
+        raise InvalidFilter(f"{name} has a yield, and map takes one result: use flat_map.")
+    elif error := _misfit(function, "content"):
+        raise InvalidFilter(f"{name} cannot be called with (content), as it will be: {error}.")
+
+
+def warn_of_contents(name: str, function: Any) -> None:
+    """Warn of a condition that seems to be meant as a map."""
+    if makes_contents(function):
+        level, frame = 1, sys._getframe()
+        while frame.f_back is not None and is_ours(frame.f_globals.get("__name__")):
+            level, frame = level + 1, frame.f_back
+        text = (
+            f"{name} returns a new content, but derive only tests whether that is true, and "
+            "forwards the event unchanged. Use channel.map(function) or ab.Map(function), or "
+            "return a boolean."
+        )
+        warnings.warn(text, FilterWarning, stacklevel=level)
 
 
 # -- the class ---------------------------------------------------------------------------------

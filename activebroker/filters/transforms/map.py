@@ -2,26 +2,53 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, ClassVar
+from collections.abc import Callable, Sequence
+from types import GeneratorType
+from typing import Any, ClassVar, Literal
 
 from activebroker.core.errors import InvalidFilter
 from activebroker.events import Event, EventType
 from activebroker.filters.filter import refuse_unrun
-from activebroker.filters.transforms.output_type import output_of
+from activebroker.filters.needs import Needs
+from activebroker.filters.shipping.validation import check_mapper
+from activebroker.filters.transforms.output_type import is_single, not_several, output_of
 from activebroker.filters.transforms.transform import Extract, Transform
 from predicate_extract import Extraction
 
 
 class Map(Transform):
-    """The filter of `Channel.map`, for `upgrade`, `activebroker run`, tests and Spark's `apply`."""
+    """The filter of `Channel.map`, for `upgrade`, `activebroker run`, tests and Spark's `apply`.
+
+    `stateless`, `deterministic`, `on_error` and `needs` are as the attributes of a `FIFOFilter`.
+    """
 
     _many: ClassVar[bool] = False
 
-    def __init__(self, function: Callable[[Any], object], *, output: type | None = None) -> None:
+    def __init__(
+        self,
+        function: Callable[[Any], object],
+        *,
+        output: type | None = None,
+        stateless: bool = False,
+        deterministic: bool = True,
+        on_error: Literal["skip", "stop"] = "skip",
+        needs: Needs | None = None,
+    ) -> None:
         super().__init__(function, output=output)
         if output is None:
             self._output = output_of(function, self._many)
+        if {type(stateless), type(deterministic)} != {bool} or not isinstance(needs, Needs | None):
+            raise InvalidFilter("stateless and deterministic are True or False; needs is a Needs.")
+        given = {
+            "stateless": stateless,
+            "deterministic": deterministic,
+            "on_error": on_error,
+            "needs": needs,
+        }
+        self._declare({name: v for name, v in given.items() if v != getattr(Map, name, None)})
+
+    def _check(self, name: str) -> None:
+        check_mapper(type(self), name, self.function, self._many)
 
     def enqueue(self, event: Event[Any]) -> None:
         self._forwarded += map(event.replace, self._contents(self.function(event.content)))
@@ -45,9 +72,9 @@ class FlatMap(Map):
     def _contents(self, returned: Any) -> Sequence[Any]:
         if returned is None:
             return ()
-        if isinstance(returned, str | bytes | Mapping) or not isinstance(returned, Iterable):
-            raise InvalidFilter(
-                f"The function of flat_map returned a {type(returned).__name__}: return a list of "
-                "contents, or use map."
-            )
+        if type(returned) not in (list, tuple, GeneratorType) and is_single(type(returned)):
+            refuse_unrun(returned)
+            raise InvalidFilter(not_several(type(returned)))
+        if isinstance(returned, set | frozenset):  # a recovery has to repeat the order
+            raise InvalidFilter("flat_map needs items in a fixed order: return sorted(the set).")
         return [content for content in returned if content is not None]

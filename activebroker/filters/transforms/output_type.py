@@ -1,13 +1,202 @@
-"""Finds the type of a map's output in its function."""
+"""Finds the type of a function's results: in its annotation, or else in its `return` statements.
+
+Each result is checked against that type, so a wrong answer here cannot pass in silence.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import ast
+import builtins
+import copy
+import dataclasses
+import inspect
+import typing
+from collections import ChainMap
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import partial
+from types import FunctionType, ModuleType, NoneType, SimpleNamespace, UnionType
 from typing import Any
 
+from activebroker.core import annotated
+from activebroker.core.errors import InvalidFilter
 from activebroker.events import Json
+from activebroker.events.columns.libraries import model_of
+
+# Beside classes, what an expression evidently gives. COPY is a changed copy of the input.
+INPUT, COPY, UNKNOWN = "input", "copy", "unknown"
+_SCALARS = str, int, float, bool, bytes, len, round
 
 
 def output_of(function: Callable[..., Any], many: bool) -> type | None:
-    """The class of what a function returns, or with `many` of its items; None for its input's."""
-    return Json
+    """The class of what a function returns, or with `many` of its items; None for its input's.
+    Raises InvalidFilter."""
+    annotation = return_annotation(function, "Give output=, or define it in the function's module")
+    kinds = set(_declared(annotation, many)) - {UNKNOWN} or evident_results(function, many)
+    kinds.discard(UNKNOWN)
+    if kinds & {INPUT, COPY} or not kinds:
+        return None if kinds else Json
+    if object in kinds:
+        return object
+    first, *others = kinds - {Json} or kinds  # a dict can be converted to a class
+    for base in first.__mro__:
+        if not others or (model_of(base) and all(base in each.__mro__ for each in others)):
+            return typing.cast(type, base)
+    names = " and ".join(sorted(each.__name__ for each in (first, *others)))
+    raise InvalidFilter(
+        f"{name_of(function)} returns {names}, and a channel has one type: give them a common base "
+        "class, or give output=object."
+    )
+
+
+def makes_contents(function: Callable[..., Any]) -> bool:
+    """Whether a function plainly returns a new content, and so is hardly meant as a condition."""
+    kinds = evident_results(function)
+    if UNKNOWN in kinds:
+        with suppress(InvalidFilter):
+            return bool(model_of(return_annotation(function, "")))
+    return bool(kinds - {INPUT}) and not kinds & {object, UNKNOWN}
+
+
+def name_of(function: object) -> str:
+    while isinstance(function, partial):
+        function = function.func
+    return getattr(function, "__name__", type(function).__name__)
+
+
+def return_annotation(function: Callable[..., Any], remedy: str) -> Any:
+    """`Any` if there is none. Raises InvalidFilter, with the `remedy`, for an undefined name."""
+    if isinstance(function, type):
+        return function
+    try:
+        written = annotated.signature(function).return_annotation
+    except (TypeError, ValueError):  # a built-in
+        return Any
+    if written is inspect.Signature.empty:
+        return Any
+    only = SimpleNamespace(__annotations__={"return": written})  # the others need not resolve
+    try:
+        return typing.get_type_hints(only, {}, dict(_names(function)), include_extras=True)[
+            "return"
+        ]
+    except Exception as error:  # noqa: BLE001 - an annotation is any expression
+        raise InvalidFilter(
+            f"The return annotation of {name_of(function)} cannot be resolved: {error}. {remedy}."
+        ) from None
+
+
+def _names(function: Any) -> Mapping[str, Any]:
+    """What the names in a callable's code stand for, other than its local ones."""
+    while isinstance(function := inspect.unwrap(function), partial):
+        function = function.func
+    function = function if inspect.isroutine(function) else type(function).__call__
+    names: ChainMap[str, Any] = ChainMap({}, getattr(function, "__globals__", {}), vars(builtins))
+    for place, cell in enumerate(getattr(function, "__closure__", None) or ()):
+        with suppress(ValueError):  # an empty cell
+            names[function.__code__.co_freevars[place]] = cell.cell_contents
+    return names
+
+
+def _declared(annotation: Any, many: bool) -> Iterator[Any]:
+    origin, args = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
+    if origin in (typing.Union, UnionType, typing.Annotated):
+        for each in args[:1] if origin is typing.Annotated else args:
+            yield from _declared(each, many)
+    elif origin is Any or origin is NoneType or not isinstance(origin, type):
+        yield object if origin is typing.Literal else UNKNOWN
+    elif issubclass(origin, Awaitable) and args:
+        yield from _declared(args[-1], many)
+    elif not many:
+        is_dict = origin is Json or issubclass(origin, Mapping)
+        yield origin if model_of(origin) else Json if is_dict else object
+    elif is_single(origin) and origin not in (Json, object):
+        raise InvalidFilter(not_several(origin))
+    else:
+        for each in args if origin is tuple else args[:1]:
+            yield from _declared(each, False)
+
+
+def is_single(cls: type) -> bool:
+    """Whether an instance is one content, though Python may be able to iterate over it."""
+    iterates = issubclass(cls, Iterable | AsyncIterable)
+    return not iterates or issubclass(cls, str | bytes | bytearray | Mapping) or bool(model_of(cls))
+
+
+def not_several(cls: type) -> str:
+    return (
+        f"The function of flat_map returns one {cls.__name__}: return a list of contents, or use "
+        "map."
+    )
+
+
+def evident_results(function: object, many: bool = False) -> set[Any]:
+    """What the source shows of the results other than None: event classes, `Json` for dicts,
+    `object` for scalars and tuples, INPUT, COPY and UNKNOWN."""
+    # Brokers do not need these.
+    from predicate_extract.analysis.source.trusted import trusted_source
+    from predicate_extract.report import Weaken
+
+    if isinstance(function, FunctionType):
+        with suppress(Weaken):
+            return set(_Results(function, trusted_source(function).node).kinds(many))
+    return {UNKNOWN}
+
+
+class _Results:
+    def __init__(self, function: FunctionType, node: Any) -> None:
+        self._function, self._code = function, function.__code__
+        body = node.body if isinstance(node.body, list) else [ast.Return(node.body)]
+        self._nodes = list(_own_nodes(body))
+
+    def kinds(self, many: bool) -> Iterator[Any]:
+        for node in self._nodes:
+            if isinstance(node, ast.Return | ast.YieldFrom | ast.Yield):
+                yield from self._of(node.value, many and not isinstance(node, ast.Yield))
+
+    def _of(self, node: ast.expr | None, many: bool = False) -> Iterator[Any]:
+        match node, many:
+            case None | ast.Constant(None), _:
+                pass
+            case ast.IfExp(_, yes, no), _:
+                yield from (*self._of(yes, many), *self._of(no, many))
+            case ast.List(items) | ast.Tuple(items), True:
+                yield from (kind for item in items for kind in self._of(item))
+            case ast.ListComp(item) | ast.GeneratorExp(item), True:
+                yield from self._of(item)
+            case ast.Dict() | ast.DictComp(), False:
+                yield Json
+            case ast.Constant() | ast.Compare() | ast.JoinedStr() | ast.Tuple(), False:
+                yield object
+            case ast.Name(name), False if self._is_input(name):
+                yield INPUT
+            case ast.Call(func, args), False:
+                called = self._value(func)
+                if args and any(called is each for each in (dataclasses.replace, copy.copy)):
+                    yield from (COPY if each is INPUT else each for each in self._of(args[0]))
+                elif called is dict or model_of(called):
+                    yield Json if called is dict else called
+                else:
+                    yield object if any(called is each for each in _SCALARS) else UNKNOWN
+            case _:
+                yield UNKNOWN
+
+    def _is_input(self, name: str) -> bool:
+        uses = (each for each in self._nodes if isinstance(each, ast.Name) and each.id == name)
+        is_first = (name,) == self._code.co_varnames[: self._code.co_argcount][:1]
+        return is_first and all(isinstance(each.ctx, ast.Load) for each in uses)
+
+    def _value(self, node: ast.expr) -> Any:
+        match node:
+            case ast.Name(name) if name not in (*self._code.co_varnames, *self._code.co_cellvars):
+                return _names(self._function).get(name)
+            case ast.Attribute(owner, name) if isinstance(it := self._value(owner), ModuleType):
+                return vars(it).get(name)
+        return None
+
+
+def _own_nodes(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
+    """Without those of inner functions."""
+    for node in nodes:
+        if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda):
+            yield node
+            yield from _own_nodes(ast.iter_child_nodes(node))

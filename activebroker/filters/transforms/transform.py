@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar, Protocol
 
 from activebroker.core.errors import InvalidFilter
@@ -34,6 +34,12 @@ class Transform(FIFOFilter[Any]):
             )
         self.function = function
         self._output = output  # None: the type of the input
+
+    def _declare(self, settings: Mapping[str, object]) -> None:
+        """Become an instance of a subclass with these settings: the runtime reads them there."""
+        if settings:
+            members = {"__module__": "__main__", **settings}  # so that it is shipped by value
+            self.__class__ = type(f"{type(self).__name__}WithSettings", (type(self),), members)
 
     def _check(self, name: str) -> None:
         """Raise InvalidFilter if it is evident that the function cannot work."""

@@ -116,7 +116,8 @@ def _timing(spec: FilterSpec, type: EventType) -> _Timing:
             f"{spec.name} evaluates each supplier alone, which apply cannot do. Make it shared, "
             "and put the supplier's column in its key."
         )
-    scale, key = operator.scale({"": type}), operator.key_fields("")
+    scale = operator.scale({"": type})
+    key = None if operator.key_function("") else operator.key_fields("")
     return _Timing(field, path_of(type, field), scale, operator.lateness, operator.watermark, key)
 
 

@@ -1,0 +1,59 @@
+"""Does what `Map.enqueue` does for a whole batch, without an `Event` for each input and result."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Any
+
+from activebroker.events import Batch, Event, EventType
+from activebroker.events.builder import with_contents
+from activebroker.filters.runners.watch import WATCH
+from activebroker.filters.tables.binding import LOOKUPS
+from activebroker.filters.transforms.map import Map
+
+
+def plain_contents(batch: Batch) -> list[Any] | None:
+    """New objects, which a function may change. None if events are needed: for lookups as of
+    their times, or to report one that cannot be decoded."""
+    if (lookups := LOOKUPS.get()) is None or not lookups.is_timed:
+        with suppress(Exception, SystemExit):
+            return batch._contents()
+    return None
+
+
+def run_map(
+    instance: Map,
+    batch: Batch,
+    contents: Iterable[Any],
+    output: EventType,
+    lose: Callable[[int, BaseException], bool],
+) -> Batch | list[Event]:
+    """The results: as events if one has to be converted or refused. `lose` takes a row for which
+    the function raises, and returns whether to stop."""
+    function, watch = instance.function, WATCH.get()
+    usual = None if instance._many else dict if output.is_dict else output.cls
+    rows: list[int] = []
+    made: list[Any] = []
+    for row, (content, barred) in enumerate(zip(contents, watch.events(), strict=False)):
+        try:
+            if barred is not None:
+                raise barred
+            if type(returned := function(content)) is usual:
+                rows.append(row)
+                made.append(returned)
+            elif returned is not None:
+                made += (items := instance._contents(returned))
+                rows += [row] * len(items)
+        except BaseException as error:  # noqa: BLE001 - even SystemExit must not end a broker
+            if lose(row, error):
+                break
+    watch.rest()
+    if not made:
+        return []
+    with suppress(Exception, SystemExit):  # it is raised again, for its event
+        if all(map(output.fits, made)):
+            return with_contents(batch, rows, output, made)
+    headers = list(zip(batch.seqs.tolist(), batch.times.tolist(), *batch._flags(), strict=True))
+    origin, pairs = (batch.type.name, batch.supplier), zip(rows, made, strict=True)
+    return [Event(content, *origin, *headers[row]) for row, content in pairs]

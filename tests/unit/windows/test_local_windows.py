@@ -1,0 +1,131 @@
+"""`Tumbling(zone=)` against a clock that is read minute by minute."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import Counter
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from functools import cache
+from typing import Annotated
+from zoneinfo import ZoneInfo
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import activebroker as ab
+from activebroker.core.errors import InvalidFilter
+from activebroker.testing import Publish, check_snapshots, run_filter
+from activebroker.windows import Aggregate, Count, Tumbling
+
+HOUR, DAY = 3600, 86400
+CHANGES = [
+    ("Europe/Berlin", "2024-03-31T01"),
+    ("Europe/Berlin", "2024-10-27T01"),
+    ("America/Sao_Paulo", "2017-10-15T03"),  # no midnight
+    ("America/Sao_Paulo", "2018-02-18T02"),  # back from midnight
+    ("America/Havana", "2023-11-05T05"),  # two midnights
+    ("America/St_Johns", "2006-10-29T02"),  # back from 00:01 to the day before
+    ("Australia/Lord_Howe", "2024-04-06T15"),  # by half an hour
+    ("Australia/Lord_Howe", "2024-10-05T15"),
+    ("Asia/Kathmandu", "1985-12-31T18"),
+    ("Asia/Kolkata", "2024-01-01T00"),
+    ("Pacific/Apia", "2011-12-30T10"),  # a day is skipped
+    ("Pacific/Kwajalein", "1969-09-30T13"),  # 23 hours are repeated
+]
+
+
+@dataclass(frozen=True)
+class Tick:
+    at: int
+
+
+@dataclass(frozen=True)
+class Stamp:
+    at: Annotated[datetime, ab.Zone("UTC")]
+
+
+def seconds(text):
+    return int(datetime.fromisoformat(text).replace(tzinfo=UTC).timestamp())
+
+
+@cache
+def clock(name, middle):
+    zone, times = ZoneInfo(name), range(middle - 9 * DAY, middle + 9 * DAY, 60)
+    return [
+        (t, t + int(datetime.fromtimestamp(t, zone).utcoffset().total_seconds())) for t in times
+    ]
+
+
+def bounds(readings, size, offset):
+    found, highest = [], (readings[0][1] - offset) // size
+    for time, wall in readings:
+        number, rest = divmod(wall - offset, size)
+        if number > highest or (size <= HOUR and not rest):
+            found.append(time)
+        highest = max(highest, number)
+    return found
+
+
+@pytest.mark.slow(sample=4)
+@pytest.mark.parametrize(("zone", "change"), CHANGES)
+@settings(max_examples=12, deadline=None)
+@given(
+    size=st.sampled_from([DAY, HOUR, 900, 2400, 2 * HOUR, 5 * HOUR, 7 * DAY]),
+    offset=st.sampled_from([0, 9000, -HOUR, 4 * DAY]),
+    more=st.lists(st.integers(-DAY, DAY)),
+)
+def test_windows_follow_the_clock(zone, change, size, offset, more):
+    middle = seconds(change)
+    cuts = bounds(clock(zone, middle), size, offset)
+    near = [t + d for t in cuts if abs(t - middle) <= min(DAY, 8 * size) for d in (-1, 0)]
+    times = sorted([middle, *near, *(middle + each for each in more)])
+    window = Aggregate(Tumbling(size, offset=offset, zone=zone), time="at", n=Count())
+    found = run_filter(window, map(Tick, times)).contents
+    counts = Counter(bisect_right(cuts, each) for each in times)
+    assert [(w.start, w.end, w.n) for w in found] == [
+        (cuts[at - 1], cuts[at], n) for at, n in counts.items()
+    ]
+
+
+@pytest.mark.parametrize(("midnight", "hours"), [("2024-03-29T23", 23), ("2024-10-25T22", 25)])
+@pytest.mark.parametrize(
+    ("make", "type_", "options"),
+    [
+        (lambda t: Stamp(datetime.fromtimestamp(t, UTC)), Stamp, {"time": "at"}),
+        (lambda t: Tick(t * 1000), Tick, {"time": "at", "time_unit": "ms"}),
+        (lambda t: {"at": datetime.fromtimestamp(t, UTC).isoformat()}, ab.Json, {"time": "at"}),
+        (lambda t: Publish(Tick(0), time=t * 10**9), Tick, {}),
+    ],
+)
+def test_a_day_has_23_or_25_hours_on_every_scale(midnight, hours, make, type_, options):
+    days = Tumbling(timedelta(days=1), zone=ZoneInfo("Europe/Berlin"))
+    events = [make(seconds(midnight) + n * HOUR) for n in range(48 + hours)]
+    found = run_filter(Aggregate(days, n=Count(), **options), events, type_)
+    assert [each.n for each in found.contents] == [24, hours, 24]
+
+
+def test_open_days_are_restored():
+    days = Aggregate(Tumbling(DAY, zone="Europe/Berlin"), time="at", n=Count())
+    check_snapshots(days, [Tick(seconds("2024-10-26T00") + n * 10 * HOUR) for n in range(6)])
+
+
+def test_a_time_beyond_the_calendar_is_a_dead_letter():
+    days = Aggregate(Tumbling(DAY, zone="Asia/Tokyo"), time="at", n=Count())
+    found = run_filter(days, [Tick(0), Tick(1_700_000_000_000)])
+    assert (len(found.contents), len(found.errors)) == (1, 1)
+
+
+def test_what_would_be_a_guess_is_refused():
+    @dataclass
+    class Naive:
+        at: datetime
+
+    for zone in ("Europe/Berln", "", "Europe", 1, UTC):
+        with pytest.raises(InvalidFilter, match="name of a time zone"):
+            Tumbling(DAY, zone=zone)
+    with pytest.raises(InvalidFilter, match="no time zone"):
+        run_filter(Aggregate(Tumbling(DAY, zone="Asia/Tokyo"), time="at", n=Count()), [], Naive)
+    with pytest.raises(InvalidFilter, match="whole seconds"):
+        run_filter(Aggregate(Tumbling(0.5, zone="Asia/Tokyo"), time="at", n=Count()), [], Stamp)
