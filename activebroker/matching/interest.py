@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from functools import cached_property, lru_cache
 
@@ -14,8 +14,18 @@ from activebroker.events import TypeDescription, schema_of
 from activebroker.filters.event_time.progress import Tracking
 from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.matching.assumptions import Assumptions, assumed, together
-from predicate_extract import TRUE, Predicate, PredicateFormatError, PredicateTooLarge
+from activebroker.matching.key_set import Uses
+from predicate_extract import (
+    TRUE,
+    Call,
+    Const,
+    Predicate,
+    PredicateFormatError,
+    PredicateTooLarge,
+    Term,
+)
 from predicate_extract.algebra import sets
+from predicate_extract.algebra.lookups import IN_TABLE
 from predicate_extract.algebra.wire import to_limited_json
 
 log = logging.getLogger(__name__)
@@ -38,6 +48,7 @@ class Interest(msgspec.Struct, frozen=True, cache_hash=True, omit_defaults=True,
     # Of a member with a right: that predicate, which the hops before the last get in place of all
     # the rest. Their offsets would tell what the member's own predicate finds in forbidden rows.
     right: str = ""
+    keys: Uses = ()  # the tables whose keys may decide `in_table`, and for which filters
 
     @cached_property
     def predicate(self) -> Predicate | None:
@@ -56,6 +67,10 @@ class Interest(msgspec.Struct, frozen=True, cache_hash=True, omit_defaults=True,
             return self.predicate or TRUE
         return sets.intersection([self.predicate, self.further], effort=EFFORT)
 
+    @cached_property
+    def tables(self) -> frozenset[str]:
+        return tables_in(self.whole)
+
 
 class Tracked(msgspec.Struct, frozen=True):
     wanted: Interest
@@ -71,6 +86,44 @@ def interest_of(envelope: Envelope, onward: Interest = EVERYTHING) -> Interest:
     if envelope.tracking is None:
         return wanted
     return Interest(tracked=Tracked(wanted, envelope.tracking))
+
+
+def with_keys(interest: Interest, envelope: Envelope, reader: str) -> Interest:
+    """The interest of a filter that reads tables. Their keys may select its events only if it looks
+    each up with the version for its offset, and not when a watermark or partitioner releases it."""
+    if envelope.alignment or envelope.tracking or envelope.lineage.partitioned:
+        return interest
+    # The filters below this one read a table at versions of their own.
+    own = tables_in(interest.predicate or TRUE) - tables_in(interest.further)
+    tables = own.intersection(each.name for each in envelope.tables if each.time is None)
+    return msgspec.structs.replace(interest, keys=tuple((each, reader) for each in sorted(tables)))
+
+
+def tables_in(term: Term) -> frozenset[str]:
+    found, pending = set(), [term]
+    while pending:
+        match part := pending.pop():
+            case Call(function, (_, Const(str() as table))) if function == IN_TABLE:
+                found.add(table)
+        pending += part.operands()
+    return frozenset(found)
+
+
+def common_keys(interests: Collection[Interest]) -> Uses:
+    """The `keys` of their union: each interest that names such a table allows it."""
+    uses = {use for each in interests for use in each.keys}
+    refused: set[str] = set()
+    for each in interests if uses else ():
+        refused |= each.tables.difference(dict(each.keys))
+    return tuple(sorted(use for use in uses if use[0] not in refused))
+
+
+def written(where: Predicate | str) -> Predicate:
+    """A condition that a user gives. Raises PredicateFormatError."""
+    predicate = where if isinstance(where, Predicate) else Predicate.parse(str(where))
+    if tables_in(predicate):  # it would be true for all events
+        raise PredicateFormatError("in_table cannot be given: derive `lambda e: e.key in table`.")
+    return predicate
 
 
 @lru_cache(maxsize=4096)
@@ -97,7 +150,8 @@ def union(interests: Iterable[Interest], certain: bool = True) -> Interest:
     distinct = tuple(dict.fromkeys(interests))
     if (json := _union(distinct)) == EVERYTHING.json:
         return Interest(json, certain)
-    return Interest(json, certain, assumes=together(each.assumes for each in distinct))
+    assumes = together(each.assumes for each in distinct)
+    return Interest(json, certain, assumes=assumes, keys=common_keys(distinct))
 
 
 @lru_cache(maxsize=64)  # each relay of a channel asks at each change, mostly for the same

@@ -24,7 +24,7 @@ from activebroker.events.small_batch import Ints, SmallBatch
 from activebroker.filters.event_time.progress import is_progress
 from activebroker.matching.assumptions import REMEMBERED, assumed, together
 from activebroker.matching.chunk import Chunk
-from activebroker.matching.interest import EFFORT, EVERYTHING, Interest, sufficient
+from activebroker.matching.interest import EFFORT, EVERYTHING, Interest, sufficient, written
 from activebroker.matching.items import with_items, with_items_of
 from activebroker.matching.operands import Columns, Objects, has_objects
 from derivation.protocol import Error
@@ -55,7 +55,7 @@ _bound: dict[tuple[str, str], Predicate | None] = {}  # by right and fingerprint
 def parsed_right(right: str) -> Predicate:
     """The predicate of a right, as it is written. Raises InvalidOption."""
     try:
-        predicate = Predicate.parse(right)
+        predicate = written(right)
         to_limited_json(predicate)
     except PredicateFormatError as error:
         raise InvalidOption(

@@ -14,16 +14,19 @@ from activebroker.matching.assumptions import Assumptions, undecided
 from activebroker.matching.chunk import Chunk, taken
 from activebroker.matching.index import Index, Selected
 from activebroker.matching.interest import EVERYTHING, Interest
+from activebroker.matching.key_set import Grants, granted
 from activebroker.matching.operands import Columns, Objects, for_origin, has_objects, needs_content
 from predicate_extract import TRUE, Always, Predicate
+from predicate_extract.algebra.lookups import using_keys
 
 
 class Selection:
     """What predicates select from a chunk. Each predicate is evaluated once, and untyped contents
     are read once."""
 
-    def __init__(self, chunk: Chunk) -> None:
+    def __init__(self, chunk: Chunk, keys: Grants | None = None) -> None:
         self._chunk = chunk
+        self._keys = keys
         self._found: dict[Interest, Chunk | None] = {EVERYTHING: chunk}
         self._objects: Objects | None = None
 
@@ -46,6 +49,12 @@ class Selection:
         return self._found[interest]
 
     def _select(self, interest: Interest) -> Selected:
+        if not (self._keys and interest.keys):
+            return self._evaluate(interest)
+        with using_keys(granted(self._keys, interest.keys)):
+            return self._evaluate(interest)
+
+    def _evaluate(self, interest: Interest) -> Selected:
         batch, predicate, further = self._chunk.batch, interest.predicate, interest.further
         onward = interest.onward != EVERYTHING.onward
         if predicate is None or undecided(batch.type, interest.assumes):
@@ -96,7 +105,8 @@ class Wanted(Struct, gc=False):
     def decided(self) -> bool:
         """Whether all of these rows are sent; else the interest has more to ask."""
         its = self.interest
-        return its.onward == EVERYTHING.onward and its.predicate is not None and not its.tracked
+        asks_more = its.tracked or its.keys or its.onward != EVERYTHING.onward
+        return its.predicate is not None and not asks_more
 
 
 class Audience:
@@ -149,7 +159,9 @@ class Audience:
         ]
 
 
-def parts_for(chunk: Chunk, wanted: Sequence[Wanted]) -> dict[str, Chunk]:
+def parts_for(
+    chunk: Chunk, wanted: Sequence[Wanted], keys: Grants | None = None
+) -> dict[str, Chunk]:
     """What each subscriber wants of a chunk, if anything; see `Selection.of`."""
     parts: dict[str, Chunk] = {}
     batches = take_each(chunk.batch, [each.rows for each in wanted])
@@ -158,7 +170,7 @@ def parts_for(chunk: Chunk, wanted: Sequence[Wanted]) -> dict[str, Chunk]:
         if each.interest != EVERYTHING and each.interest.tracked is None:
             part = taken(chunk, each.rows, batch, each.certain)
         if part is not None and not each.decided:
-            part = select(part, each.interest)
+            part = Selection(part, keys).of(each.interest)
         if part is not None:
             parts.update(dict.fromkeys(each.names, part))
     return parts

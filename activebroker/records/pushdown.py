@@ -16,10 +16,12 @@ import numpy.typing as npt
 
 from activebroker.events.columns.containers import OptionalKey
 from activebroker.events.columns.nested import Maybe, Struct
+from activebroker.matching.key_set import as_column
 from activebroker.records.spans import Bools, Ints
 from activebroker.records.target import MISSING, Target, Values, resumed
-from predicate_extract import TRUE, And, Call, Const, Field, Or, Predicate, Term
+from predicate_extract import TRUE, And, Call, Const, Field, Or, Predicate, Term, Truthy
 from predicate_extract.algebra.header import IS, TYPE
+from predicate_extract.algebra.lookups import IN_TABLE, KEYS, using_keys
 from predicate_extract.algebra.schema import can_raise
 from predicate_extract.algebra.substitution import substituted
 from predicate_extract.backends.compiled import compiled
@@ -65,7 +67,8 @@ class Judge:
     def drops_missing(self) -> bool:
         """Whether it needs one key, and a record without that is not wanted."""
         missing = {key: Values([MISSING]) for key in self.keys.values()}
-        return len(missing) == 1 and not self.keeps(missing, 1)[0]
+        with using_keys({}):  # the answer outlives a table's keys
+            return len(missing) == 1 and not self.keeps(missing, 1)[0]
 
     def keeps(self, values: Mapping[str, Values], records: int) -> Bools:
         """The records that may be wanted, or have a value that does not fit its field."""
@@ -187,6 +190,10 @@ class _Condition:
         return answers
 
     def _evaluated(self, columns: list[list[Any]], size: int) -> Answers:
+        match self._predicate:
+            case Truthy(Call(how, (Field((_,)), Const(str() as table)))) if how == IN_TABLE:
+                if (keys := KEYS.get().get(table)) and (column := as_column(columns[0])):
+                    return np.asarray(keys.mask(column), np.uint8)
         if len(columns) == 1 and self._of_value and type(MISSING) not in map(type, columns[0]):
             results = resumed(self._of_value, columns[0], _RAISED)
         else:

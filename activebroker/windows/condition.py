@@ -21,6 +21,7 @@ from activebroker.filters.shipping.filter_spec import FilterSpec
 from activebroker.filters.shipping.validation import check_function
 from activebroker.filters.where import Where
 from activebroker.matching.conditions import as_in_sql
+from activebroker.matching.interest import written
 from activebroker.matching.items import with_fields, with_items
 from activebroker.matching.operands import Columns
 from predicate_extract import Extraction, Predicate, PredicateError
@@ -35,7 +36,7 @@ def stored(where: Any) -> Test | None:
         return None
     if isinstance(where, Predicate | str):
         try:
-            return (Predicate.parse(where) if isinstance(where, str) else where).to_json()
+            return written(where).to_json()
         except PredicateError as error:
             raise InvalidFilter(f"where={where!r} is no predicate. {error}") from None
     if not callable(where) or isinstance(where, type):

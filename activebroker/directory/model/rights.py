@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from msgspec.structs import replace
+
 from activebroker.core.errors import AccessDenied, Cause
 from activebroker.core.names import member_of
 from activebroker.directory.model.channels import Channel
@@ -45,4 +47,6 @@ def restricted(
     `check_right` does."""
     check_right(right, channel)
     right = channel.restricts(right)
+    if interest.keys:  # only a filter that may read a table is selected for by its keys
+        interest = replace(interest, keys=())
     return narrowed(interest, right, channel.types), right

@@ -9,6 +9,7 @@ from activebroker.core.errors import InvalidOption, InvalidSubscription, shorten
 from activebroker.events import EventType
 from activebroker.matching import Interest
 from activebroker.matching.assumptions import assumed
+from activebroker.matching.interest import written
 from activebroker.matching.items import with_fields, with_items
 from activebroker.protocol.specs import Since as Place
 from predicate_extract import Predicate, PredicateFormatError, PredicateTooLarge
@@ -57,7 +58,7 @@ def starts(by_parent: Mapping[str, Since | None]) -> dict[str, Place]:
 def predicate_of(where: Predicate | str, type: EventType) -> Predicate:
     """The predicate that a user means. Raises InvalidSubscription and UnknownField."""
     try:
-        predicate = where if isinstance(where, Predicate) else Predicate.parse(str(where))
+        predicate = written(where)
         to_limited_json(predicate)
     except PredicateTooLarge as error:
         raise InvalidSubscription(f"{error} Shorten it, or {error.remedy}.") from error

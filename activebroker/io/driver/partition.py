@@ -18,6 +18,8 @@ from activebroker.core.timeouts import PUSHDOWN_TIMEOUT
 from activebroker.events import Batch
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.matching.chunk import rows_in
+from activebroker.matching.interest import common_keys
+from activebroker.matching.key_set import Grants, KeySet, granted
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.inputs import Input, RecordsRead
 from activebroker.protocol.sources import Cursor
@@ -34,6 +36,7 @@ class Offer(NamedTuple):
     batch: Batch | None
     seq: int  # after the records that it was made of
     demand: Demand
+    keys: dict[str, KeySet]  # by which it was parsed
     taken: Future[bool]  # the reader may cancel it
 
 
@@ -62,6 +65,7 @@ class Partition:
         self._offer: Offer | None = None
         self._reached = 0  # the sequence number after the last part of an offer
         self._version = -1
+        self._grants: Grants = {}
         self._wanted: Demand = frozenset()
         # A first subscriber is pushed upstream before it is connected: what is read until the
         # directory says that it is would pass that subscriber by.
@@ -78,8 +82,14 @@ class Partition:
         repeats = self.cursor.stream is not None
         return self.cursor.seq if repeats else max(self.cursor.seq, self._reached)
 
-    def offer(self, batch: Batch | None, seq: int, demand: Demand) -> Future[bool]:
-        self._offer = offer = Offer(batch, seq, demand, Future())
+    def keys_for(self, demand: Demand) -> dict[str, KeySet]:
+        """The key sets by which records may be left out."""
+        return granted(self._grants, common_keys(demand))
+
+    def offer(
+        self, batch: Batch | None, seq: int, demand: Demand, keys: dict[str, KeySet] | None = None
+    ) -> Future[bool]:
+        self._offer = offer = Offer(batch, seq, demand, keys or {}, Future())
         self.filled()
         return offer.taken
 
@@ -91,6 +101,7 @@ class Partition:
 
     def see(self, outlet: Outlet, connected: bool = False) -> None:
         """Learn what the subscribers want. `connected`: no change of them is under way."""
+        self._grants = outlet.subscribers.grants
         is_released = connected and self._held_until is not None
         if outlet.subscribers.version == self._version and not is_released:
             return
@@ -110,6 +121,7 @@ class Partition:
             return
         demand = self.demand
         fits = bool(demand) and covers(offer.demand, demand)
+        fits = fits and all(self.keys_for(demand).get(t) is keys for t, keys in offer.keys.items())
         batch = _from(offer.batch, self._reached)
         while fits and outlet.ready and batch:
             if (rows := rows_in(batch, outlet.room)) == len(batch):

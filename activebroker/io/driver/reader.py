@@ -32,6 +32,7 @@ from activebroker.node.inputs import SourceDriven
 from activebroker.protocol.sources import ReportIdle, StartSource
 from activebroker.records.block import Decoded
 from predicate_extract import TRUE, Predicate
+from predicate_extract.algebra.lookups import using_keys
 
 READ = 0.05  # seconds that a source may wait for records: a new subscriber waits as long
 GLANCE = 0.001  # and when it is asked whether it has any
@@ -249,16 +250,18 @@ class Reader:
         partition = self.suppliers.partitions[records.partition]
         repeats = partition.cursor.stream is not None
         numbered = Numbered.of(records, partition.supplier, partition.next_seq, repeats)
-        is_taken = False
+        is_taken = is_again = False
         while not is_taken:
             yield from self._until(lambda: bool(self._demand and partition.demand), partition)
             if repeats and not records.complete and not covers(read_for, self._demand):
                 raise _Outdated
             self._monitor.works("running")
-            with reading(records.origin):
+            # Keys may change more often than a block is parsed, so they get one attempt.
+            keys, is_again = {} if is_again else partition.keys_for(self._demand), True
+            with reading(records.origin), using_keys(keys):
                 decoded = records.block.decode(self._type, self._predicate)
             batch = numbered.batch(decoded, self._type, self._host.time_ns())
-            taken = partition.offer(batch, numbered.after, self._demand)
+            taken = partition.offer(batch, numbered.after, self._demand, keys)
             taken.add_done_callback(lambda _: self._host.wake())
             try:
                 yield from self._until(taken.done, partition)

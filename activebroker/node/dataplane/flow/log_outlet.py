@@ -207,7 +207,7 @@ class LogOutlet(Outlet):
                 self.totals.offered_events += item.events
                 _pass_over(subscriber, cursor, item)
             else:
-                self._offer(subscriber, cursor, item, _selection(item))
+                self._offer(subscriber, cursor, item, self._selection(item))
         if cursor.position == self.position:
             for ended in self._ends:  # they may have come to the log after it was read
                 self._offer(subscriber, cursor, ended, None)
@@ -255,13 +255,16 @@ class LogOutlet(Outlet):
             flow.spec = replace(flow.spec, subscriber=known.name)
             self.subscribers[known.name], self.cursors[known.name] = known, cursor
 
+    def _selection(self, item: Chunk | StreamEnded) -> Selection | None:
+        return Selection(item, self.subscribers.keys_for(item)) if isinstance(item, Chunk) else None
+
     def _tally(self) -> Tally:
         return Tally()  # each flow is at another place in the log
 
     def _emit(self, item: Chunk | StreamEnded) -> None:
         at, supplier = self.position, supplier_of(item)
         self.offsets[supplier], self.advanced[supplier] = item.upto, None
-        selection = _selection(item)
+        selection = self._selection(item)
         if isinstance(item, Chunk):
             self.position += item.batch.num_rows
             self._ends.clear()
@@ -361,10 +364,6 @@ def _pass_over(subscriber: Subscriber, cursor: Cursor, item: Unread) -> None:
         if upto > max(subscriber.since.get(name, NOWHERE), subscriber.sent.get(name, NOWHERE)):
             cursor.skipped[name] = upto
             subscriber.since.pop(name, None)
-
-
-def _selection(item: Chunk | StreamEnded) -> Selection | None:
-    return Selection(item) if isinstance(item, Chunk) else None
 
 
 def _takes(flow: OutFlow) -> bool:

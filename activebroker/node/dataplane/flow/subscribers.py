@@ -19,8 +19,10 @@ from activebroker.matching import (
     doubted,
     parts_for,
 )
+from activebroker.matching.key_set import Grants
 from activebroker.node.dataplane.flow.window import STEPS
 from activebroker.protocol.flows import AcknowledgementWanted, FlowEnded, Mark, Skipped, StreamEnded
+from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets
 
 ENDED = 1 << 10  # bytes that a retained end of a stream counts for
@@ -180,6 +182,7 @@ class Subscribers(Indexed[str, Subscriber]):
         self._audience: Audience | None = None  # made when it is first needed
         self._arrivals = itertools.count()
         self.version = self._told = 0  # it rises with each change
+        self.grants: Grants = {}  # replaced as a whole, since a source's thread reads it
 
     def __setitem__(self, name: str, subscriber: Subscriber) -> None:
         subscriber.rank = self.data[name].rank if name in self.data else next(self._arrivals)
@@ -209,6 +212,10 @@ class Subscribers(Indexed[str, Subscriber]):
                 return (EVERYTHING,)
         return tuple(distinct)
 
+    def keys_for(self, chunk: Chunk) -> Grants | None:
+        """None for a numbered batch, whose offset does not tell when it was published."""
+        return self.grants if self.grants and not is_numbered(chunk.upto) else None
+
     def served_last_by(self, flow_id: int) -> list[Subscriber]:
         return self.under(flow_id)
 
@@ -231,7 +238,8 @@ class Subscribers(Indexed[str, Subscriber]):
             for name, each in self.data.items():
                 self._audience.add(name, each.interest)
         wanted = self._audience.find(chunk, shared=untyped and _BESIDE in self._under)
-        parts = parts_for(chunk, wanted if serve is None else serve(chunk, wanted))
+        wanted = wanted if serve is None else serve(chunk, wanted)
+        parts = parts_for(chunk, wanted, self.keys_for(chunk))
         names = [*parts, *(each.name for each in self.under(supplier) if each.name not in parts)]
         found = [self.data[name] for name in names]
         found.sort(key=lambda each: each.rank)
@@ -242,7 +250,7 @@ class Subscribers(Indexed[str, Subscriber]):
         )
 
     def _asked(self, chunk: Chunk) -> Iterable[tuple[Subscriber, Chunk | None]]:
-        selection = Selection(chunk)
+        selection = Selection(chunk, self.keys_for(chunk))
         for each in [each for each in self.data.values() if not each.closed]:
             if chunk.batch.supplier in each.since:
                 yield each, None
