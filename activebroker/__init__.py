@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from activebroker.fabric.dead_letters import DeadLetter
     from activebroker.fabric.http_port import Http
     from activebroker.filters import Failure, FIFOFilter, KeyedFilter, predicate_of
+    from activebroker.filters.calls.options import Async
     from activebroker.filters.event_time.settings import Watermark
     from activebroker.filters.intercepts import Flow, Load, Subscribers
     from activebroker.filters.needs import Needs
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "ActiveBrokerError",
+    "Async",
     "Balance",
     "Batch",
     "Channel",
@@ -111,6 +113,7 @@ _MODULES = {
     "activebroker.filters.rules.loader": "NotLoaded Rules load_rules",
     "activebroker.filters.shared": "Shared",
     "activebroker.filters.statedict": "StateDict",
+    "activebroker.filters.calls.options": "Async",
     "activebroker.filters.transforms.map": "FlatMap Map",
     "activebroker.filters.tables.table": "Table",
     "activebroker.runtime": "Gap",

@@ -28,6 +28,7 @@ from predicate_extract.analysis.source.function import Code, code_of
 from predicate_extract.analysis.source.trusted import Source, trusted_source
 from predicate_extract.analysis.values.content import Content, is_frozen
 from predicate_extract.analysis.values.instance import FilterInstance
+from predicate_extract.analysis.values.kinds import Symbol
 from predicate_extract.errors import NotAFilter, PredicateTooLarge
 from predicate_extract.report import Extraction, FieldUse, Reason, Weaken
 
@@ -106,6 +107,7 @@ def _extract(
     parameters: Mapping[str, object] | None,
     carried: Collection[str],
 ) -> Extraction:
+    target = _unbound(target)
     if isinstance(target, Mapper):
         return _of_mapper(target, known)
     if isinstance(target, FunctionType):
@@ -140,6 +142,19 @@ def _extract(
     )
 
 
+def _unbound(target: object) -> object:
+    """An async method or `__call__` as a function of whose `self` nothing is known."""
+    if inspect.ismethod(target):
+        method: object = target.__func__
+    else:
+        cls = target if isinstance(target, type) else type(target)
+        method = not hasattr(cls, "enqueue") and inspect.getattr_static(cls, "__call__", None)
+    is_async = inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method)
+    if is_async and isinstance(method, FunctionType):
+        return functools.partial(method, Symbol.SELF)
+    return target
+
+
 def _of_function(found: Extraction, content: Content) -> Extraction:
     """With what holds for every function: its events continue as they came."""
     outputs = None if found.stateful else (Output(TRUE, content.scalars()),)
@@ -148,7 +163,7 @@ def _of_function(found: Extraction, content: Content) -> Extraction:
 
 def _of_mapper(mapper: Mapper, content: Content) -> Extraction:
     """It is never exact, for the function has to run."""
-    function = mapper.function
+    function = _unbound(mapper.function)
     target = function if isinstance(function, functools.partial) else None
     function = function if target is None else target.func
     if isinstance(function, FunctionType):
@@ -251,7 +266,7 @@ def _extract_function(
     text = _Text.of_function(source, names[0] if names else None)
     try:
         keywords = target.keywords if target is not None else {}
-        code = Code(source, function) if mapper else code_of(function)
+        code = Code(source, function) if mapper else code_of(function, awaited=True)
         found = _followed(lambda: analysis.of_function(code, given, keywords))
     except Weaken as weaken:
         return _unknown(name, weaken, text)

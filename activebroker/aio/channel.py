@@ -22,6 +22,7 @@ from activebroker.events.match import Match
 from activebroker.fabric.callbacks.signature import check_callback
 from activebroker.fabric.requests.since import Since
 from activebroker.fabric.type_hints import Placement, Record, Selector, Transformer
+from activebroker.filters.calls.options import Async
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.transforms.transform import Transform
 from activebroker.node.group_member import EVERY
@@ -52,7 +53,7 @@ class Channel(Transforms[T]):
         ) -> Opening[Supplier[T]]: ...
         @overload
         async def derive(
-            self, filter: Operator | Transform, **kw: Unpack[Placement]
+            self, filter: Operator | Transform | Async, **kw: Unpack[Placement]
         ) -> Channel: ...
         @overload
         async def derive(

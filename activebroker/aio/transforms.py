@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Unpack, overload
 
 import activebroker.fabric as blocking
@@ -12,9 +12,11 @@ from activebroker.core.generics import T
 from activebroker.fabric.type_hints import (
     BatchFunction,
     BatchOptions,
+    Mapper,
     Model,
     Placement,
     Record,
+    Several,
     Where,
 )
 
@@ -40,16 +42,16 @@ class Transforms(Wrapper[blocking.Channel[T]]):
 
         @overload
         async def map(
-            self, function: Callable[[T], object], *, output: type[Record], **kw: Unpack[Placement]
+            self, function: Mapper[T, object], *, output: type[Record], **kw: Unpack[Placement]
         ) -> Channel[Record]: ...
         @overload
         async def map(
-            self, function: Callable[[T], Record | None], **kw: Unpack[Placement]
+            self, function: Mapper[T, Record | None], **kw: Unpack[Placement]
         ) -> Channel[Record]: ...
         @overload
         async def map(
             self,
-            function: Callable[[T], object],
+            function: Mapper[T, object],
             *,
             output: type | None = ...,
             **kw: Unpack[Placement],
@@ -57,16 +59,16 @@ class Transforms(Wrapper[blocking.Channel[T]]):
         async def map(self, function: object, **options: Any) -> Channel: ...
         @overload
         async def flat_map(
-            self, function: Callable[[T], object], *, output: type[Record], **kw: Unpack[Placement]
+            self, function: Mapper[T, object], *, output: type[Record], **kw: Unpack[Placement]
         ) -> Channel[Record]: ...
         @overload
         async def flat_map(
-            self, function: Callable[[T], Iterable[Record | None] | None], **kw: Unpack[Placement]
+            self, function: Mapper[T, Several[Record]], **kw: Unpack[Placement]
         ) -> Channel[Record]: ...
         @overload
         async def flat_map(
             self,
-            function: Callable[[T], object],
+            function: Mapper[T, object],
             *,
             output: type | None = ...,
             **kw: Unpack[Placement],

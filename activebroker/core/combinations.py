@@ -67,6 +67,7 @@ class Feature(Enum):
     TOO_FEW_KEY_GROUPS = "fewer key groups than brokers"
     # What the filter declares
     KEYED = "a `KeyedFilter`"
+    ASYNC = "`async def`"
     SHARED = "`shared = True`"
     SHARED_OBJECTS = "shared objects"
     UNKEYED_STATE = "state or hooks with no key"
@@ -190,6 +191,12 @@ REFUSALS = (
         (F.ON_IDLE, F.INTERCEPTS),
         "a keyed filter uses event time, and depends on its events alone",
         "Use `set_timer` or `ttl`, or put a plain filter with that hook before or after it",
+    ),
+    Refusal(
+        (F.ASYNC,),
+        (F.KEYED, F.EACH),
+        "timers and rules take one event after the other",
+        "Make the call in an async `map`, and derive from its channel",
     ),
     Refusal(
         (F.INTERCEPTS,),

@@ -51,6 +51,10 @@ STORE_TIMEOUT = 5.0  # that a request waits for its changes to be stored
 COPY_LAG_WARNING = 3.0  # that a data directory takes for a write before it is behind
 COPY_REPLACEMENT_TIMEOUT = 30.0  # before a spare broker replaces an absent one
 
+# Async filters
+CALL_TIMEOUT = 10.0  # for one attempt, by default
+CALL_DRAIN_TIMEOUT = 20.0  # that a move waits for calls it can repeat; less than CHANGE_TIMEOUT
+
 # Event time
 PROGRESS_INTERVAL = 0.2  # at most this long, a supplier keeps its progress from a filter
 SUPPLIER_RETURN_TIMEOUT = 30.0  # that a supplier holds a watermark back after it was lost

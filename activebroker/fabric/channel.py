@@ -33,6 +33,7 @@ from activebroker.fabric.supplier import Supplier, check_keep
 from activebroker.fabric.transforms import Transforms
 from activebroker.fabric.type_hints import Placement, Record, Selector, Transformer
 from activebroker.filters import FilterSpec, analyse, pack
+from activebroker.filters.calls.options import Async, CallOptions
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.filter import Everything
 from activebroker.filters.shipping.each import pack_each
@@ -290,7 +291,7 @@ class Channel(FilterHandle, Bound, Transforms[T]):
         return membership.steadily(subscribe)
 
     @overload
-    def derive(self, filter: Operator | Transform, **kw: Unpack[Placement]) -> Channel: ...
+    def derive(self, filter: Operator | Transform | Async, **kw: Unpack[Placement]) -> Channel: ...
     @overload
     def derive(
         self, filter: type[Transformer[T, Record]], **kw: Unpack[Placement]
@@ -318,12 +319,14 @@ class Channel(FilterHandle, Bound, Transforms[T]):
         since: Since | None = None,
         groups: int | None = None,
         ordered: bool = True,
+        **calls: Unpack[CallOptions],
     ) -> Channel:
         """Create a channel of the events that a filter forwards.
 
         `filter` is a FIFOFilter class, `(class, args…)`, an instance, or a function of the content
         that returns whether to forward it. Such a function must not change the content, since
-        functions in one process are given the same objects.
+        functions in one process are given the same objects. An async filter takes the options of
+        `Async`: `concurrency`, `timeout`, `retries`, `deterministic` and `needs`.
 
         `at` is where the filter runs: "supplier", "consumer" (this process), a broker's name, or a
         SparkPlace; "spark" is SparkPlace(). If a process cannot run the filter at "supplier", it
@@ -353,6 +356,7 @@ class Channel(FilterHandle, Bound, Transforms[T]):
         """
         seconds = None if keep else self._membership.lease if lease is None else lease
         place, partitioning = partitioning_of(at, groups, ordered)
+        filter = Async(filter, **calls) if calls else filter
         return self._derive(filter, Wanted(place, name, seconds, {self.name: since}, partitioning))
 
     def derive_each(

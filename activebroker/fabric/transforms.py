@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Generic, Unpack, cast, overload
 
 from activebroker.core.generics import T
 from activebroker.fabric.type_hints import (
     BatchFunction,
     BatchOptions,
+    Mapper,
     Model,
     Placement,
     Record,
+    Several,
     Where,
 )
+from activebroker.filters.calls.options import is_async
 from activebroker.filters.transforms.map import FlatMap, Map
 from activebroker.filters.transforms.transform import Transform
 
@@ -26,23 +29,23 @@ class Transforms(Generic[T]):
 
     @overload
     def map(
-        self, function: Callable[[T], object], *, output: type[Record], **kw: Unpack[Placement]
+        self, function: Mapper[T, object], *, output: type[Record], **kw: Unpack[Placement]
     ) -> Channel[Record]: ...
     @overload
     def map(
-        self, function: Callable[[T], Record | None], **kw: Unpack[Placement]
+        self, function: Mapper[T, Record | None], **kw: Unpack[Placement]
     ) -> Channel[Record]: ...
     @overload
     def map(
-        self, function: Callable[[T], object], *, output: type | None = ..., **kw: Unpack[Placement]
+        self, function: Mapper[T, object], *, output: type | None = ..., **kw: Unpack[Placement]
     ) -> Channel: ...
     def map(
-        self, function: Callable[[T], object], *, output: type | None = None, **options: Any
+        self, function: Mapper[T, object], *, output: type | None = None, **options: Any
     ) -> Channel:
         """Create a channel of what a function returns for each content; None drops the event.
 
         Each result keeps the header of its event. Events for which the function would only return
-        None stay at their supplier.
+        None stay at their supplier. The function may be an `async def`: see `Async`.
 
         The type of the results is `output`, or else the function's return annotation, or else the
         class that it evidently returns, or else `Json`. A result of another type is a dead letter.
@@ -52,18 +55,18 @@ class Transforms(Generic[T]):
 
     @overload
     def flat_map(
-        self, function: Callable[[T], object], *, output: type[Record], **kw: Unpack[Placement]
+        self, function: Mapper[T, object], *, output: type[Record], **kw: Unpack[Placement]
     ) -> Channel[Record]: ...
     @overload
     def flat_map(
-        self, function: Callable[[T], Iterable[Record | None] | None], **kw: Unpack[Placement]
+        self, function: Mapper[T, Several[Record]], **kw: Unpack[Placement]
     ) -> Channel[Record]: ...
     @overload
     def flat_map(
-        self, function: Callable[[T], object], *, output: type | None = ..., **kw: Unpack[Placement]
+        self, function: Mapper[T, object], *, output: type | None = ..., **kw: Unpack[Placement]
     ) -> Channel: ...
     def flat_map(
-        self, function: Callable[[T], object], *, output: type | None = None, **options: Any
+        self, function: Mapper[T, object], *, output: type | None = None, **options: Any
     ) -> Channel:
         """Create a channel of the items that a function returns or yields for each content.
 
@@ -134,5 +137,7 @@ class Transforms(Generic[T]):
         self, make: Callable[..., Transform], function: object, **options: Any
     ) -> Channel:
         """Give `derive` its options, and the filter all others."""
-        where = {name: options.pop(name) for name in Placement.__annotations__ if name in options}
+        own = () if is_async(function) else ("deterministic", "needs")
+        names = [name for name in options if name in Placement.__annotations__ and name not in own]
+        where = {name: options.pop(name) for name in names}
         return cast("Channel", self).derive(make(function, **options), **where)

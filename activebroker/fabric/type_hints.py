@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
-from typing import Any, ClassVar, Literal, Protocol, TypeAlias, TypedDict, TypeVar
+from typing import Any, ClassVar, Literal, Protocol, TypeAlias, TypeVar
 
 from msgspec import Struct
 
 from activebroker.events import Event
 from activebroker.fabric.requests.since import Since
 from activebroker.filters import FIFOFilter
+from activebroker.filters.calls.options import CallOptions
 from activebroker.spark import SparkPlace
 from predicate_extract import Predicate
 
@@ -42,15 +43,24 @@ class Transformer(Protocol[In, Out]):
 
     @property
     def output(self) -> type[Out]: ...
-    def enqueue(self, event: Event[In], /) -> None: ...
+    def enqueue(self, event: Event[In], /) -> object: ...
 
+
+# A function of the content, async or not; or a class whose instance is an async one.
+Mapper: TypeAlias = (
+    Callable[[In], Awaitable[Out]]
+    | Callable[[In], Out]
+    | Callable[[], Callable[[In], Awaitable[Out]]]
+    | Callable[[], Callable[[In], Out]]
+)
+Several: TypeAlias = Iterable[Out | None] | AsyncIterable[Out | None] | None
 
 # What `derive` accepts beside these. A class is tried before an instance, in overloads of its own:
 # pyright remembers that a class object does not match a protocol, and then rejects the class.
-Selector: TypeAlias = Callable[[In], object] | FIFOFilter[In] | type[FIFOFilter[In]]
+Selector: TypeAlias = Mapper[In, object] | FIFOFilter[In] | type[FIFOFilter[In]]
 
 
-class Placement(TypedDict, total=False):
+class Placement(CallOptions, total=False):
     """The keyword arguments of `Channel.derive`."""
 
     at: str | SparkPlace | Sequence[str]
@@ -69,7 +79,6 @@ class BatchOptions(Placement, total=False):
     batch_size: int
     max_wait: float | timedelta | None
     fields: Sequence[str] | None
-    deterministic: bool
 
 
 class Model(Protocol[Out]):

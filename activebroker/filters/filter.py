@@ -100,8 +100,11 @@ class FIFOFilter(Erased[T_contra]):
             self._forwarded = []
             return self
 
-    def enqueue(self, event: Event[T_contra]) -> None:
-        """Forward `event` to the derived channel."""
+    def enqueue(self, event: Event[T_contra]) -> Any:
+        """Forward `event` to the derived channel.
+
+        An override may be an `async def`: see `Async`. It still calls this method without `await`.
+        """
         self._forwarded.append(event)
 
     # The static analysis knows the forwarding method by this mark: itself, so that a copy of the
@@ -121,20 +124,20 @@ class FIFOFilter(Erased[T_contra]):
 
     forward.__forwards_content__ = forward  # type: ignore[attr-defined]
 
-    def on_start(self) -> None:
+    def on_start(self) -> Any:
         """Run before the first event of a stream; may not forward (there is no event yet).
 
         It runs again where the filter moves to, before `restore`, if it has made something that
         cannot be pickled, as a lock or a connection.
         """
 
-    def on_end(self) -> None:
+    def on_end(self) -> Any:
         """Run after the last event of a stream; may forward what is still held back.
 
         Not run where the stream is cut short and its consumers get an error.
         """
 
-    def on_idle(self) -> None:
+    def on_idle(self) -> Any:
         """Run when no event came for `idle_after` seconds; may forward."""
 
     def on_emitted(self, counts: Mapping[str, int]) -> None:

@@ -15,6 +15,7 @@ from activebroker.core.errors import ActiveBrokerError
 from activebroker.events import Batch, in_order
 from activebroker.events.positioned import Positions
 from activebroker.filters import Envelope
+from activebroker.filters.calls.options import Offer
 from activebroker.filters.event_time.alignment import Facts
 from activebroker.filters.intercepts import Interception
 from activebroker.filters.shared import News
@@ -206,6 +207,7 @@ class RunStage(Struct, frozen=True):
     facts: Facts | None = None  # for an aligned filter, which also gets `spans`
     cuts: tuple[bytes, ...] = ()  # for a partitioner, as is the next: see `RunContext`
     counts: tuple[bytes, ...] = ()
+    offer: Offer | None = None  # for an async filter
     pins: dict[str, Pin] = {}  # the versions of the tables that it reads, by name
     floor: int = 0  # for a table's keeper: the oldest version that a reader may need
 

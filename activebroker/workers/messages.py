@@ -23,6 +23,7 @@ from activebroker.core.encoding import encoded
 from activebroker.core.errors import ProtocolError
 from activebroker.events import TypeDescription
 from activebroker.filters import Failure
+from activebroker.filters.calls.options import Uptake
 from activebroker.filters.event_time.alignment import Standing
 from activebroker.workers.policy import Grant
 from derivation.protocol import State
@@ -70,6 +71,7 @@ class Result(Struct, array_like=True):
     update: tuple[Number, bytes] | None
     base: bytes | None
     cuts: list[bytes] = []
+    uptake: Uptake | None = None
 
 
 class Reply(Struct, tag=True, omit_defaults=True):

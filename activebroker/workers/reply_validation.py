@@ -119,6 +119,7 @@ class ReplyValidator:
             rows=[None if each is None else self._row(work, each) for each in told.rows],
             standing=told.standing and self._standing(told.standing),
             cuts=told.cuts,
+            uptake=told.uptake,
         )
 
     def _output(self, work: RunStage, piece: Piece) -> Batch:

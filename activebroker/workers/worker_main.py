@@ -353,6 +353,7 @@ class _Lane:
             result.update,
             result.base,
             result.cuts,
+            result.uptake,
         )
 
     def _piece(self, batch: Batch) -> Piece:

@@ -104,7 +104,7 @@ class Analysis(Statements):
         Raises: Weaken.
         """
         assert self._instance is not None
-        enqueue = self._enqueue_of(self._instance.cls.__mro__)
+        enqueue = self._enqueue_of(self._instance.cls.__mro__, awaited=True)
         if enqueue is None:
             return Leaf(Point(State(forwarded=()))), None
         frame, state = self._start(enqueue, (Symbol.SELF, Symbol.EVENT), {})
@@ -133,7 +133,7 @@ class Analysis(Statements):
 
     # -- the filter ----------------------------------------------------------------------------
 
-    def _enqueue_of(self, classes: tuple[type, ...]) -> Code | None:
+    def _enqueue_of(self, classes: tuple[type, ...], awaited: bool = False) -> Code | None:
         """The first `enqueue` of these classes; None if it is the base class's, which forwards.
 
         Raises: Weaken, if there is none that can be followed.
@@ -149,7 +149,7 @@ class Analysis(Statements):
             return None
         if not isinstance(function, FunctionType):
             raise Weaken("signature", f"{owner.__name__}.enqueue is not a plain method")
-        return code_of(function)
+        return code_of(function, awaited)
 
     def _initial(self, node: ast.expr, code: Code) -> Value:
         """The value of an expression in `__init__`, as far as its default arguments tell."""
@@ -245,7 +245,7 @@ class Analysis(Statements):
 def _lines_of(node: ast.AST) -> Iterator[int]:
     """Where a condition is written; that of a function is in what it returns."""
     match node:
-        case ast.FunctionDef():
+        case ast.FunctionDef() | ast.AsyncFunctionDef():
             for each in ast.walk(node):
                 if isinstance(each, ast.Return) and not isinstance(each.value, ast.Constant | None):
                     yield from _lines_of(each)

@@ -30,6 +30,10 @@ def part_runner(payload: Payload, envelope: Envelope, part: Part) -> FilterRunne
         runner = (KeyedPartitioner if keyed else OperatorPartitioner)(*given)
     elif part.role == PARTITIONER:
         runner = (SharedPartitioner if envelope.shared else Partitioner).of(*given)
+    elif envelope.calls is not None:
+        from activebroker.filters.calls.runner import AsyncRowGroup  # asyncio takes a while
+
+        runner = AsyncRowGroup.of(*given)
     elif keyed:
         runner = group = (JoinGroup if payload.parents else KeyGroup).of(*given)
         if aligned:

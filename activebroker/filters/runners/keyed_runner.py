@@ -300,4 +300,8 @@ def make_runner(payload: Payload, envelope: Envelope, channel: str) -> FilterRun
     """What runs a filter in this process, with its events in the order in which they come."""
     if issubclass(payload.cls, KeyedFilter):
         return keyed_runner(payload, envelope, channel)
+    if envelope.calls is not None:  # imported here, since asyncio takes a while
+        from activebroker.filters.calls.runner import AsyncJoinRunner, AsyncRunner
+
+        return (AsyncJoinRunner if payload.parents else AsyncRunner).of(payload, envelope, channel)
     return (JoinRunner if payload.parents else FilterRunner).of(payload, envelope, channel)

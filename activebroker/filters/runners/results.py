@@ -11,6 +11,7 @@ import msgspec
 
 from activebroker.core.errors import TEXT, error_line, shortened
 from activebroker.events import Batch
+from activebroker.filters.calls.options import Offer, Uptake
 from activebroker.filters.event_time.alignment import Facts, Standing
 from activebroker.filters.shared import Update
 
@@ -65,6 +66,7 @@ class RunContext(msgspec.Struct, frozen=True):
     cuts: Sequence[bytes] = ()
     # And of each item, its rows' offsets as int64; empty if those are their sequence numbers.
     counts: Sequence[bytes] = ()
+    offer: Offer | None = None  # for an async filter
     floor: int = 0  # for a table's keeper: the oldest version that a reader may need
 
     @property
@@ -92,6 +94,7 @@ class RunResult:
     given: list[Batch | str] = field(default_factory=list, kw_only=True)
     standing: Standing | None = field(default=None, kw_only=True)  # of an aligned filter
     cuts: list[bytes] = field(default_factory=list, kw_only=True)  # of a partitioner's batches
+    uptake: Uptake | None = field(default=None, kw_only=True)  # None: all items are done
     keys: int = 0  # instances of a keyed filter now
     changed: bool = False  # intercept hooks have changed the state, if that was asked
     update: Update | None = None  # of shared objects

@@ -22,10 +22,18 @@ class Watch:
     """Watches nothing, as in a thread. A worker process has `Marks` in its place."""
 
     output: float = math.inf  # the bytes that a filter may forward for one event
+    investigates = False  # the job is repeated to find what has killed a worker
 
     def events(self) -> Iterator[BaseException | None]:
         """Take an item before each event. If it is an error, raise that instead of the call."""
         return _FREE
+
+    def event(self, position: int) -> BaseException | None:
+        """As an item of `events`, where events take turns: each time that one continues."""
+        return None
+
+    def tick(self) -> None:
+        """The filter awaits something, which does not count as time for one event."""
 
     def hook(self, name: str, action: Callable[..., T], *args: Any) -> T:
         """Call a hook, or raise instead."""

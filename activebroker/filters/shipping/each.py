@@ -168,6 +168,8 @@ def pack_each(
 
 
 def _analysed(spec: FilterSpec, analyser: Analyser, input_type: EventType) -> Extraction:
+    if spec.is_async:
+        check(f"{spec.name} is async", Feature.ASYNC, Feature.EACH)
     if spec.cls is not FunctionFilter:
         features = [Feature.OUTPUT] if spec.transform is not None else features_of(spec.cls)
         check(f"{spec.name} cannot be a rule", Feature.EACH, *features)

@@ -8,6 +8,8 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any
 
+from msgspec import structs
+
 from activebroker.core.errors import (
     InvalidFilter,
     suggestion,
@@ -16,7 +18,8 @@ from activebroker.events import (
     ANY,
     EventType,
 )
-from activebroker.filters.declarations import parameters
+from activebroker.filters.calls.options import Async, declared_options, is_async
+from activebroker.filters.declarations import UNSET, declared, parameters
 from activebroker.filters.event_time.operator import Inputs, Operator
 from activebroker.filters.filter import FIFOFilter, FunctionFilter
 from activebroker.filters.keyed import KeyedFilter
@@ -25,7 +28,13 @@ from activebroker.filters.shipping.lineage import Lineage
 from activebroker.filters.shipping.partitioning import scheme_of
 from activebroker.filters.shipping.runner_settings import Filter, setting_names, variant
 from activebroker.filters.shipping.signed_envelope import Envelope
-from activebroker.filters.shipping.validation import check_class, check_function, warn_of_contents
+from activebroker.filters.shipping.validation import (
+    check_async,
+    check_class,
+    check_function,
+    warn_of_contents,
+)
+from activebroker.filters.transforms.map import FlatMap, Map
 from activebroker.filters.transforms.output_type import name_of
 from activebroker.filters.transforms.transform import Transform
 from predicate_extract import Extraction
@@ -43,12 +52,32 @@ class FilterSpec:
     lineage: Lineage = field(default_factory=Lineage)  # of the filters before it
     identity: str = ""  # of its envelope, if it has been packed before
     original: Filter | None = None  # if `cls` and `instance` are a variant with `settings`
+    given_options: Mapping[str, Any] = field(default_factory=dict)  # of `Async`
     # An operator makes a class for its results: once, so that it is the one that is shipped.
     _outputs: dict[Any, EventType] = field(default_factory=dict, compare=False, repr=False)
 
     def continuing(self, envelope: Envelope) -> FilterSpec:
         """As the filter that runs from this envelope."""
-        return replace(self, lineage=envelope.lineage, identity=envelope.identity)
+        spec = replace(self, lineage=envelope.lineage, identity=envelope.identity)
+        if envelope.calls is None:
+            return spec
+        promises = {"deterministic": not envelope.commits, "needs": envelope.needs}
+        return replace(spec, given_options=structs.asdict(envelope.calls) | promises)
+
+    @property
+    def is_async(self) -> bool:
+        is_function = issubclass(self.cls, FunctionFilter | Map)
+        return is_async(self.written if is_function else self.cls.enqueue)
+
+    @property
+    def call_options(self) -> dict[str, Any]:
+        """Those of `Async`: as given, or else as its code declares them."""
+        found = declared_options(self.cls)
+        if declared(self.cls, "deterministic") is UNSET:
+            found.pop("deterministic", None)  # the default of the base class
+        if self.written is not self.cls:
+            found = declared_options(self.written) | found
+        return found | dict(self.given_options)
 
     def partitioned(self) -> FilterSpec:
         """As a filter that runs on several brokers."""
@@ -113,6 +142,13 @@ class FilterSpec:
 
         Raises InvalidFilter where it is none of these.
         """
+        if isinstance(given, Async):
+            if not (spec := cls.of(given.filter)).is_async:
+                raise InvalidFilter(
+                    f"{spec.name} is not async, so it takes no {' or '.join(given.options)}: write "
+                    "it as an async def. For a blocking call, await asyncio.to_thread(...) there."
+                )
+            return replace(spec, given_options={**spec.given_options, **given.options})
         instance = given if isinstance(given, FIFOFilter) else None
         head: object = given if instance is None else type(instance)
         args: tuple[Any, ...] = ()
@@ -125,7 +161,7 @@ class FilterSpec:
                     f"{origin.__qualname__} itself."
                 )
             head = origin
-        if isinstance(head, type):
+        if isinstance(head, type) and (issubclass(head, FIFOFilter) or not is_async(head)):
             if not issubclass(head, FIFOFilter):
                 hint = "derive it from activebroker.FIFOFilter"
                 if not callable(getattr(head, "enqueue", None)):
@@ -152,7 +188,9 @@ class FilterSpec:
 
     def check(self, found: Extraction) -> None:
         """Raise InvalidFilter if it is evident that the filter cannot run, or does nothing."""
-        if self.cls is FunctionFilter:
+        if self.is_async and self.written is not self.cls:
+            check_async(self.cls, self.name, self.written, may_yield=issubclass(self.cls, FlatMap))
+        elif self.cls is FunctionFilter:
             check_function(self.name, self.args[0])
             warn_of_contents(self.name, self.args[0])
         elif self.transform is not None:

@@ -63,6 +63,8 @@ def history(envelope: Envelope) -> tuple[Version, ...]:
 
 def has_code_of(running: Envelope, new: Envelope, key: bytes) -> bool:
     """Whether two envelopes have the same code and arguments."""
+    if new.calls is not None and (running.calls, running.needs) != (new.calls, new.needs):
+        return False
     if running.identity:
         return version_of(running).is_same(version_of(new))
     try:  # that of a channel without a name is only worked out when it is needed
@@ -101,6 +103,9 @@ def pack_successor(
             check(subject, Feature.UPGRADE, Feature.OTHER_KIND)
         return Successor(envelope, FilterSpec(Each), input, match_type(input), together)
     spec = replace(FilterSpec.of(filter), lineage=lineage)
+    if running.calls is not None and spec.is_async:  # options that it does not name stay
+        kept = structs.asdict(running.calls) | {"needs": running.needs}
+        spec = replace(spec, given_options=kept | spec.call_options)
     spec = spec.with_values(_values(running, spec, key))
     types = [(name, spec.input_type(each)) for name, each in parents]
     input = types[0][1]

@@ -18,11 +18,13 @@ from activebroker.events import (
     EventType,
     describe,
 )
+from activebroker.filters.calls.options import Calls, is_per_place
 from activebroker.filters.declarations import (
     UNSET,
     declared,
     intercepts,
     is_deterministic,
+    is_stateless,
     parameters,
 )
 from activebroker.filters.filter import FunctionFilter
@@ -112,6 +114,15 @@ def pack(
         commits |= bool(alignment or tracking or spec.cls.idle_after or intercepts(spec.cls))
         reads = None if any(ref.time for ref in tables) else extraction.reads
         extraction = replace(extraction, exact=False, reads=reads)
+    calls, needs = None, needs_of(spec.cls)
+    if spec.is_async:
+        options = spec.call_options
+        calls, needs = Calls.of(options), options.get("needs", needs)
+        commits |= bool(tables) or not options.get("deterministic")  # a call may see two versions
+        stateful = extraction.stateful
+        if (function := spec.written) is not spec.cls:
+            stateful = not (is_per_place(function) or is_stateless(type(function)))
+        extraction = replace(extraction, exact=False, reads=None, stateful=stateful)
     outputs = None
     if extraction.outputs is not None and not commits:
         outputs = tuple(PackedOutput.of(each, input_type, output) for each in extraction.outputs)
@@ -142,7 +153,8 @@ def pack(
         keys_apart=keyed and not parents and declared(spec.cls, "shared") is UNSET,
         tables=tuple(sorted(tables, key=repr)),
         batches=spec.instance._limits if isinstance(spec.instance, BatchTransform) else None,
-        needs=needs_of(spec.cls),
+        calls=calls,
+        needs=needs,
         identity=digest,
         lineage=msgspec.structs.replace(
             spec.lineage, text=text, attributes=spec.lineage.attributes.then(extraction)

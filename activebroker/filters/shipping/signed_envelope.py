@@ -25,6 +25,7 @@ from activebroker.events import (
     TypeDescription,
 )
 from activebroker.filters.batch_limits import BatchLimits
+from activebroker.filters.calls.options import Calls
 from activebroker.filters.event_time.alignment import Alignment
 from activebroker.filters.event_time.progress import Tracking
 from activebroker.filters.needs import Needs
@@ -72,6 +73,7 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
     tables: tuple[TableRef, ...] = ()  # that it reads
     table: TableSpec | None = None  # if it is the keeper of a table
     batches: BatchLimits | None = None  # of `map_batches`
+    calls: Calls | None = None  # if it is async
     needs: Needs = Needs()
     author: str = ""  # the invited member whose code it is; empty for a holder of the fabric's key
     identity: str = ""  # of a named filter: equal in each run of its program, unlike `body`

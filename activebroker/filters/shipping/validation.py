@@ -12,8 +12,10 @@ from types import CodeType, FunctionType, GetSetDescriptorType, MemberDescriptor
 from typing import Any
 
 from activebroker.core import annotated
+from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import FilterWarning, InvalidFilter
 from activebroker.events import sketch
+from activebroker.filters.calls.options import routine_of
 from activebroker.filters.declarations import (
     SETTINGS,
     UNSET,
@@ -38,6 +40,7 @@ _METHODS: dict[str, tuple[str, ...]] = {
     "snapshot": (),
     "restore": ("state",),
 }
+_AWAITED = "enqueue", "on_start", "on_end", "on_idle"  # in a filter whose `enqueue` is async
 _KEYED = {"on_timer": ("time",), "on_late": ("event",), "on_expire": ()}
 
 
@@ -47,6 +50,8 @@ def check_class(
     """Raise InvalidFilter for a filter that cannot be made, or whose methods cannot run as they
     are called, or that surely does nothing; warn of one that seems to."""
     _check_attributes(cls)
+    if issubclass(cls, KeyedFilter) and inspect.iscoroutinefunction(cls.enqueue):
+        check(f"{cls.__qualname__}.enqueue is async", Feature.ASYNC, Feature.KEYED)
     if instance is None:
         check_constructor(cls, args)
     elif "_forwarded" not in vars(instance):
@@ -101,6 +106,19 @@ def warn_of_contents(name: str, function: Any) -> None:
             "return a boolean."
         )
         warnings.warn(text, FilterWarning, stacklevel=level)
+
+
+def check_async(cls: type[FIFOFilter], name: str, function: Any, may_yield: bool) -> None:
+    """As `check_function`, for one that is awaited; or for a class whose instance is."""
+    _check_attributes(cls)
+    routine = routine_of(function)
+    if inspect.isasyncgenfunction(routine) and not may_yield:
+        raise InvalidFilter(f"{name} is async and has a yield: return one result, or use flat_map.")
+    if isinstance(function, type):
+        if error := _misfit(function):
+            raise InvalidFilter(f"{name} cannot be made: {error}. Give an instance of it.")
+        function = functools.partial(routine, None)
+    _check_call(name, function, ("content",), awaits=True)
 
 
 # -- the class ---------------------------------------------------------------------------------
@@ -192,7 +210,8 @@ def _check_method(cls: type[FIFOFilter], name: str, takes: tuple[str, ...]) -> N
         member, takes = member.func, ()  # how many it is given besides is not looked into
         _refuse_what_only_makes(what, member)
     elif isinstance(member, FunctionType):
-        _check_call(what, member, (*(("self",) if bound else ()), *takes))
+        awaits = name in _AWAITED and all(map(inspect.iscoroutinefunction, (member, cls.enqueue)))
+        _check_call(what, member, (*(("self",) if bound else ()), *takes), awaits)
     elif not callable(member) and not hasattr(type(member), "__get__"):
         raise InvalidFilter(f"{what} is {member!r}: define {name}({', '.join(('self', *takes))}).")
 
@@ -246,8 +265,9 @@ def _wraps(function: FunctionType) -> bool:
 # -- calls -------------------------------------------------------------------------------------
 
 
-def _check_call(what: str, function: Any, takes: tuple[str, ...]) -> None:
-    _refuse_what_only_makes(what, function)
+def _check_call(what: str, function: Any, takes: tuple[str, ...], awaits: bool = False) -> None:
+    if not awaits:
+        _refuse_what_only_makes(what, function)
     if not callable(function):
         raise InvalidFilter(f"{what} is {function!r}, which cannot be called.")
     if error := _misfit(function, *takes):
@@ -267,7 +287,8 @@ def _refuse_what_only_makes(what: str, function: Any) -> None:
     if inspect.iscoroutinefunction(code) or inspect.isasyncgenfunction(code):
         raise InvalidFilter(
             f"{what} is async, and a call of it does nothing before it is awaited: write a plain "
-            "def; what has to be awaited belongs to the consumer, or to a thread of its own."
+            "def. Awaited are the function of derive, map or flat_map, and an async enqueue with "
+            "its on_start, on_end and on_idle."
         )
     if inspect.isgeneratorfunction(code):
         raise InvalidFilter(

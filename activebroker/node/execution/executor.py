@@ -263,7 +263,7 @@ class Executor:
             if work.end:
                 return runner.end_all()
             context = RunContext(
-                work.spans, work.facts, work.only, work.cuts, work.counts, work.floor
+                work.spans, work.facts, work.only, work.cuts, work.counts, work.offer, work.floor
             )
             return runner.run(work.items, context)
 

@@ -54,6 +54,7 @@ class Marks(Watch):
 
     def __init__(self, job: Job, cells: memoryview, check: Callable[[], None]) -> None:
         self.output = job.output
+        self.investigates = job.suspect or job.singly or bool(job.barred)
         self._job, self._cells, self._check = job, cells, check
         self._ahead = dict(job.barred)
         self._row = NOWHERE
@@ -69,6 +70,12 @@ class Marks(Watch):
             return map(self._enter, self._events)
         store: Callable[..., None] = setitem  # without a Python frame for each event
         return map(store, repeat(self._cells), repeat(MARK), self._events)
+
+    def event(self, position: int) -> BaseException | None:
+        return self._enter(EVENT + position * len(KINDS))
+
+    def tick(self) -> None:
+        self._cells[TURN] += 1
 
     def hook(self, name: str, action: Callable[..., T], *args: Any) -> T:
         outer = self._cells[MARK]

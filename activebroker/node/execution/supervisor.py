@@ -217,6 +217,7 @@ class Supervisor:
             self._bytes += 0 if isinstance(item, str) else item.nbytes
         # A repetition would not make the same again, or would not be short.
         urgent = commits and self._state_bytes + self._shared_bytes <= SMALL
+        urgent |= self._envelope.calls is not None
         if not done.result.stopped and (urgent or job.barred or self._is_long):
             self._save()
         return [self._with_notes(done) if self._notes else done]

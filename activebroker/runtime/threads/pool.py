@@ -32,6 +32,7 @@ class Strand:
         self._pool = pool
         self.thread = thread
         self.ending = False
+        self.waits = False  # its tasks mostly do, so it gets a thread to itself
 
     def do(self, task: Task) -> None:
         """Queue a task, which should not raise. Any thread may call this."""
@@ -66,6 +67,7 @@ class _Thread:
         self._sleeps = False
         self.running: Strand | None = None
         self.since = 0.0
+        self.is_private = False  # see `Strand.waits`
         self._pool = pool
         # A daemon: a filter that never returns must not keep the process alive.
         threading.Thread(target=self._loop, name="activebroker worker", daemon=True).start()
@@ -87,6 +89,12 @@ class _Thread:
     def _next(self) -> Task | None:
         while True:
             with self._pool.lock:
+                while self.tasks and self.tasks[0][0].waits and not self.is_private:
+                    if len(self.strands) > 1 and (own := self._pool._start()) is not None:
+                        self._pool._move([self.tasks[0][0]], self, own)
+                        own.is_private = True
+                    else:
+                        self.is_private = True
                 if self.tasks:
                     self.running, task = self.tasks.popleft()
                     self.since = time.monotonic()
@@ -116,8 +124,9 @@ class ThreadPool:
         """Make a strand. Raises RuntimeError if there is no thread yet and the system gives
         none."""
         with self.lock:
-            thread = min(self.threads, key=lambda each: len(each.strands), default=None)
-            if thread is None or (thread.strands and len(self.threads) < self._most):
+            shared = [each for each in self.threads if not each.is_private]
+            thread = min(shared, key=lambda each: len(each.strands), default=None)
+            if thread is None or (thread.strands and len(shared) < self._most):
                 thread = self._start() or thread
             if thread is None:
                 raise RuntimeError("The system gives this process no thread.")
@@ -148,14 +157,16 @@ class ThreadPool:
     def _relieve(self, thread: _Thread) -> None:
         long = thread.running
         others = [each for each in thread.strands if each is not long]
-        if not others or (other := self._start()) is None:
-            return
-        for strand in others:
+        if others and (other := self._start()) is not None:
+            self._move(others, thread, other)
+
+    def _move(self, strands: list[Strand], thread: _Thread, other: _Thread) -> None:
+        for strand in strands:
             del thread.strands[strand]
             other.strands[strand] = None
             strand.thread = other
-        other.tasks.extend(each for each in thread.tasks if each[0] is not long)
-        thread.tasks = deque(each for each in thread.tasks if each[0] is long)
+        other.tasks.extend(each for each in thread.tasks if each[0].thread is other)
+        thread.tasks = deque(each for each in thread.tasks if each[0].thread is thread)
         other.wake()
 
     def _start(self) -> _Thread | None:

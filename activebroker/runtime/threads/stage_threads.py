@@ -93,6 +93,8 @@ class StageThreads:
     def do(self, work: Work) -> None:
         """Queue a piece of work of a stage."""
         if (worker := self._stages.get(work.stage)) is not None:
+            envelope = worker.executor.spec.envelope
+            worker.strand.waits = envelope is not None and envelope.calls is not None
             worker.strand.do(lambda: worker.carry_out(work))
 
     def store(self, work: StoreWork) -> None:

@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
+from msgspec import structs
 
 from activebroker.core.errors import (
     ActiveBrokerError,
@@ -26,7 +27,15 @@ from activebroker.events import EventType, from_table
 from activebroker.events.columns.kinds import Origin
 from activebroker.events.columns.models import DataclassModel
 from activebroker.events.columns.records import Record
-from activebroker.filters import Envelope, Failure, FilterRunner, Payload, RunResult, unpack
+from activebroker.filters import (
+    Envelope,
+    Failure,
+    FilterRunner,
+    Payload,
+    RunResult,
+    make_runner,
+    unpack,
+)
 from activebroker.spark.dataframe.conversions import (
     Converted,
     change_refused,
@@ -74,6 +83,7 @@ class Task:
                 streams.enter(stream)
                 kept[start + streams.kept(table.slice(start, stop - start))] = True
             yield pa.array(kept)
+        streams._runner.close()
 
     def forwarded(
         self, batches: Iterator[pa.RecordBatch], result: pa.Schema
@@ -109,6 +119,8 @@ class Streams:
 
     def _make_runner(self, payload: Payload) -> FilterRunner:
         envelope = self._task.envelope
+        if envelope.calls is not None:
+            return make_runner(payload, structs.replace(envelope, on_error="skip"), "DataFrame")
         return FilterRunner(
             payload,
             channel="DataFrame",

@@ -115,6 +115,8 @@ class Job:
             # After all batches: whatever else happened, it is the state that continues.
             end = len(self.batches)
             messages += [(end, 0, State(k, v)) for k, v in self._snapshot(runner).items()]
+        if self.keyed:
+            runner.close()
         yield pa.RecordBatch.from_pylist(
             [
                 {"batch": number, "row": row, "message": encoded(message)}

@@ -9,7 +9,7 @@ from predicate_extract.algebra.terms import Const
 from predicate_extract.analysis.effects.read_only import is_mutable
 from predicate_extract.analysis.interpreter.paths import Env, refuse_iterator
 from predicate_extract.analysis.source.function import Code
-from predicate_extract.analysis.values.kinds import Display, Known, Value
+from predicate_extract.analysis.values.kinds import Display, Known, Symbol, Value
 from predicate_extract.analysis.values.scope import wrap
 from predicate_extract.report import Weaken
 
@@ -71,6 +71,8 @@ def fixed_argument(value: object) -> Value:
 
     Raises: Weaken, if it may change.
     """
+    if value is Symbol.SELF:
+        return value
     if is_mutable(value):
         raise Weaken("mutable-collection", "an argument may change", "make it a tuple or frozenset")
     return wrap(value)

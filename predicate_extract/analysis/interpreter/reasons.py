@@ -36,6 +36,8 @@ def describe(node: ast.AST) -> Words:
             )
         case ast.For() | ast.While() | ast.AsyncFor():
             return "loop", "loops are not analysed", "test the fields before the loop"
+        case ast.Await() | ast.AsyncWith():
+            return "call", "what is awaited is not known", "test the fields before the first await"
         case ast.Try():
             return "try", "try blocks are not analysed", "test the fields before the block"
         case ast.BinOp():

@@ -13,7 +13,7 @@ from zoneinfo import ZoneInfo
 from predicate_extract.analysis.source.trusted import Source, trusted_source
 from predicate_extract.report import Weaken
 
-_COROUTINE_OR_GENERATOR = 0x20 | 0x80 | 0x200
+_COROUTINE, _GENERATOR = 0x80, 0x20 | 0x200
 
 # What these make of constants is constant, and the same everywhere.
 MAKERS = (
@@ -57,11 +57,11 @@ class Code:
         return name in names.bindings and name not in names.shared
 
 
-def code_of(function: FunctionType) -> Code:
-    """The code of a function.
+def code_of(function: FunctionType, awaited: bool = False) -> Code:
+    """The code of a function; also of an `async def`, if its call is `awaited`.
 
     Raises: Weaken, if its source is not surely what runs, or it is no plain function.
     """
-    if function.__code__.co_flags & _COROUTINE_OR_GENERATOR:
+    if function.__code__.co_flags & (_GENERATOR if awaited else _GENERATOR | _COROUTINE):
         raise Weaken("signature", f"{function.__qualname__} is a generator or a coroutine")
     return Code(trusted_source(function), function)

@@ -112,14 +112,15 @@ class Inbox(Activity):
         again.
         """
         flow, item = self.items.popleft()
-        if not isinstance(item, Chunk) or item.nbytes <= nbytes or is_batch(item.upto):
-            return flow, item
-        by_seq = self._sequenced or (flow is not None and flow.supplier is not None)
-        if by_seq and item.upto[1] < COUNTED:
+        if isinstance(item, Chunk) and item.nbytes > nbytes and self.can_cut(flow, item):
             item, rest = cut(item, nbytes, by_seq=True)
             if rest is not None:
                 self.items.appendleft((flow, rest))
         return flow, item
+
+    def can_cut(self, flow: InFlow | None, item: Item) -> bool:
+        by_seq = self._sequenced or (flow is not None and flow.supplier is not None)
+        return by_seq and item.upto[1] < COUNTED and not is_batch(item.upto)
 
     def backlog_of(self, flow: InFlow, stream: int | None) -> list[Item]:
         """What waits of a flow, after what a hand-over has brought of a stream of its supplier."""

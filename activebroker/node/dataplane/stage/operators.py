@@ -45,6 +45,7 @@ class Operator:
     has_fixed_time, growth = False, 2  # see `Pace`
     most_bytes: float = WORK_BYTES  # of a piece of work
     batches: BatchLimits | None = None  # in which it takes its events
+    calls = False  # its runner is offered items: see `CallWindow`
     always_ends = False  # its end hook runs even if it has not had all events
     prefix = ""  # that it puts before the names of its streams
 
@@ -106,7 +107,9 @@ class Filter(Operator):
         self.commits = envelope.commits
         self.batches = envelope.batches
         self.has_fixed_time = self.batches is not None or spec.engine == "spark"
-        if spec.engine == "spark":  # whose jobs take all that credit lets wait
+        runs = not isinstance(spec.role, roles.PartRole) or spec.role.part.role == KEY_GROUP
+        self.calls = runs and envelope.calls is not None
+        if spec.engine == "spark" or self.calls:  # whose jobs take all that credit lets wait
             self.most_bytes = math.inf
         self._is_sequenced = spec.sequenced
         self._tracks = envelope.tracking is not None

@@ -19,6 +19,7 @@ class Piece:
     upto: Offsets = field(default_factory=dict)  # how far the stage has come after them
     events: int = 0
     nbytes: int = 0
+    flows: list[InFlow | None] = field(default_factory=list)  # of the items
 
     @property
     def end(self) -> StreamEnded | None:
@@ -30,7 +31,8 @@ class Piece:
         """That of its streams, if they are replayed dead letters."""
         return suffix_of(next(iter(self.upto), ""))
 
-    def add(self, item: Item) -> None:
+    def add(self, item: Item, flow: InFlow | None = None) -> None:
+        self.flows.append(flow)
         self.items.append(item)
         self.upto[supplier_of(item)] = item.upto
         if isinstance(item, Chunk):
@@ -54,7 +56,7 @@ class Piece:
                 limit = self.nbytes + share * item.nbytes
             flow, item = inbox.take(limit - self.nbytes)
             assert not isinstance(item, Mark)
-            self.add(item)
+            self.add(item, flow)
             if isinstance(item, Chunk):
                 owed.append((flow, item.nbytes))
         return owed

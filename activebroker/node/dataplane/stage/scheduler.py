@@ -38,6 +38,10 @@ class Scheduler(Activity):
         """A subscriber has no room for output."""
         return not self._outlet.ready
 
+    @property
+    def has_due_job(self) -> bool:
+        return any(job.is_due for job in self._jobs)
+
     def allows(self, task: Task) -> bool:
         activities, rules = self._table
         for position, condition in rules[task]:

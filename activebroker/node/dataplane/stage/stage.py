@@ -13,7 +13,6 @@ from msgspec import structs
 from activebroker.core.errors import Cause, FilterStopped, flatten
 from activebroker.core.limits import FIRST_CREDIT_BYTES
 from activebroker.core.streams import supplier_in
-from activebroker.events import Batch
 from activebroker.filters import Envelope, RunResult
 from activebroker.filters.event_time.progress import events_in
 from activebroker.matching import Chunk
@@ -22,6 +21,7 @@ from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.window import STEPS
 from activebroker.node.dataplane.stage.activity import Task
 from activebroker.node.dataplane.stage.batcher import Batcher
+from activebroker.node.dataplane.stage.call_window import CallWindow
 from activebroker.node.dataplane.stage.checkpointer import Checkpointer
 from activebroker.node.dataplane.stage.counters import StageCounters
 from activebroker.node.dataplane.stage.cut_commit import CutCommit
@@ -69,6 +69,7 @@ class Stage:
         self.outbox = LetterOutbox(spec)
         self.marks = SwitchMarks(spec.id, spec.input.gated)
         self.termination = Termination()
+        self.calls = CallWindow(inbox)
         self.hooks: InterceptHooks | None = None
         self.batcher: Batcher | None = None
         self.replica: Replica | None = None
@@ -108,6 +109,7 @@ class Stage:
         self.scheduler.register(
             *(self.inbox, self.checkpointer, self.order, self.output, self.handover, self.changer),
             *(self.hooks, self.replay, self.outbox, self.marks, self.termination, self.batcher),
+            self.calls,
         )
 
     # --- how it stands ------------------------------------------------------------------------
@@ -150,6 +152,8 @@ class Stage:
     @property
     def window(self) -> float:
         """The bytes that an elastic flow should hold for it: its share of a few pieces of work."""
+        if self.calls.nbytes:
+            return self.calls.nbytes
         if not (self.operator.exact or self._pace.is_known):
             return FIRST_CREDIT_BYTES
         piece = self.outlet.room if self.operator.exact else self._pace.limit(self.outlet.room)
@@ -290,7 +294,9 @@ class Stage:
             return None
         if self.order.due:
             return self._work(takes=False) if outlet.ready and self._may_run() else None
-        while (change := self.changer.start(beside)) is None and self._next() and outlet.ready:
+        while (change := self.changer.start(beside)) is None and self._next():
+            if not (outlet.ready or self.calls.is_under_way):
+                break
             _, item = inbox.items[0]
             if isinstance(item, Mark):
                 if self.order.flush():  # its subscribers take nothing after the mark
@@ -338,22 +344,23 @@ class Stage:
     def _work(self, takes: bool = True) -> Effect:
         """The next items that need a run, up to a bound; none, unless it `takes` any."""
         self.scheduler.enter(StageState.WORKING)  # first, so that the stage is `busy` throughout
-        piece, limit = self._piece, max(1, self._pace.limit(self.outlet.room))
+        piece, limit = self._piece, max(1, self.calls.nbytes or self._pace.limit(self.outlet.room))
         limit = min(limit, self.operator.most_bytes)
         events = 0 if self.batcher is None else self.batcher.events_for(limit)
         owed = piece.fill(self.inbox, limit, self.operator.passes, events) if takes else []
-        self.inbox.give_back_over(owed, seconds := self._pace.seconds_for(piece.nbytes))
-        if seconds < 2 * WORK_SECONDS:
-            self.inbox.pay_all()
-        items: list[Batch | str] = []
-        for item in piece.items:
-            if isinstance(item, StreamEnded):
-                items.append(supplier_in(item.supplier))
-                continue
-            items.append(as_published(item.batch))
-            self.counters.took(events_in(item.batch), in_python=True)
-            if self.hooks is not None:
-                self.hooks.saw(item)
+        offer = None
+        if self.operator.calls and piece.items:
+            waits = self.scheduler.has_due_job or self.changer.is_under_way or not self.outlet.ready
+            offer = self.calls.offer(piece, waits)
+        else:
+            self._count(piece)
+            self.inbox.give_back_over(owed, seconds := self._pace.seconds_for(piece.nbytes))
+            if seconds < 2 * WORK_SECONDS:
+                self.inbox.pay_all()
+        items = (
+            as_published(each.batch) if isinstance(each, Chunk) else supplier_in(each.supplier)
+            for each in piece.items
+        )
         return RunStage(
             self.spec.id,
             tuple(items),
@@ -362,12 +369,22 @@ class Stage:
             facts=self.order.facts(piece),
             cuts=self.output.cuts_to_repeat(),
             counts=self.operator.counts(piece),
+            offer=offer,
         )
+
+    def _count(self, piece: Piece) -> None:
+        for chunk in (each for each in piece.items if isinstance(each, Chunk)):
+            self.counters.took(events_in(chunk.batch), in_python=True)
+            if self.hooks is not None:
+                self.hooks.saw(chunk)
 
     # --- the driver's answers -----------------------------------------------------------------
 
     def done(self, result: RunResult, cpu_seconds: float = 0.0, seconds: float = 0.0) -> None:
         """The driver has run the work, in so many `seconds`: emit the result."""
+        if self.calls.offered is not None:
+            self._piece = self.calls.take(result.uptake)
+            self._count(self._piece)
         piece, state, checkpointer = self._piece, self.scheduler.state, self.checkpointer
         self.counters.ran(result, cpu_seconds)
         result = self._note_failures(result)
@@ -375,7 +392,7 @@ class Stage:
         if state is StageState.ENDING and not self.operator.reorders:
             made = [item for item in made if not self._is_outdated(item)]
         self.inbox.pay_all()
-        if piece.nbytes:
+        if piece.nbytes and result.uptake is None:
             self._pace.measure(piece.events, piece.nbytes, sum(map(size_of, made)), seconds)
         for name, at in self.operator.begins(piece).items():
             self.outlet.offsets[name] = max(at, self.outlet.offsets.get(name, NOWHERE))
@@ -431,7 +448,7 @@ class Stage:
             return False
         assert change.envelope is not None
         self.spec = structs.replace(self.spec, envelope=change.envelope)
-        self.operator = operator_for(self.spec)
+        self.operator, self.calls = operator_for(self.spec), CallWindow(self.inbox)
         self._equip(change.envelope)
         self._register()
         if self.checkpointer.recovers:

@@ -1,0 +1,1 @@
+"""Async filters, whose calls for several events are under way at once."""

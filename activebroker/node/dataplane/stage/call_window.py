@@ -1,0 +1,61 @@
+"""A stage's part in running an async filter: see `filters/calls/runner.py`."""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from activebroker.filters.calls.options import Offer, Uptake
+from activebroker.matching import Chunk, split
+from activebroker.node.dataplane.stage.activity import Activity, Task, blocks
+from activebroker.node.dataplane.stage.inbox import Inbox
+from activebroker.node.dataplane.stage.piece import Piece
+
+
+class CallWindow(Activity):
+    """The items that the runner works on. They stay in the inbox until their calls have ended."""
+
+    def __init__(self, inbox: Inbox) -> None:
+        self.nbytes = 0  # of the next offer; 0 if the runner has not said
+        self.offered: Piece | None = None
+        self._inbox = inbox
+        self._under_way = False
+
+    @blocks(Task.CAPTURE, Task.CHANGE, Task.REPLAY, Task.HOOKS)
+    def is_under_way(self) -> bool:
+        """Calls of an async filter are under way."""
+        return self._under_way and bool(self._inbox)
+
+    def offer(self, piece: Piece, is_awaited: bool) -> Offer:
+        """Put a piece back into the inbox, and say how the runner may divide it."""
+        self.offered, entries = piece, list(zip(piece.flows, piece.items, strict=True))
+        self._inbox.items.extendleft(reversed(entries))
+        divisible = tuple(self._inbox.can_cut(*each) for each in entries)
+        return Offer(divisible, is_awaited and self._under_way)
+
+    def take(self, uptake: Uptake | None) -> Piece:
+        """Take out of the inbox what the runner has done. Without an `uptake` that is all."""
+        offered, self.offered, done, inbox = self.offered, None, Piece(), self._inbox
+        assert offered is not None
+        uptake = uptake or Uptake(len(offered.items), 0, False, 0)
+        # A move may have put its buffer before them.
+        at = next((n for n, (_, item) in enumerate(inbox.items) if item is offered.items[0]), 0)
+        for number, (flow, item) in enumerate(zip(offered.flows, offered.items, strict=True)):
+            if number < uptake.items:
+                del inbox.items[at]
+                done.add(item, flow)
+                continue
+            # The count is checked, since it may come from a confined worker.
+            is_cut = isinstance(item, Chunk) and 0 < uptake.rows < len(item.batch)
+            if is_cut and isinstance(item, Chunk) and inbox.can_cut(flow, item):
+                upto = item.upto[0], int(item.batch.seqs[uptake.rows - 1]) + 1
+                first, rest = split(item, upto, by_seq=True)
+                assert first is not None and rest is not None
+                inbox.items[at] = flow, rest
+                done.add(first, flow)
+            break
+        for flow, item in zip(done.flows, done.items, strict=True):
+            inbox.give_back(flow, item)
+        self._under_way = uptake.under_way
+        left = islice(inbox.items, at, at + max(0, len(offered.items) - uptake.items))
+        self.nbytes = max(uptake.wanted, sum(e.nbytes for _, e in left if isinstance(e, Chunk)))
+        return done
