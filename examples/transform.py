@@ -1,6 +1,6 @@
-"""A filter whose events are of another type than those that it gets.
+"""A map, whose events are of another type than those that it gets.
 
-It declares that type as `output`. What it asks of the events before it computes anything is still
+The function's annotation gives that type. What it asks of the events before it computes anything is
 found in its code and evaluated at the source.
 """
 
@@ -10,7 +10,7 @@ from typing import Annotated
 import numpy as np
 
 import activebroker as ab
-from activebroker import FIFOFilter, Shape
+from activebroker import Shape
 
 
 @dataclass(frozen=True)
@@ -26,25 +26,17 @@ class Peak:
     hertz: float
 
 
-class LoudestTone(FIFOFilter):
-    output = Peak
-
-    def __init__(self, rate: float) -> None:
-        self.rate = rate
-
-    def enqueue(self, event):
-        recording = event.content
-        if not recording.active:
-            return
-        strength = np.abs(np.fft.rfft(recording.samples))
-        tone = int(np.argmax(strength[1:])) + 1
-        hertz = tone * self.rate / len(recording.samples)
-        super().enqueue(event.replace(Peak(recording.station, hertz)))
+def loudest_tone(recording: Recording, rate: float = 1000.0) -> Peak | None:
+    if not recording.active:
+        return None
+    strength = np.abs(np.fft.rfft(recording.samples))
+    tone = int(np.argmax(strength[1:])) + 1
+    return Peak(recording.station, tone * rate / len(recording.samples))
 
 
 def run(fabric: ab.Fabric) -> list[Peak]:
     recordings = fabric.channel("recordings", Recording)
-    peaks = recordings.derive((LoudestTone, 1000.0))
+    peaks = recordings.map(loudest_tone)
     print(f"predicate: {peaks.extraction.predicate}")
     seconds = np.arange(100) / 1000.0
     with peaks.subscribe() as events, recordings.supplier("field") as field:

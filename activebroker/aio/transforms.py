@@ -12,9 +12,9 @@ from activebroker.core.generics import T
 from activebroker.fabric.type_hints import (
     BatchFunction,
     BatchOptions,
+    MapOptions,
     Mapper,
     Model,
-    Placement,
     Record,
     Several,
     Where,
@@ -42,11 +42,11 @@ class Transforms(Wrapper[blocking.Channel[T]]):
 
         @overload
         async def map(
-            self, function: Mapper[T, object], *, output: type[Record], **kw: Unpack[Placement]
+            self, function: Mapper[T, object], *, output: type[Record], **kw: Unpack[MapOptions]
         ) -> Channel[Record]: ...
         @overload
         async def map(
-            self, function: Mapper[T, Record | None], **kw: Unpack[Placement]
+            self, function: Mapper[T, Record | None], **kw: Unpack[MapOptions]
         ) -> Channel[Record]: ...
         @overload
         async def map(
@@ -54,16 +54,16 @@ class Transforms(Wrapper[blocking.Channel[T]]):
             function: Mapper[T, object],
             *,
             output: type | None = ...,
-            **kw: Unpack[Placement],
+            **kw: Unpack[MapOptions],
         ) -> Channel: ...
         async def map(self, function: object, **options: Any) -> Channel: ...
         @overload
         async def flat_map(
-            self, function: Mapper[T, object], *, output: type[Record], **kw: Unpack[Placement]
+            self, function: Mapper[T, object], *, output: type[Record], **kw: Unpack[MapOptions]
         ) -> Channel[Record]: ...
         @overload
         async def flat_map(
-            self, function: Mapper[T, Several[Record]], **kw: Unpack[Placement]
+            self, function: Mapper[T, Several[Record]], **kw: Unpack[MapOptions]
         ) -> Channel[Record]: ...
         @overload
         async def flat_map(
@@ -71,7 +71,7 @@ class Transforms(Wrapper[blocking.Channel[T]]):
             function: Mapper[T, object],
             *,
             output: type | None = ...,
-            **kw: Unpack[Placement],
+            **kw: Unpack[MapOptions],
         ) -> Channel: ...
         async def flat_map(self, function: object, **options: Any) -> Channel: ...
         @overload

@@ -9,6 +9,7 @@ from activebroker.core.generics import T
 from activebroker.fabric.type_hints import (
     BatchFunction,
     BatchOptions,
+    MapOptions,
     Mapper,
     Model,
     Placement,
@@ -29,15 +30,15 @@ class Transforms(Generic[T]):
 
     @overload
     def map(
-        self, function: Mapper[T, object], *, output: type[Record], **kw: Unpack[Placement]
+        self, function: Mapper[T, object], *, output: type[Record], **kw: Unpack[MapOptions]
     ) -> Channel[Record]: ...
     @overload
     def map(
-        self, function: Mapper[T, Record | None], **kw: Unpack[Placement]
+        self, function: Mapper[T, Record | None], **kw: Unpack[MapOptions]
     ) -> Channel[Record]: ...
     @overload
     def map(
-        self, function: Mapper[T, object], *, output: type | None = ..., **kw: Unpack[Placement]
+        self, function: Mapper[T, object], *, output: type | None = ..., **kw: Unpack[MapOptions]
     ) -> Channel: ...
     def map(
         self, function: Mapper[T, object], *, output: type | None = None, **options: Any
@@ -49,21 +50,21 @@ class Transforms(Generic[T]):
 
         The type of the results is `output`, or else the function's return annotation, or else the
         class that it evidently returns, or else `Json`. A result of another type is a dead letter.
-        The other `options` and the errors are those of `derive`.
+        The other `options` and the errors are those of `derive` and `Map`.
         """
         return self._transform(Map, function, output=output, **options)
 
     @overload
     def flat_map(
-        self, function: Mapper[T, object], *, output: type[Record], **kw: Unpack[Placement]
+        self, function: Mapper[T, object], *, output: type[Record], **kw: Unpack[MapOptions]
     ) -> Channel[Record]: ...
     @overload
     def flat_map(
-        self, function: Mapper[T, Several[Record]], **kw: Unpack[Placement]
+        self, function: Mapper[T, Several[Record]], **kw: Unpack[MapOptions]
     ) -> Channel[Record]: ...
     @overload
     def flat_map(
-        self, function: Mapper[T, object], *, output: type | None = ..., **kw: Unpack[Placement]
+        self, function: Mapper[T, object], *, output: type | None = ..., **kw: Unpack[MapOptions]
     ) -> Channel: ...
     def flat_map(
         self, function: Mapper[T, object], *, output: type | None = None, **options: Any

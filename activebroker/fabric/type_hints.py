@@ -72,6 +72,13 @@ class Placement(CallOptions, total=False):
     ordered: bool
 
 
+class MapOptions(Placement, total=False):
+    """The keyword arguments of `Channel.map` that involve no content type."""
+
+    stateless: bool
+    on_error: Literal["skip", "stop"]
+
+
 class BatchOptions(Placement, total=False):
     """The keyword arguments of `Channel.map_batches` that involve no content type."""
 

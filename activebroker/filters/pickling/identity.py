@@ -38,6 +38,12 @@ def identity(value: Any) -> str:
     return hashlib.sha256(pickled_by(_Canonical, value)).hexdigest()
 
 
+def former_identity(value: Any) -> str:
+    """The digest by which stored channels may know a filter. It depends on whether this process
+    has pickled or copied an instance of one of the filter's classes."""
+    return hashlib.sha256(pickled_by(_Former, value)).hexdigest()
+
+
 def is_equal(one: object, other: object) -> bool:
     """Whether two values are of one type, and equal by `==` or else by their digests."""
     if type(one) is not type(other):
@@ -93,6 +99,8 @@ class _Canonical(Pickler):
     """Writes a pickle that is only compared, never loaded."""
 
     for_digest = True
+    # What the compiler and copyreg note in a class.
+    notes: tuple[str, ...] = ("__firstlineno__", "__static_attributes__", "__slotnames__")
 
     def persistent_id(self, value: Any) -> Any:
         # Immutable values are written as copies: which of them are one object varies by run.
@@ -122,10 +130,14 @@ class _Canonical(Pickler):
             code, module, *others = arguments  # the globals that it reads are in `rest`
             return make, (code, module.get("__name__"), *others), *rest
         if isinstance(value, type) and rest and isinstance(rest[0], tuple):
-            for name in ("__firstlineno__", "__static_attributes__"):  # the compiler's notes
+            for name in self.notes:
                 rest[0][0].pop(name, None)
             drop_addresses(rest[0][0])
         return reduced
+
+
+class _Former(_Canonical):
+    notes = _Canonical.notes[:-1]
 
 
 def _order(member: Any) -> str:

@@ -241,9 +241,11 @@ class FilterSpec:
                 operator.scale(inputs)
                 self._outputs[key] = event_type_of(operator.output_class(inputs))
             return self._outputs[key]
-        if self.output is not None:
-            return event_type_of(self.output)
-        return next(iter(inputs.values())) if len(set(inputs.values())) == 1 else ANY
+        first = next(iter(inputs.values()))
+        output = self.output if self.transform is None else self.transform._output_for(first)
+        if output is not None:
+            return event_type_of(output)
+        return first if len(set(inputs.values())) == 1 else ANY
 
     @property
     def operator(self) -> Operator | None:

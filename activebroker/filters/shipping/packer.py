@@ -32,7 +32,12 @@ from activebroker.filters.key_selector import check_keyed
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.needs import needs_of
 from activebroker.filters.pickling.definitions import subtypes
-from activebroker.filters.pickling.identity import compared_attributes, identity, text_digest
+from activebroker.filters.pickling.identity import (
+    compared_attributes,
+    former_identity,
+    identity,
+    text_digest,
+)
 from activebroker.filters.pickling.pickler import dumps
 from activebroker.filters.shared import shared_objects
 from activebroker.filters.shipping.event_time import alignment_of, tracking_of
@@ -98,11 +103,12 @@ def pack(
         classes = {name: each.cls for name, each in (parents or {}).items()}
         with pickled_tables() as tables:
             body = dumps((*spec.code, input_type.cls, output.cls, special, classes))
-        digest, text = spec.identity, spec.lineage.text
+        digest, text, former = spec.identity, spec.lineage.text, spec.lineage.former
         if named and not digest:
             cls, args, instance, _ = spec.code
             given = args, compared_attributes(instance)
             digest, text = identity(spec.code[:3]), text_digest(cls, *given)
+            former = former_identity(spec.code[:3])
     except Exception as error:
         raise FilterNotPicklable(
             f"Filter {spec.name} cannot be shipped: {error}. Create such objects in on_start, "
@@ -157,7 +163,10 @@ def pack(
         needs=needs,
         identity=digest,
         lineage=msgspec.structs.replace(
-            spec.lineage, text=text, attributes=spec.lineage.attributes.then(extraction)
+            spec.lineage,
+            text=text,
+            former="" if former == digest else former,
+            attributes=spec.lineage.attributes.then(extraction),
         ),
         input=None if input_type is ANY else describe(input_type),
         output=describe(output),

@@ -11,7 +11,13 @@ from activebroker.events import Event, EventType
 from activebroker.filters.filter import refuse_unrun
 from activebroker.filters.needs import Needs
 from activebroker.filters.shipping.validation import check_mapper
-from activebroker.filters.transforms.output_type import is_single, not_several, output_of
+from activebroker.filters.transforms.output_type import (
+    Path,
+    class_at,
+    is_single,
+    not_several,
+    output_of,
+)
 from activebroker.filters.transforms.transform import Extract, Transform
 from predicate_extract import Extraction
 
@@ -23,6 +29,7 @@ class Map(Transform):
     """
 
     _many: ClassVar[bool] = False
+    _part: Path = ()  # of its input, if that is what the function returns
 
     def __init__(
         self,
@@ -36,7 +43,8 @@ class Map(Transform):
     ) -> None:
         super().__init__(function, output=output)
         if output is None:
-            self._output = output_of(function, self._many)
+            found = output_of(function, self._many)
+            self._output, self._part = (object, found) if isinstance(found, tuple) else (found, ())
         if {type(stateless), type(deterministic)} != {bool} or not isinstance(needs, Needs | None):
             raise InvalidFilter("stateless and deterministic are True or False; needs is a Needs.")
         given = {
@@ -46,6 +54,9 @@ class Map(Transform):
             "needs": needs,
         }
         self._declare({name: v for name, v in given.items() if v != getattr(Map, name, None)})
+
+    def _output_for(self, events: EventType) -> type | None:
+        return class_at(events, self._part) if self._part else self._output
 
     def _check(self, name: str) -> None:
         check_mapper(type(self), name, self.function, self._many)

@@ -20,20 +20,30 @@ from typing import Any
 
 from activebroker.core import annotated
 from activebroker.core.errors import InvalidFilter
-from activebroker.events import Json
+from activebroker.events import EventType, Json
+from activebroker.events.columns.containers import DictOf
+from activebroker.events.columns.json_text import JsonValue
+from activebroker.events.columns.kinds import Kind
 from activebroker.events.columns.libraries import model_of
+from activebroker.events.columns.nested import ListOf, Struct
+from activebroker.events.columns.records import Record
+from activebroker.events.paths import present
 
 # Beside classes, what an expression evidently gives. COPY is a changed copy of the input.
 INPUT, COPY, UNKNOWN = "input", "copy", "unknown"
+Path = tuple[str, ...]  # to a part of the input: names of fields, and EACH for the items of a list
+EACH = "*"
 _SCALARS = str, int, float, bool, bytes, len, round
 
 
-def output_of(function: Callable[..., Any], many: bool) -> type | None:
+def output_of(function: Callable[..., Any], many: bool) -> type | Path | None:
     """The class of what a function returns, or with `many` of its items; None for its input's.
     Raises InvalidFilter."""
     annotation = return_annotation(function, "Give output=, or define it in the function's module")
     kinds = set(_declared(annotation, many)) - {UNKNOWN} or evident_results(function, many)
-    kinds.discard(UNKNOWN)
+    if len(kinds) == 1 and isinstance(path := next(iter(kinds)), tuple):
+        return path
+    kinds = {each for each in kinds if each is not UNKNOWN and not isinstance(each, tuple)}
     if kinds & {INPUT, COPY} or not kinds:
         return None if kinds else Json
     if object in kinds:
@@ -49,13 +59,33 @@ def output_of(function: Callable[..., Any], many: bool) -> type | None:
     )
 
 
+def class_at(events: EventType, path: Path) -> type:
+    """The type of a channel of these parts of the events."""
+    kind: Kind | None = Struct(events.codec) if isinstance(events.codec, Record) else None
+    for step in path:
+        if isinstance(kind, ListOf) and step == EACH:
+            kind = kind.item
+        else:
+            kind = kind.record.fields.get(step) if isinstance(kind, Struct) else None
+        kind = None if kind is None else present(kind)
+    if isinstance(kind, Struct):
+        return kind.record.cls
+    other: type = Json if kind is None or isinstance(kind, DictOf | JsonValue) else object
+    return other
+
+
 def makes_contents(function: Callable[..., Any]) -> bool:
     """Whether a function plainly returns a new content, and so is hardly meant as a condition."""
-    kinds = evident_results(function)
+    kinds = {UNKNOWN if isinstance(each, tuple) else each for each in evident_results(function)}
     if UNKNOWN in kinds:
-        with suppress(InvalidFilter):
-            return bool(model_of(return_annotation(function, "")))
+        return _annotated_class(function) is not None
     return bool(kinds - {INPUT}) and not kinds & {object, UNKNOWN}
+
+
+def _annotated_class(function: Callable[..., Any]) -> Any:
+    with suppress(InvalidFilter):
+        return found if model_of(found := return_annotation(function, "")) else None
+    return None
 
 
 def name_of(function: object) -> str:
@@ -67,7 +97,9 @@ def name_of(function: object) -> str:
 def return_annotation(function: Callable[..., Any], remedy: str) -> Any:
     """`Any` if there is none. Raises InvalidFilter, with the `remedy`, for an undefined name."""
     if isinstance(function, type):
-        return function
+        if not any("__call__" in vars(each) for each in function.__mro__):
+            return function
+        function = function.__call__  # of the instance that the runtime makes
     try:
         written = annotated.signature(function).return_annotation
     except (TypeError, ValueError):  # a built-in
@@ -131,7 +163,7 @@ def not_several(cls: type) -> str:
 
 def evident_results(function: object, many: bool = False) -> set[Any]:
     """What the source shows of the results other than None: event classes, `Json` for dicts,
-    `object` for scalars and tuples, INPUT, COPY and UNKNOWN."""
+    `object` for scalars and tuples, a `Path`, INPUT, COPY and UNKNOWN."""
     # Brokers do not need these.
     from predicate_extract.analysis.source.trusted import trusted_source
     from predicate_extract.report import Weaken
@@ -147,6 +179,7 @@ class _Results:
         self._function, self._code = function, function.__code__
         body = node.body if isinstance(node.body, list) else [ast.Return(node.body)]
         self._nodes = list(_own_nodes(body))
+        self._locals: dict[str, list[Any]] = {}
 
     def kinds(self, many: bool) -> Iterator[Any]:
         for node in self._nodes:
@@ -167,23 +200,44 @@ class _Results:
                 yield Json
             case ast.Constant() | ast.Compare() | ast.JoinedStr() | ast.Tuple(), False:
                 yield object
-            case ast.Name(name), False if self._is_input(name):
-                yield INPUT
+            case ast.BinOp(op=op), False if not isinstance(op, ast.BitOr):  # which unites dicts
+                yield object
+            case ast.Name(name), False:
+                yield from self._named(name)
+            case ast.Attribute(owner, name), _:
+                for kind in self._of(owner):
+                    path = () if kind is INPUT else kind
+                    yield (*path, name, *[EACH] * many) if isinstance(path, tuple) else UNKNOWN
             case ast.Call(func, args), False:
                 called = self._value(func)
                 if args and any(called is each for each in (dataclasses.replace, copy.copy)):
                     yield from (COPY if each is INPUT else each for each in self._of(args[0]))
                 elif called is dict or model_of(called):
                     yield Json if called is dict else called
+                elif isinstance(called, FunctionType):
+                    yield _annotated_class(called) or UNKNOWN
                 else:
                     yield object if any(called is each for each in _SCALARS) else UNKNOWN
             case _:
                 yield UNKNOWN
 
-    def _is_input(self, name: str) -> bool:
+    def _named(self, name: str) -> list[Any]:
+        """Of the input, or of a local name that is bound once."""
         uses = (each for each in self._nodes if isinstance(each, ast.Name) and each.id == name)
-        is_first = (name,) == self._code.co_varnames[: self._code.co_argcount][:1]
-        return is_first and all(isinstance(each.ctx, ast.Load) for each in uses)
+        stores = [each for each in uses if not isinstance(each.ctx, ast.Load)]
+        if name in (parameters := self._code.co_varnames[: self._code.co_argcount]):
+            return [INPUT if name == parameters[0] and not stores else UNKNOWN]
+        if name not in self._locals:
+            self._locals[name] = [UNKNOWN]  # while its own definition is read
+            for node in self._nodes:
+                match node:
+                    case ast.Assign(targets, ast.Call() | ast.Attribute() as value):
+                        if targets == stores:
+                            self._locals[name] = list(self._of(value))
+                    case ast.For(target, items) | ast.comprehension(target, items):
+                        if [target] == stores:
+                            self._locals[name] = list(self._of(items, many=True))
+        return self._locals[name]
 
     def _value(self, node: ast.expr) -> Any:
         match node:

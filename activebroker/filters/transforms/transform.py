@@ -22,7 +22,11 @@ class Transform(FIFOFilter[Any]):
     the output type and the predicate, and its class does not."""
 
     # These are code, which an upgrade replaces.
-    __not_state__: ClassVar[frozenset[str]] = FIFOFilter.__not_state__ | {"function", "_output"}
+    __not_state__: ClassVar[frozenset[str]] = FIFOFilter.__not_state__ | {
+        "function",
+        "_output",
+        "_part",
+    }
 
     def __init__(self, function: Callable[..., Any], *, output: type | None = None) -> None:
         kind = type(self).__name__
@@ -40,6 +44,10 @@ class Transform(FIFOFilter[Any]):
         if settings:
             members = {"__module__": "__main__", **settings}  # so that it is shipped by value
             self.__class__ = type(f"{type(self).__name__}WithSettings", (type(self),), members)
+
+    def _output_for(self, events: EventType) -> type | None:
+        """`_output`, where that depends on the type of the input."""
+        return self._output
 
     def _check(self, name: str) -> None:
         """Raise InvalidFilter if it is evident that the function cannot work."""

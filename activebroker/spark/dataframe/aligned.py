@@ -90,13 +90,25 @@ def apply_aligned(
         whole = spec.operator is None
         order = order or [field_column(type, timing.field)] * whole
         rows = _placed(df, task, timing, stream, order, parts, wanted)
-        return _divided(rows, len(parts), whole).mapInArrow(aligned.whole, result)
+        return _readable_key(
+            _divided(rows, len(parts), whole).mapInArrow(aligned.whole, result), spec, type
+        )
     # Whether a jump is confirmed depends on the supplier's next row, whatever its key is.
     jumps = timing.watermark.max_jump is not None
     aligned = AlignedTask(task, None if jumps else timing.field, True, pa.schema(arrow_of(result)))
     streams, order = [] if stream is None else [stream], order or [field_column(type, timing.field)]
     buckets = Rows(df, aligned, type, named(stream), streams, order, [] if jumps else parts)
-    return in_query(buckets, result, buckets.dividing, wanted)
+    return _readable_key(in_query(buckets, result, buckets.dividing, wanted), spec, type)
+
+
+def _readable_key(results: DataFrame, spec: FilterSpec, type: EventType) -> DataFrame:
+    """A key function without an annotation gives JSON, whose strings would keep their quotes."""
+    from pyspark.sql import functions as f
+
+    key = None if spec.operator is None else spec.operator.key_function("")
+    if key is None or key.path(type).kind is not None or ("key", "string") not in results.dtypes:
+        return results
+    return results.withColumn("key", f.get_json_object("key", "$"))
 
 
 def _timing(spec: FilterSpec, type: EventType) -> _Timing:
