@@ -8,7 +8,9 @@ import sys
 
 import pytest
 
+import activebroker as ab
 from activebroker.filters.pickling.identity import identity
+from activebroker.filters.shipping import packer
 
 PROGRAM = """
 import abc, enum, functools, re
@@ -95,3 +97,25 @@ def test_neither_the_hash_seed_nor_cached_bytecode_counts(tmp_path):
         for seed in "123"
     }
     assert len(found) == 1
+
+
+@pytest.mark.parametrize("given", ["Chosen('a')", "(Chosen, 'a')", "lambda t: Trade(t.name)"])
+def test_whether_instances_have_been_pickled_does_not_count(given):
+    program = f"{PROGRAM}\ngiven = {given}\n"
+    used = program + "import copy; copy.deepcopy([Chosen('b'), Trade('IBM')])"
+    assert identity_of(program) == identity_of(used)
+
+
+def test_a_channel_is_found_by_either_digest(monkeypatch):
+    class Stored(ab.FIFOFilter):
+        def enqueue(self, event):
+            super().enqueue(event)
+
+    with ab.Fabric() as fabric:
+        events = fabric.channel("events", object)
+        events.derive(Stored, name="class", keep=True)
+        with monkeypatch.context() as earlier_release:
+            earlier_release.setattr(packer, "identity", packer.former_identity)
+            events.derive(Stored(), name="instance", keep=True)
+        events.derive(Stored, name="class", keep=True)
+        events.derive(Stored(), name="instance", keep=True)

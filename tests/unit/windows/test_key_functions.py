@@ -1,0 +1,131 @@
+"""A key that is a function gives the results of a field with the same values."""
+
+from __future__ import annotations
+
+from dataclasses import astuple, dataclass
+from datetime import date
+
+import pytest
+
+import activebroker as ab
+from activebroker.core.errors import InvalidFilter, UnknownField
+from activebroker.patterns import Pattern
+from activebroker.testing import Publish, check_snapshots, run_filter
+from activebroker.windows import Aggregate, Count, IntervalJoin, Session, Tumbling
+
+
+@dataclass(frozen=True)
+class Hit:
+    at: int
+    ip: str
+    net: str
+    key: int = 0  # which a key function does not mean
+
+
+HITS = [Hit(n * 3000, f"10.{n % 5}.{n}", f"10.{n % 5}", n) for n in range(120)]
+
+
+def network(hit) -> str:
+    return hit.ip[: hit.ip.rindex(".")]
+
+
+def days(key, **options):
+    window = Tumbling(86400, zone="Asia/Kolkata")
+    return Aggregate(window, key=key, time="at", n=Count(), **options)
+
+
+def partial_days(key):
+    return days(key, partial=True)
+
+
+def sessions(key):
+    return Aggregate(Session(20_000), key=key, time="at", n=Count())
+
+
+def pairs(key):
+    return Pattern(key=key, time="at", within=10**5).begin("a", lambda h: h.key % 2).next("b")
+
+
+@pytest.fixture(scope="module")
+def fabric():
+    with ab.Fabric(brokers=["a", "b"]) as fabric:
+        yield fabric
+
+
+@pytest.mark.slow(sample=3)
+@pytest.mark.parametrize("make", [days, partial_days, sessions, pairs])
+@pytest.mark.parametrize("key", [network, lambda hit: network(hit)], ids=["typed", "lambda"])
+@pytest.mark.parametrize(("at", "to"), [("a", "b"), (["a", "b"], ["b"])], ids=["one", "groups"])
+def test_through_a_move_and_an_upgrade(fabric, make, key, at, to):
+    hits = fabric.channel(f"{make.__name__}-{len(at)}-{key is network}", Hit)
+    made = hits.derive(make(key), at=at)
+    with made.subscribe(timeout=60) as events:
+        with hits.supplier("web") as web:
+            web.publish_batch(HITS[:70])
+            made.move(to)
+            made.upgrade(make(key if key is network else lambda hit: network(hit) + ""))
+            web.publish_batch([*HITS[70:], Hit(HITS[-1].at, "none", "", 1)])
+        assert made.errors.wait(1, 60)
+        assert [(e.seq, e.error) for e in made.errors] == [(120, "ValueError: substring not found")]
+        hits.close()
+        found = [astuple(each.content) for each in events]
+    expected = run_filter(make("net"), [Publish(each, supplier="web") for each in HITS])
+    assert found and found == list(map(astuple, expected.contents))
+
+
+def test_a_field_cannot_become_a_function(fabric):
+    def same(hit) -> int:
+        return hit.at
+
+    made = fabric.channel("fields", Hit).derive(days("key"))
+    with pytest.raises(ab.ActiveBrokerError, match="another kind or key"):
+        made.upgrade(days(same))
+
+
+def day(hit) -> date:
+    return date(2024, 1, 1)
+
+
+def both(hit) -> tuple[str, int]:
+    return hit.ip[:2], 1
+
+
+@pytest.mark.parametrize("make", [days, pairs])
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        (day, date(2024, 1, 1)),
+        (both, ("10", 1)),
+        (lambda hit: both(hit), ["10", 1]),
+        (lambda hit: {}.get(hit.ip), None),
+    ],
+)
+def test_the_field_in_the_results(make, key, value):
+    check_snapshots(make(key), HITS[:3])
+    assert [each.key for each in run_filter(make(key), HITS[:3]).contents] == [value]
+
+
+@pytest.mark.parametrize("make", [days, pairs])
+@pytest.mark.parametrize("key", [lambda h: day(h), lambda h: [h.ip], lambda h: next(iter(()))])
+def test_an_event_without_a_usable_key_is_a_dead_letter(make, key):
+    found = run_filter(make(key), HITS[:3])
+    assert not found.events and [each.seq for each in found.errors] == [0, 1, 2]
+    assert "The key <lambda>" in found.errors[0].error
+
+
+def test_a_join_has_a_function_for_one_parent():
+    join = IntervalJoin(key={"l": network, "r": "net"}, time="at", between=(0, 10**5))
+    events = [Publish(HITS[0], channel="l"), *(Publish(e, channel="r") for e in HITS[1:7])]
+    found = run_filter(join, events, {"l": Hit, "r": Hit}).contents
+    assert [(each.key, each.right) for each in found] == [("10.0", HITS[5])]
+
+
+def test_mistakes_are_refused():
+    def listed(hit) -> list[str]:
+        return [hit.ip]
+
+    with pytest.raises(UnknownField, match="'pi'"):
+        run_filter(days(lambda hit: hit.pi), HITS)
+    for key in (lambda: 1, listed, ("ip", network)):
+        with pytest.raises(InvalidFilter, match="key"):
+            run_filter(days(key), HITS)
