@@ -6,9 +6,10 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 
-from activebroker.events.batch import Batch
+from activebroker.events.batch import Batch, int_column
 from activebroker.events.builder import bounded, encode, is_bounded
 from activebroker.events.columns.kinds import Kind, Misfit, Origin, unpacked
 from activebroker.events.columns.libraries import model_of
@@ -37,6 +38,11 @@ def from_table(
     field, what was expected and what was given. With the `origin` PYTHON, columns hold the values
     of the fields themselves: no date is parsed, and no validator runs.
     """
+    if isinstance(rows, Batch) and rows.type == type:  # it keeps its tombstones
+        header = first_seq + np.arange(len(rows)), np.full(len(rows), time)
+        arrays = [*map(int_column, header), *rows.columns.columns[2:]]
+        renumbered = pa.RecordBatch.from_arrays(arrays, schema=type.batch_schema)
+        return [Batch(supplier, type, renumbered, tombstones=rows.tombstones)]
     try:
         if isinstance(rows, (list, tuple)):
             return _from_objects(type, list(rows), supplier, first_seq, time)

@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
 from activebroker.core.errors import PayloadRefused
 from activebroker.events import Event
 from activebroker.filters import Failure, unpack
@@ -87,6 +89,7 @@ class Harness:
         self._executor = Executor(spec, partial(unpack, key=KEY), engines, self._store)
         if (error := self._executor.load().error) is not None:
             raise PayloadRefused(error)
+        self._pins = script.pins
         self._updates: list[bytes] = []
         self._known: tuple[str, ...] = ()
         self._stopped = False
@@ -94,7 +97,7 @@ class Harness:
     def run(self, work: RunStage) -> FilterResult:
         if self._stopped:
             return FilterResult(stopped=True)
-        (done,) = self._executor.carry_out(work)
+        (done,) = self._executor.carry_out(replace(work, pins=self._pins))
         assert isinstance(done, WorkDone)
         run = done.result
         result = FilterResult([], [*run.failures, *run.late_samples], run.stopped)

@@ -18,6 +18,7 @@ from activebroker.filters.intercepts import Interception
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.filters.shipping.each import pack_each
 from activebroker.filters.shipping.join_branches import pack_join
+from activebroker.filters.tables.table import present_pins
 from activebroker.matching import Chunk, select
 from activebroker.matching.interest import interest_of
 from activebroker.matching.thinning import thinned
@@ -56,6 +57,7 @@ class Script:
             own = spec.input_type(self._types[None])
             self.envelope = pack(spec, own, analyse(spec, own), key=KEY)
             self._selecting = {}
+        self.pins = present_pins(filter) if self.envelope.tables else {}
         work = list(self._work())
         if self.envelope.alignment is not None:
             work = list(self._aligned(work))

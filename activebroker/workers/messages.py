@@ -103,6 +103,13 @@ class Fetch(Struct, tag=True):
     name: str
 
 
+class FetchSegments(Struct, tag=True):
+    """Answer with some segments of a table that the job reads."""
+
+    table: str
+    first: Number
+
+
 class Check(Struct, tag=True):
     """Answer if the worker is within its limits."""
 
@@ -113,7 +120,7 @@ class Logged(Struct, tag=True):
     text: str
 
 
-FromWorker = Reply | Forwarded | Fetch | Check | Logged
+FromWorker = Reply | Forwarded | Fetch | FetchSegments | Check | Logged
 _decoder: msgspec.msgpack.Decoder[FromWorker] = decoding.decoder(FromWorker)
 
 

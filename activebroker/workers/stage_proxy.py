@@ -40,11 +40,20 @@ from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.status import Usage
 from activebroker.workers import confinement
 from activebroker.workers.job_limits import Account, Allowance
-from activebroker.workers.messages import MAIN, Check, Fetch, Forwarded, Logged, Reply
+from activebroker.workers.messages import (
+    MAIN,
+    Check,
+    Fetch,
+    FetchSegments,
+    Forwarded,
+    Logged,
+    Reply,
+)
 from activebroker.workers.policy import DEFAULT, Grant, Policy
 from activebroker.workers.pool import SLOW, Call, Pool, Worker
 from activebroker.workers.process import Lane, Process, Verdict
 from activebroker.workers.reply_validation import ReplyValidator
+from activebroker.workers.table_copies import named, segments_for
 
 log = logging.getLogger(__name__)
 MOST_RECORDS = 100  # that a confined filter may log in one job
@@ -173,7 +182,7 @@ class StageProxy:
         grant, connection, work = process.grant, lane.connection, job.work
         types: list[TypeDescription] = []
         large: list[memoryview] = []
-        items = None
+        items, pins = None, work.pins if isinstance(work, RunStage) else {}
         if not grant.confined and (news := lane.surroundings.news()):
             connection.to_worker(news)
         if isinstance(work, RunStage):
@@ -184,7 +193,7 @@ class StageProxy:
             # To pickle its classes would take longer than to filter an event.
             connection.plain_to_worker((self._spec.id, grant.limits.output, items))
         else:
-            work = work if items is None else replace(work, items=tuple(items))
+            work = work if items is None else replace(work, items=tuple(items), pins=named(pins))
             connection.to_worker((replace(job, work=work, output=grant.limits.output), types))
         for data in large:
             connection.data_to_worker(data)
@@ -202,6 +211,8 @@ class StageProxy:
                     except Exception:  # noqa: BLE001 - it is missing or damaged
                         block = None
                     connection.to_worker(block)
+                case FetchSegments():
+                    connection.to_worker(segments_for(told, pins))
                 case Check():
                     if grant.limits.memory:
                         process.check_memory()

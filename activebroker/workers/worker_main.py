@@ -63,10 +63,12 @@ from activebroker.workers.messages import (
     Setup,
 )
 from activebroker.workers.spill_table import SpillTable
+from activebroker.workers.table_copies import TableCopies
 from activebroker.workers.worker_exit import LANE, retire
 
 MOST_FILES = 512  # of a confined worker
 RESERVE = 2 << 30  # bytes that it may reserve beyond twice its memory: stacks, and libraries
+_TABLES = TableCopies()
 _LANE: ContextVar[_Lane | None] = ContextVar("lane", default=None)
 
 
@@ -273,7 +275,9 @@ class _Lane:
             self._told.add(self._registry.resolve(each).fingerprint)
         if isinstance(job.work, RunStage):
             self._given = list(map(self._item, count(), job.work.items))  # type: ignore[arg-type]
-            job.work = replace(job.work, items=tuple(self._given))
+            job.work = replace(
+                job.work, items=tuple(self._given), pins=_TABLES.pins(job.work.pins, self.ask)
+            )
         return job
 
     def _check(self) -> None:

@@ -65,6 +65,8 @@ def divisible(payload: Payload, envelope: Envelope, channel: str) -> ByRows | By
         return None
     if envelope.calls is not None:  # it waits, so more cores would not help
         return None
+    if envelope.tables or envelope.table:  # helpers have no tables
+        return None
     if issubclass(cls, KeyedFilter):  # a timer of any key may be due between any two events
         return None if cls.moves_clock() else ByKeys.of(payload, envelope, channel)
     return None if remembers(cls, envelope) else ByRows.of(payload, envelope, channel)

@@ -136,7 +136,7 @@ class KeeperRunner(FilterRunner):
         return mark.lower() == "true" if isinstance(mark, str) else bool(mark)
 
     def _key(self, given: Any, is_tombstone: bool) -> Any:
-        if (key := plain(given)) is None:
+        if (key := plain(given)) is None or (key == "" and self._spec.text):
             raise EventRefused(f"The row has no key in {', '.join(map(repr, self._spec.key))}.")
         if self._spec.text:
             key = plain(tuple(map(str, parts_of(key))))

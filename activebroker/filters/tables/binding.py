@@ -104,6 +104,11 @@ LOOKUPS: ContextVar[Lookups | None] = ContextVar("lookups", default=None)  # Non
 CURRENT_EVENT: ContextVar[Event | None] = ContextVar("current_event", default=None)
 
 
+def bound_pins() -> dict[str, Pin]:
+    """Those of the present piece of work, for another process that does it."""
+    return {name: view.pin for name, view in (LOOKUPS.get() or Lookups()).views.items()}
+
+
 def timed(events: Iterable[Event]) -> Iterable[Event]:
     """The events, each of which is the current one until the next is taken."""
     lookups = LOOKUPS.get()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import date
@@ -15,6 +15,7 @@ from activebroker.events import ANY, EventType
 from activebroker.events.paths import value_at
 from activebroker.filters.event_time.settings import PER_SECOND, TimeUnit
 from activebroker.filters.event_time.unit_check import FIRST_DATE, LAST_DATE
+from activebroker.filters.pickling.pickler import dumps
 from activebroker.filters.tables.binding import CURRENT_EVENT, LOOKUPS, View
 from activebroker.filters.tables.reference import SECOND, TableRef, TableSpec, nanoseconds
 from activebroker.filters.tables.store import Pin
@@ -39,6 +40,7 @@ class Table(Generic[T_co]):
         self.name, self.spec, self.type = name, spec, type
         self.ref = TableRef(name, spec.time, spec.unit)
         self._own: View | None = None  # the program's
+        self._original: Self = self  # of which `as_of` has made it
 
     def __getitem__(self, key: object) -> T_co:
         view, row = self._find(key, None)
@@ -133,6 +135,9 @@ class Table(Generic[T_co]):
         """Its present rows, outside a filter."""
         self._unbound()
 
+    def _join(self, membership: Any) -> None:
+        """A filter that reads it is about to run in this fabric."""
+
     def _unbound(self) -> NoReturn:
         raise InvalidFilter(
             f"Table {self.name!r} is not available here. A filter reads the tables that it "
@@ -178,8 +183,18 @@ def pickled_tables() -> Iterator[dict[TableRef, Table]]:
         yield found
     finally:
         _FOUND.reset(token)
-        if (outer := _FOUND.get()) is not None:
-            outer |= found
+
+
+def tables_in(filter: object) -> list[Table]:
+    """Of a filter that could be packed."""
+    with pickled_tables() as found:
+        dumps(dict(filter) if isinstance(filter, Mapping) else filter)
+    return [table._original for table in found.values()]
+
+
+def present_pins(filter: object) -> dict[str, Pin]:
+    """For a filter that runs outside a fabric."""
+    return {table.name: table._pin() for table in tables_in(filter)}
 
 
 def checked_unit(time: object, unit: str) -> str:

@@ -44,6 +44,7 @@ from activebroker.filters.runners.failed_events import failed_rows
 from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.results import RunContext
 from activebroker.filters.runners.table_keeper import KeeperRunner
+from activebroker.filters.runners.watch import WATCH
 from activebroker.filters.shared import News, Replicas
 from activebroker.filters.state.blocks import Ahead, States, Taken
 from activebroker.filters.tables.binding import Lookups
@@ -252,8 +253,9 @@ class Executor:
         late: list[Failure] = []
 
         def run() -> RunResult:
-            if work.pins:
-                late.extend(map(self._failure, self._lookups.advance(work.pins)))
+            if work.pins:  # like on_start, indexing a large table may take longer than an event
+                missed = WATCH.get().hook("on_start", self._lookups.advance, work.pins)
+                late.extend(map(self._failure, missed))
             if work.news is not None:
                 return RunResult()
             if work.interception is not None:

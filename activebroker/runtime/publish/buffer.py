@@ -454,4 +454,4 @@ def _cut(batch: Batch) -> list[Batch]:
 def _renumbered(batch: Batch, shift: int) -> Batch:
     seqs = pa.array(batch.seqs + shift)
     columns = batch.columns.set_column(0, batch.columns.schema.field(0), seqs)
-    return Batch(batch.supplier, batch.type, columns)
+    return Batch(batch.supplier, batch.type, columns, tombstones=batch.tombstones)

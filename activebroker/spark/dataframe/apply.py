@@ -23,6 +23,7 @@ from activebroker.filters import (
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.shipping.partitioning import remembers
 from activebroker.spark.dataframe.aligned import apply_aligned, is_aligned
+from activebroker.spark.dataframe.broadcast import broadcast_tables, with_tables
 from activebroker.spark.dataframe.conversions import change_refused, converted
 from activebroker.spark.dataframe.error_messages import Words
 from activebroker.spark.dataframe.frame import (
@@ -138,6 +139,7 @@ def apply(
         skip=skip,
         lost=lost,
         converted=tuple(each for each in numbers if each[0][0] in read),
+        tables=broadcast_tables(spec, envelope, df.sparkSession),
     )
     # A value that must not be is no reason to keep the row from whoever refuses it.
     wanted = None if where.keep is None else " OR ".join([f"({where.keep})", *task.misfits()])
@@ -249,12 +251,12 @@ def _masked(df: DataFrame, task: Task, stream: Column | None) -> DataFrame:
         # a condition makes rows of them.
         df = df.filter(_IN_PLACE)
     # Else Spark would move it below a join or a sort, where it gets other rows, in another order.
-    mask = boolean_udf("mask", task.mask).asNondeterministic()
+    mask = boolean_udf("mask", with_tables(task.tables, task.mask)).asNondeterministic()
     return df.filter(mask(named(stream), *contents(df, task.names)))
 
 
 def _mapped(df: DataFrame, task: Task, stream: Column | None, spec: FilterSpec) -> DataFrame:
     """What the filter forwards."""
     result = forwarded(df, task.names, spec.output)
-    run = partial(task.forwarded, result=pa.schema(arrow_of(result)))
+    run = with_tables(task.tables, partial(task.forwarded, result=pa.schema(arrow_of(result))))
     return df.select(named(stream), *contents(df, task.names)).mapInArrow(run, result)

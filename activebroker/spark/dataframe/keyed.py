@@ -30,6 +30,7 @@ from activebroker.events.paths import path_of
 from activebroker.filters import FilterSpec, KeyedFilter, key_fields
 from activebroker.filters.event_time.timescale import LAST_YEAR, TimeScale
 from activebroker.filters.keyed import scale_of, watermark_of
+from activebroker.spark.dataframe.broadcast import with_tables
 from activebroker.spark.dataframe.frame import (
     column,
     contents,
@@ -164,7 +165,7 @@ def _in_batch(rows: Rows, result: StructType, numbers: bool, scale: TimeScale) -
     if inside:
         df = df.sortWithinPartitions(*inside)
     df = df.drop(PLACE, *(f"{PART}{i}" for i in range(len(parts))))
-    return df.mapInArrow(rows.keyed.whole, result)
+    return df.mapInArrow(with_tables(rows.keyed.task.tables, rows.keyed.whole), result)
 
 
 def _times(rows: Rows, scale: TimeScale) -> Column:
@@ -201,10 +202,10 @@ def in_query(
     df = df.select(rows.supplier, bucket.cast("int").alias(BUCKET), *order, *fields)
 
     def step(key: Any, frames: Iterator[Any], state: Any) -> Iterator[Any]:
-        return keyed.step(frames, state)
+        return with_tables(keyed.task.tables, keyed.step)(frames, state)
 
     columns = f"`{BUCKET}` int, rows binary, newest binary, counts binary"
-    packed = df.mapInArrow(keyed.packed, columns)
+    packed = df.mapInArrow(with_tables(keyed.task.tables, keyed.packed), columns)
     made = packed.groupBy(column(BUCKET)).applyInPandasWithState(
         step, "rows binary", "state binary", "append", "NoTimeout"
     )

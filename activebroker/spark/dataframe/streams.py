@@ -67,6 +67,7 @@ class Task:
     skip: bool
     lost: Any
     converted: tuple[Converted, ...] = ()
+    tables: Any = None  # for `with_tables`
 
     def misfits(self) -> list[str]:
         """Conditions in SQL, one of which holds for each row that cannot be an event."""

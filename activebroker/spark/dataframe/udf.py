@@ -12,6 +12,7 @@ from activebroker.core.errors import InvalidFilter
 from activebroker.events import EventType
 from activebroker.filters import FilterSpec, analyse, pack
 from activebroker.filters.shipping.partitioning import remembers
+from activebroker.spark.dataframe.broadcast import broadcast_tables, with_tables
 from activebroker.spark.dataframe.frame import check_columns
 from activebroker.spark.dataframe.header import HeaderUse
 from activebroker.spark.dataframe.streams import KEY, Task, alone, skips
@@ -70,6 +71,7 @@ def udf(
         (each.name,) for each in type.schema if each.name in names and not each.nullable
     )
     task = Task(envelope, names, required, skip=skips(on_error), lost=None)
+    decide = with_tables(broadcast_tables(spec, envelope, active), task.mask)
 
     name = spec.name  # spec itself must not travel: it is of modules that executors lack
 
@@ -81,7 +83,7 @@ def udf(
             yield (pa.nulls(len(given[0]), pa.string()), *given)
 
     def mask(batches: Columns) -> Iterator[pa.Array]:
-        return task.mask(columns(batches))
+        return decide(columns(batches))
 
     function = boolean_udf(name, mask)
     function.fields = names

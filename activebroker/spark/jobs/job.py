@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 
 import msgspec
@@ -25,6 +25,8 @@ from activebroker.filters import (
 )
 from activebroker.filters.event_time.progress import progress
 from activebroker.filters.event_time.timescale import Time
+from activebroker.filters.tables.binding import Lookups
+from activebroker.filters.tables.store import Pin
 from activebroker.spark.jobs.rows import Layout
 
 
@@ -86,6 +88,7 @@ class Job:
     starts: tuple[int, ...]
     states: dict[str, bytes]
     progress: dict[int, list[Progress]]
+    pins: dict[str, Pin] = field(default_factory=dict)  # its tables, with all their rows
 
     def run(self, received: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """Run one task. Each message comes with its batch, and the first row it is about."""
@@ -96,6 +99,7 @@ class Job:
         layout = Layout(payload.input, [registry.resolve(type) for type in self.types])
         indices = [index for index, _ in self.batches]
         runner = self._runner()
+        (lookups := Lookups()).advance(self.pins)
         restored: set[str] = set()
         messages: list[tuple[int, int, Message]] = []
         table = pa.Table.from_batches(parts)
@@ -107,7 +111,7 @@ class Job:
             restored.add(stream)
             before = (progress(*each) for each in self.progress.get(number, ()))
             batch = Batch(supplier, layout.types[index], columns, tombstones=tombstones)
-            result = runner.run([*before, batch])
+            result = lookups.during(runner.run, [*before, batch])
             messages += [(number, row, message) for message in _messages(result)]
             if result.stopped:
                 break

@@ -31,6 +31,7 @@ from activebroker.filters.event_time.progress import is_progress, progress, time
 from activebroker.filters.intercepts import Interception
 from activebroker.filters.runners.results import NO_CONTEXT, RunContext
 from activebroker.filters.shipping.partitioning import remembers
+from activebroker.filters.tables.binding import bound_pins
 from activebroker.matching import Interest
 from activebroker.spark.jobs.executors import check
 from activebroker.spark.jobs.job import (
@@ -258,6 +259,7 @@ class SparkRunner:
             starts=tuple(np.cumsum([0, *(batch.num_rows for batch in batches[:-1])]).tolist()),
             states={s: self._states[s] for s in streams if s in self._states},
             progress={number: each for number, each in before.items() if each},
+            pins=bound_pins(),
         )
         table = layout.table(
             (index, task_of[self._stream(batch)], batch)
