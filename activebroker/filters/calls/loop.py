@@ -134,7 +134,10 @@ class CallLoop(asyncio.SelectorEventLoop):
                 await asyncio.wait([attempt], timeout=timeout)
             finally:
                 is_late = attempt.cancel()
-            result, error = (None, self._overdue()) if is_late else attempt.result()
+            if is_late or attempt.cancelled():
+                result, error = None, self._overdue() if is_late else asyncio.CancelledError()
+            else:
+                result, error = attempt.result()
             if error is None or not retries or isinstance(error, InvalidFilter):
                 return result, error
             await asyncio.sleep(back_off * self._random.uniform(0.5, 1))

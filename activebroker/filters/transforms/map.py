@@ -8,6 +8,7 @@ from typing import Any, ClassVar, Literal
 
 from activebroker.core.errors import InvalidFilter
 from activebroker.events import Event, EventType
+from activebroker.filters.calls.options import is_async
 from activebroker.filters.filter import refuse_unrun
 from activebroker.filters.needs import Needs
 from activebroker.filters.shipping.validation import check_mapper
@@ -33,11 +34,11 @@ class Map(Transform):
 
     def __init__(
         self,
-        function: Callable[[Any], object],
+        function: Callable[..., object],
         *,
         output: type | None = None,
         stateless: bool = False,
-        deterministic: bool = True,
+        deterministic: bool | None = None,
         on_error: Literal["skip", "stop"] = "skip",
         needs: Needs | None = None,
     ) -> None:
@@ -45,6 +46,8 @@ class Map(Transform):
         if output is None:
             found = output_of(function, self._many)
             self._output, self._part = (object, found) if isinstance(found, tuple) else (found, ())
+        usual = {"stateless": False, "deterministic": not is_async(function), "on_error": "skip"}
+        deterministic = not is_async(function) if deterministic is None else deterministic
         if {type(stateless), type(deterministic)} != {bool} or not isinstance(needs, Needs | None):
             raise InvalidFilter("stateless and deterministic are True or False; needs is a Needs.")
         given = {
@@ -53,7 +56,7 @@ class Map(Transform):
             "on_error": on_error,
             "needs": needs,
         }
-        self._declare({name: v for name, v in given.items() if v != getattr(Map, name, None)})
+        self._declare({name: v for name, v in given.items() if v != usual.get(name)})
 
     def _output_for(self, events: EventType) -> type | None:
         return class_at(events, self._part) if self._part else self._output

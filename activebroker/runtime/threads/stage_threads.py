@@ -62,7 +62,7 @@ class StageThreads:
         self._store = Store(self.blocks, lock=threading.Lock())
         self._place = Place(name, key, limits, Pool(self._store.size), registry, post)
         self._ahead: dict[str, StageProxy] = {}  # by channel: the worker that has read its state
-        self._closing: list[threading.Event] = []  # of logs, sinks and workers
+        self._closing: list[threading.Event] = []  # of logs, sinks, workers and async filters
         self._reading: Strand | None = None  # reads ahead, which takes long
 
     def load(self, spec: StageSpec) -> None:
@@ -134,7 +134,8 @@ class StageThreads:
             if worker.seat is not None:
                 worker.seat.ended = True
             worker.strand.end(worker.close)
-            if isinstance(worker.executor.spec.role, LogRole | SinkRole) or worker.seat:
+            writes = isinstance(worker.executor.spec.role, LogRole | SinkRole)
+            if writes or worker.seat or worker.strand.waits:
                 self._closing = [*(e for e in self._closing if not e.is_set()), worker.closed]
 
     def close(self) -> None:

@@ -7,7 +7,7 @@ import re
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
@@ -121,7 +121,8 @@ class SparkRunner:
                 self._run(batches, result)
                 batches = []
                 if not result.stopped and item in self._states:
-                    result.extend(self._here([item]).run([item]))
+                    with closing(self._here([item])) as runner:
+                        result.extend(runner.run([item]))
                     del self._states[item]
         self._run(batches, result)
         return result
@@ -130,16 +131,16 @@ class SparkRunner:
         """Run `on_idle` of every instance."""
         if not self._states:
             return RunResult()
-        runner = self._here(self._states)
-        result = runner.idle()
-        self._states = runner.snapshot()
+        with closing(self._here(self._states)) as runner:
+            result = runner.idle()
+            self._states = runner.snapshot()
         return result
 
     def intercept(self, call: Interception) -> RunResult:
         """Run the intercept hooks of every instance."""
-        runner = self._here(self._states)
-        result = runner.intercept(call)
-        self._states = runner.snapshot()
+        with closing(self._here(self._states)) as runner:
+            result = runner.intercept(call)
+            self._states = runner.snapshot()
         return result
 
     def end_all(self) -> RunResult:
@@ -159,9 +160,9 @@ class SparkRunner:
 
     def reconfigure(self, payload: Payload, envelope: Envelope) -> None:
         """Give all instances, and those that are made later, the parameters of another payload."""
-        runner = self._here(self._states)
-        runner.reconfigure(payload, envelope)
-        self._states = runner.snapshot()
+        with closing(self._here(self._states)) as runner:
+            runner.reconfigure(payload, envelope)
+            self._states = runner.snapshot()
         self._payload, self._envelope = payload, envelope
         self._spark = None  # with the Column of the old predicate
 

@@ -40,6 +40,10 @@ class Hooked(Counts):
     def on_load(self, load): ...
 
 
+async def awaited(*_):
+    return True
+
+
 def having(cls, **attributes):
     return type("Variant", (cls,), attributes)
 
@@ -122,6 +126,8 @@ ATTEMPTS = {
     ),
     (F.SWITCH, F.LOG): lambda s: s.log.subscribe().switch(s.hits),
     (F.PUBLISH_ONCE, F.CAUSAL): lambda s: s.causal.publish_once([], supplier="a", number=0),
+    (F.ASYNC, F.KEYED): lambda s: s.hits.derive(having(Keyed, enqueue=awaited)),
+    (F.ASYNC, F.EACH): lambda s: s.hits.derive_each({"a": awaited}),
     (F.KEYED, F.INTERCEPTS): lambda s: s.hits.derive(having(Keyed, on_load=Hooked.on_load)),
     (F.INTERCEPTS, F.SHARED_OBJECTS): lambda s: s.hits.derive(having(Hooked, n=ab.Shared(0))),
     (F.PARTIAL, F.IDLE_TIMEOUT): lambda s: window(partial=True, idle_timeout=1),

@@ -152,14 +152,12 @@ METHODS = {
         ("a partial of one that is async", functools.partialmethod(awaits), f"{name} is async"),
     )
 }
+del METHODS["enqueue, async"]
 METHODS["a static enqueue"] = (with_method("enqueue", staticmethod(print)), "cannot forward")
 METHODS["an enqueue of the class"] = (with_method("enqueue", classmethod(print)), "cannot forward")
 FUNCTIONS = {
-    "async": (answer, "answer is async"),
-    "an async lambda in a partial": (functools.partial(answer), "is async"),
-    "a partial of a partial": (functools.partial(functools.partial(answer)), "is async"),
-    "an async method": (Answers().asks, "asks is async"),
-    "an object with an async call": (Answers(), "is async"),
+    "an async generator function": (yields_later, "yields_later is async"),
+    "no argument left of an async one": (functools.partial(answer, 1), "cannot be called with"),
     "a generator function": (items, "items is a generator function"),
     "two arguments": (pair, "cannot be called with"),
     "two arguments of a method": (Answers().pair, "cannot be called with"),
@@ -320,5 +318,5 @@ def test_what_a_call_made_and_nobody_runs_is_an_error_of_the_event(
 def test_derive_refuses_before_anything_is_asked_of_the_fabric(fabric: ab.Fabric) -> None:
     channel = fabric.channel("numbers", object)
     with pytest.raises(InvalidFilter, match="is async"):
-        channel.derive(answer, name="odd")
+        channel.derive(yields_later, name="odd")
     assert "odd" not in str(fabric.status())
