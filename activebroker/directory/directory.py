@@ -9,7 +9,7 @@ where filters run in `placement/moves.py` and `handlers/reconfiguration.py`.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from itertools import chain
@@ -44,7 +44,7 @@ from activebroker.directory.handlers.sources import Sources
 from activebroker.directory.handlers.stopped_upgrades import StoppedUpgrades
 from activebroker.directory.handlers.switches import switch
 from activebroker.directory.handlers.watermarks import Watermarks
-from activebroker.directory.logs.consumer_groups import Groups, with_lag
+from activebroker.directory.logs.consumer_groups import Groups
 from activebroker.directory.logs.numbered_batches import begin_batch, end_batch
 from activebroker.directory.logs.replays import remind, start_replay
 from activebroker.directory.model.channels import Root
@@ -62,7 +62,9 @@ from activebroker.directory.relays.trees import Trees
 from activebroker.directory.status.connectors import Connectors
 from activebroker.directory.status.move_stories import Stories
 from activebroker.directory.status.report import listing, report, view_of
+from activebroker.directory.status.summary import Summary
 from activebroker.directory.status.totals import Gatherer
+from activebroker.directory.tables.tables import Tables
 from activebroker.protocol.copies import CopyFailed, CopyOpened, CopyWritten, Stored
 from activebroker.protocol.flows import FlowDropped
 from activebroker.protocol.groups import AwaitGroup, OpenGroup, ResetGroup, SyncGroup
@@ -113,9 +115,10 @@ from activebroker.protocol.requests import (
 from activebroker.protocol.routing import RoutesChanged
 from activebroker.protocol.sharing import JoinHome, ToHome
 from activebroker.protocol.sources import AddSource, ChangeSource, CommitSource, DescribeConnector
-from activebroker.protocol.specs import REGISTRAR, Member
+from activebroker.protocol.specs import Member
+from activebroker.protocol.tables import PinTables, SyncTable
 from activebroker.protocol.timers import DirectoryTimer
-from activebroker.protocol.totals import FabricTotals, GatherTotals, NodeTotals
+from activebroker.protocol.totals import GatherTotals
 from activebroker.protocol.watermarks import HoldWanted, IdlenessAsked, ReviewWanted, StallSeen
 from derivation.initiator import DeadlinePassed
 from derivation.protocol import Prepared, Refused, Started
@@ -177,6 +180,9 @@ class Directory:
         )
         self._watermarks = Watermarks(context, wiring, self._sources, self._resumption)
         self._gatherer = Gatherer(context)
+        parts = self._connectors, self._scheduler, self._stories, self._membership, self._groups
+        self._summary = Summary(context, *parts, self.copies)
+        self.tables = Tables(context, queue, self._sources, self._resumption)
         self._audit = Audit(context)
         self._permissions = Permissions(context, self._audit)
         self._invitations = Invitations(context, queue, teardown, self._audit, self._obstacle)
@@ -211,7 +217,8 @@ class Directory:
                     self.context, self._stories, done, lacks, clients, data, self._scheduler.parked
                 )
             case GatherTotals():
-                self._gatherer.gather(body, caller, self._writing_nodes, self._totals, done)
+                summary = self._summary
+                self._gatherer.gather(body, caller, summary.writing_nodes, summary.totals, done)
             case ListChannels():
                 done(listing(self.context, body, self._permissions.limited(caller)), None)
             case Attach():
@@ -224,6 +231,8 @@ class Directory:
                 self._groups.request(body, done)
             case DescribeFilter(channel):
                 describe_filter(self.context, self._upgrades, channel, done)
+            case SyncTable():
+                self.tables.sync(caller, body, done)
             case ReadLetters():
                 dead_letters.read(self.context, body, done)
             case CommitSource():
@@ -244,30 +253,6 @@ class Directory:
                 else:
                     self._membership.prove(bearer, lambda: self._submit(body, done, caller))
 
-    def _writing_nodes(self) -> set[str]:
-        """The nodes with logs or connectors."""
-        return {e.home for e in self.graph.logs} | {e.at for e in self._connectors.rows({})}
-
-    def _totals(self, nodes: Mapping[str, NodeTotals], silent: int) -> FabricTotals:
-        members = [each for name, each in self.members.items() if name != REGISTRAR]
-        brokers = sum(each.is_broker for each in members)
-        logs = {name: (e.first, e.next) for node in nodes.values() for name, e in node.logs.items()}
-        return FabricTotals(
-            brokers=brokers,
-            programs=len(members) - brokers,
-            silent=silent,
-            channels=len(self.graph.channels),
-            unplaced=len(self._scheduler.parked),
-            copies=len(self.context.living_registrars) or 1,
-            moving=len(self._stories.under_way()),
-            moves=dict(self._stories.counts),
-            broker_deaths=self._membership.broker_deaths,
-            program_deaths=self._membership.program_deaths,
-            data=None if self.copies is None else self.copies.status(),
-            groups=with_lag(self._groups.rows(), logs),
-            connectors=self._connectors.rows(nodes),
-        )
-
     def _submit(self, body: ChangeRequest, done: Done, caller: str) -> None:
         change = self._permissions.guarded(caller, body, self._change(body))
         if isinstance(body, Subscribe | Derive | Reconfigure | SwitchChannel):
@@ -287,6 +272,8 @@ class Directory:
         submit = partial(self._queue.submit, change, done, *how)
         if isinstance(body, Move):
             self._moves.before_its_turn(body, submit, done)
+        elif isinstance(body, CloseChannel):
+            self.tables.before_closing(body.name, submit)
         else:
             submit()
 
@@ -368,6 +355,8 @@ class Directory:
                 self.copies.review()
             case "resume", str(name):
                 self._resumption.review(name)
+            case "tables", _:
+                self.tables.review()
             case "sources", _:
                 self._sources.review()
             case "replay", str(name):
@@ -434,6 +423,8 @@ class Directory:
         match body:
             case BreachSeen():
                 self._invitations.breached(body)
+            case PinTables():
+                self.tables.pin(source, body)
             case CutsMade():
                 self._checkpoints.cuts_made(source, body)
             case CheckpointTaken():

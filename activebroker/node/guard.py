@@ -80,6 +80,7 @@ class Guard:
         deliver: Callable[[str, Body, Buffers], None],
     ) -> None:
         self.invited: dict[str, Invited] = {}  # as the directory has last told
+        self.lends: Callable[[str, str], bool] | None = None  # whether a node may have a block
         self._plane = plane
         self._context = plane.context
         self._peers = peers
@@ -173,8 +174,9 @@ class Guard:
             case Rule.FAILURES:
                 passes = member_of(context.here) == member_of(source)
             case Rule.NO_BLOCKS:
-                self._deny_blocks(source, body)
-                passes = False
+                lends = self.lends if isinstance(body, FetchBlock) else None
+                if not (passes := lends is not None and lends(source, body.name)):
+                    self._deny_blocks(source, body)
             case Rule.ANSWER:
                 call = self._calls.pending.get(body.id)
                 passes = call is not None and call.to == source
@@ -218,10 +220,12 @@ class Guard:
         return body if spec.supplier is None or permit.relayed else replace(body, recovers=False)
 
     def _check_events(self, source: str, body: Events) -> None:
-        if body.type == ANY.fingerprint or body.placement is not None:
-            raise Breach("pickled events" if body.placement is None else "events of a log")
+        if body.type == ANY.fingerprint:
+            raise Breach("pickled events")
         for flow, inlet in body.to:
             permit = self._own_flow(source, flow, inlet)
+            if body.placement is not None and permit is not None and not permit.spec.cuts:
+                raise Breach("events of a log")
             if permit is None or permit.spec.supplier is None:
                 continue
             if body.supplier != permit.spec.supplier:

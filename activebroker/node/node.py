@@ -111,6 +111,7 @@ from activebroker.protocol.messages import (
 from activebroker.protocol.routing import ToRouter
 from activebroker.protocol.sharing import FromHome
 from activebroker.protocol.specs import UNPLACED, Member
+from activebroker.protocol.tables import TablesPinned
 from activebroker.protocol.timers import Timer
 from derivation.protocol import Prepared, Refused, Started
 
@@ -186,6 +187,7 @@ class Node(Components):
                 era=era,
             )
             self.directory = Directory(me, outside, budget, stored)
+            self.guard.lends = self.directory.tables.lends
             self.plane.blocks.adopt(stored.blocks if stored else {})
 
     def handle(self, input: Input, now: float) -> list[Effect]:
@@ -298,12 +300,16 @@ class Node(Components):
                 self.registry.resolve(description)
             case CutsStored(stage_id):
                 self.stages.cuts_stored(stage_id)
-            case CheckpointStored(stage_id):
-                self.stages.checkpoint_stored(stage_id)
+            case CheckpointStored(stage_id, floor):
+                self.stages.checkpoint_stored(stage_id, floor)
+            case TablesPinned():
+                self.stages.readers.answered(body)
             case FromHome():
                 self.stages.news(body)
             case FetchBlock() | Block():
                 self.plane.blocks.receive(source, body, buffers)
+                if isinstance(body, Block):
+                    self.plane.tables.arrived(source, body.name, buffers)
             case HoldBlocks():
                 self.stages.holds.hold_for(source, body)
             case BlocksHeld():

@@ -86,6 +86,7 @@ from activebroker.protocol.roles import (
 from activebroker.protocol.sources import ReportConnector, SourceOrder
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.status import NodeStatus
+from activebroker.protocol.tables import AwaitInput
 from activebroker.protocol.totals import ReportTotals
 from activebroker.protocol.watermarks import (
     HoldSupplier,
@@ -142,6 +143,8 @@ class Orders:
                 self._feed(order, done)
             case AwaitBacklog():
                 self.backlogs.wait(order, done)
+            case AwaitInput():
+                self._stages.readers.await_input(order, done)
             case LocateInLog():
                 self._lookups.locate(order, done)
             case AwaitLogEnd(stage_id):
@@ -210,7 +213,7 @@ class Orders:
         """Carry out an order at once; return the answer."""
         assert not isinstance(order, FeedLetters | SourceOrder)
         assert not isinstance(order, Deploy | CopyAhead | ChangeStage | AwaitBacklog | SwitchOrder)
-        assert not isinstance(order, LocateInLog | AwaitLogEnd)
+        assert not isinstance(order, LocateInLog | AwaitLogEnd | AwaitInput)
         match order:
             case OpenOutlet(outlet, channel, supplier, stream, again):
                 opened = self._outlets.open(outlet, channel, supplier, stream, again)
@@ -362,6 +365,7 @@ class Orders:
             return
         stage.replay.begin(order, self._context.registry, lambda answer: done(answer, None))
         stage.outbox.allow_burst()
+        stage.tables.refresh()  # the row that an event has lacked may be there by now
         self._plane.touch(order.stage)
 
     def _close_outlet(self, outlet_id: int, finished: bool) -> None:

@@ -65,6 +65,7 @@ def _free(node: Components, peer: str) -> None:
 def _lose_fabric(node: Components, acknowledged: dict[int, int], left: Legacy) -> None:
     node.detector.orphan()
     node.moves.abandon()
+    node.plane.tables.abandon()
     if node.departure.departs:
         is_final = node.detector.barred is not None
         node.departure.begin(replace(left, reason=node.orphaned, is_final=is_final))

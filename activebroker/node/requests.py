@@ -15,6 +15,7 @@ from activebroker.core.errors import (
 )
 from activebroker.directory.engine.context import Done
 from activebroker.node.components import Components
+from activebroker.node.dataplane.table_replicas import PROGRAM, Stores
 from activebroker.node.effects import (
     GiveHelp,
     Reply,
@@ -27,6 +28,7 @@ from activebroker.protocol.messages import Call
 from activebroker.protocol.orders import Order
 from activebroker.protocol.portions import Help
 from activebroker.protocol.requests import ChangeRequest, Join, Leave, Question
+from activebroker.protocol.tables import ReadTable
 from activebroker.protocol.totals import ReportTotals
 
 log = logging.getLogger(__name__)
@@ -38,7 +40,16 @@ def make_request(node: Components, request: RequestMade) -> None:
             node.peers.members = {member.name: member for member in result}
         if isinstance(request.body, Leave) and node.orphaned:
             error = None  # it is in no fabric, as it asked; the last broker hears no more
-        node.context.effects.append(Reply(request.id, result, error))
+        if isinstance(request.body, ReadTable) and error is None:
+            node.plane.tables.follow(PROGRAM, {request.body.channel: result}, fetched)
+        else:
+            node.context.effects.append(Reply(request.id, result, error))
+
+    def fetched(stores: Stores | None) -> None:
+        if stores is None:
+            make_request(node, request)
+        else:
+            node.context.effects.extend(Reply(request.id, e.pin()) for e in stores.values())
 
     body = request.body
     if isinstance(body, Leave) and body.name == node.name:

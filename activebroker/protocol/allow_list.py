@@ -22,6 +22,7 @@ from activebroker.protocol import (
     routing,
     sharing,
     sources,
+    tables,
     totals,
     watermarks,
 )
@@ -39,7 +40,9 @@ class Rule(Enum):
     OF_FLOW = auto()  # about a flow to the sender, or a subscriber that it may have
     HAND_OVER = auto()  # as the origin of a move
     FAILURES = auto()  # to a process of the same member
-    NO_BLOCKS = auto()  # it is answered as if the block were missing
+    NO_BLOCKS = (
+        auto()
+    )  # it is answered as if the block were missing, except for a table that it may read
     REPORT = auto()  # to the directory, about the sender's own stage, outlet or part in a move
     ANSWER = auto()  # to a call to the sender
     CALL = auto()  # to the directory, with one of the following
@@ -82,6 +85,7 @@ _KINDS: dict[Rule, tuple[type, ...]] = {
         watermarks.HoldWanted,
         watermarks.IdlenessAsked,
         watermarks.StallSeen,
+        tables.PinTables,
         sharing.JoinHome,
         sharing.ToHome,
         moves.Prepared,
@@ -114,7 +118,12 @@ _KINDS: dict[Rule, tuple[type, ...]] = {
         letters.ReplayLetters,
         letters.DiscardLetters,
     ),
-    Rule.OWN_VIEW: (requests.ReportStatus, requests.ListChannels),
+    Rule.OWN_VIEW: (
+        requests.ReportStatus,
+        requests.ListChannels,
+        tables.SyncTable,
+        tables.ReadTable,
+    ),
     Rule.NEVER: (
         messages.CutsMade,  # a member's process runs no partitioner
         # Only the directory says these.
@@ -124,6 +133,7 @@ _KINDS: dict[Rule, tuple[type, ...]] = {
         messages.ExpectFlow,
         messages.CheckpointStored,
         messages.CutsStored,
+        tables.TablesPinned,
         messages.PrepareMove,
         messages.SwapFlows,
         moves.Proceed,

@@ -45,6 +45,7 @@ from activebroker.protocol.routing import ClientsChanged, RoutesChanged, ToRoute
 from activebroker.protocol.sharing import FromHome, JoinHome, ToHome
 from activebroker.protocol.specs import Checkpoint, Cut, FlowSpec, Member, Offset
 from activebroker.protocol.stage_spec import StageSpec
+from activebroker.protocol.tables import PinTables, TablesPinned
 from activebroker.protocol.watermarks import HoldWanted, IdlenessAsked, ReviewWanted, StallSeen
 from derivation.protocol import (
     Cancel,
@@ -123,6 +124,7 @@ class CheckpointStored(Message, frozen=True):
     """Directory to a stage's node: it has the last checkpoint of the stage."""
 
     stage: int
+    floor: int = 0  # for a table's keeper: the oldest version that a reader may need
 
 
 class CutsMade(Message, frozen=True):
@@ -233,6 +235,7 @@ class Expelled(Message, frozen=True):
 ToDirectory = (
     CheckpointTaken
     | CutsMade
+    | PinTables
     | OutletDrained
     | LettersPosted
     | FlowRefused
@@ -282,6 +285,8 @@ Body = (
     | CheckpointStored
     | CutsMade
     | CutsStored
+    | PinTables
+    | TablesPinned
     | JoinHome
     | ToHome
     | FromHome

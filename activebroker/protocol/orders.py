@@ -13,6 +13,7 @@ from activebroker.protocol.sources import ReportConnector, SourceOrder
 from activebroker.protocol.specs import FlowSpec, Horizon, LogInfo, Offset, Offsets, Request, Since
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.status import NodeStatus
+from activebroker.protocol.tables import AwaitInput
 from activebroker.protocol.totals import OTHER, ReportTotals
 from activebroker.protocol.watermarks import (
     HoldSupplier,
@@ -403,6 +404,7 @@ Order = (
     | ForgetSaved
     | FinishFlow
     | AwaitBacklog
+    | AwaitInput
     | ReportSent
     | ReportOffsets
     | SetPredicate

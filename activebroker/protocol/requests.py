@@ -23,6 +23,7 @@ from activebroker.protocol.specs import (
     Since,
 )
 from activebroker.protocol.status import Status
+from activebroker.protocol.tables import ReadTable, SyncTable
 from activebroker.protocol.totals import GatherTotals, NodeTotals
 
 
@@ -284,6 +285,8 @@ Question = (
     | ListChannels
     | TellStory
     | ReadShared
+    | SyncTable
+    | ReadTable
     | ReadLetters
     | DescribeFilter
     | CommitSource

@@ -46,6 +46,10 @@ class SinkRole(_Role, frozen=True):
     is_new: bool = False  # no other place has it open
 
 
+class KeeperRole(_Role, frozen=True):
+    """Keeps the rows of a lookup table, and checkpoints each change of them at once."""
+
+
 class PartRole(_Role, frozen=True):
     """Runs the partitioner, a key group or the merger of a filter on several brokers."""
 
@@ -53,4 +57,6 @@ class PartRole(_Role, frozen=True):
     cuts: tuple[Cut, ...] = ()  # of a partitioner: those since its last checkpoint
 
 
-Role = FilterRole | RelayRole | BranchRole | SequencerRole | LogRole | SinkRole | PartRole
+Role = (
+    FilterRole | RelayRole | BranchRole | SequencerRole | LogRole | SinkRole | KeeperRole | PartRole
+)

@@ -194,7 +194,7 @@ class FlowSpec(msgspec.Struct, frozen=True):
     right: str = ""  # it carries only the rows that this allows: see `matching/rights.py`
     member: str = ""  # the invited member whose subscription or filter it is
     aligns: bool = False  # the subscriber puts events in time order itself
-    cuts: bool = False  # the subscriber is a partitioner, and needs the offset of each row
+    cuts: bool = False  # the subscriber partitions or reads tables, and needs each row's offset
 
 
 class SavedOutput(msgspec.Struct, frozen=True, array_like=True):

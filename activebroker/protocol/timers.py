@@ -7,6 +7,7 @@ from typing import Literal
 DirectoryTimer = (
     tuple[Literal["move", "paths"], int]
     | tuple[Literal["lease", "returned", "replay", "recover", "resume", "copies", "sources"], str]
+    | tuple[Literal["tables"], str]
 )
 Timer = (
     Literal["tick", "beat", "blocks", "awaited", "departure"]

@@ -19,6 +19,7 @@ from activebroker.protocol.messages import (
     StateRefused,
 )
 from activebroker.protocol.sharing import JoinHome, ToHome
+from activebroker.protocol.tables import PinTables
 from activebroker.protocol.watermarks import HoldWanted, IdlenessAsked, ReviewWanted, StallSeen
 from derivation.protocol import Prepared, Refused, Started
 
@@ -51,6 +52,8 @@ def counts(context: Context, moves: Mapping[int, PlannedMove], source: str, body
             return is_own(name)
         case IdlenessAsked(name) | StallSeen(name):
             return is_own(name)
+        case PinTables(name):  # a channel that is closed may be forgotten
+            return is_own(name) or name not in graph.channels
         case OutletDrained(id):
             outlet = context.outlet(id)
             return outlet is not None and outlet.node == source

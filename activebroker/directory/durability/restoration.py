@@ -10,7 +10,7 @@ from activebroker.directory.engine.context import Context
 from activebroker.directory.model.channels import Channel, Derived, Root
 from activebroker.directory.model.derivation import Definition, NoCheckpoint, Placement
 from activebroker.directory.model.parts import SUPPLIER
-from activebroker.directory.model.roles import Log, Partitioner, Sequencer
+from activebroker.directory.model.roles import Keeper, Log, Partitioner, Sequencer
 from activebroker.directory.persistence.format import (
     ABSENT,
     BASE,
@@ -18,10 +18,12 @@ from activebroker.directory.persistence.format import (
     CHECKPOINT,
     CUT,
     LARGE_STATE,
+    LOADED,
     OFFSETS,
     RETURNED,
     SHARED,
     STATE,
+    STRETCHES,
     SUBSCRIBER,
     Declaration,
     Derivation,
@@ -37,6 +39,7 @@ from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.copies import CODE
 from activebroker.protocol.roles import BranchRole, LogRole, PartRole, Role, SinkRole
 from activebroker.protocol.specs import UNPLACED, Checkpoint, Cut, Had, Offsets, SavedOutput
+from activebroker.protocol.tables import Stretch
 from derivation.protocol import InBlocks, State
 
 
@@ -123,8 +126,14 @@ def _derived(
         if isinstance(channel, Partitioner):
             cuts = (decode(value, type=Cut) for value in records.of(CUT, name).values())
             channel.cuts = tuple(sorted(cuts, key=lambda cut: (cut.upto, cut.supplier)))
+        for supplier, value in sorted(records.of(STRETCHES, name).items()):
+            channel.recovery.stretches[supplier] = decode(value, type=list[Stretch])
     else:
         channel.definition.restored = True  # it begins anew with its suppliers
+    for table, value in sorted(records.of(LOADED, name).items()):
+        channel.recovery.loaded[table] = decode(value, type=int)
+    if isinstance(channel, Keeper) and channel.checkpoint is not None:
+        channel.publish(channel.checkpoint)
     if channel.shared is not None:
         shared = records.of(SHARED, name)
         entries = {int(each): shared[each] for each in shared if each != BASE}

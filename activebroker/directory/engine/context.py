@@ -74,7 +74,8 @@ class Context:
         closing may end it."""
         if not self.records.durable or not isinstance(made, Derived) or made.closed:
             return False
-        below = self.graph.below(made)
+        below = [*self.graph.below(made)]
+        below += [e for one in (made, *below) for e in self.graph.readers(one.name)]
         return made.definition.lease is None or any(
             e.definition.lease is None and not e.closed for e in below
         )

@@ -45,13 +45,14 @@ from activebroker.directory.model.redeployment import (
     remedy,
 )
 from activebroker.directory.model.rights import check_right, right_of
-from activebroker.directory.model.roles import Log, Sink
+from activebroker.directory.model.roles import Keeper, Log, Sink
 from activebroker.directory.persistence.format import CHANNEL
 from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.placement.leases import Leases
 from activebroker.directory.plans.deployment import deploy
 from activebroker.directory.plans.planner import Input, default_name, plan_for
 from activebroker.directory.recovery.teardown import Teardown
+from activebroker.directory.tables.references import check_name, check_tables, with_defaults
 from activebroker.events import ANY, describe
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.requests import Derive
@@ -84,6 +85,8 @@ class Derivations:
     ) -> Change[ChannelInfo]:
         """Derive a channel, or find the one that an equal request has derived."""
         right = right_of(self._context.invited, body.node, body.envelope.author)
+        if body.envelope.table is not None:
+            body = with_defaults(self._context, body, right)
         find = partial(found_again, body=body, is_parked=is_parked, right=right)
         if body.again and self._context.records.durable:
             stored = self._graph.channels.get(body.name or "")
@@ -116,6 +119,8 @@ class Derivations:
         if known is not None:
             yield from self._close_orphan(known, body, right)
         check_sink(self._graph, parent, body)
+        check_name(graph, name)
+        check_tables(self._context, body.envelope)
         replays = yield from plan_replays(logs, body.since, not body.started)
         inputs = {each: Input(source, replays.get(each)) for each, source in sources.items()}
         plan = plan_for(graph, body, name, inputs, right, self._context.records.durable)
@@ -126,7 +131,7 @@ class Derivations:
             yield from self._require(child)
         if is_away:
             yield from self._teardown.recover(child, f"{body.at!r} is away")
-        if isinstance(child, Log | Sink):
+        if isinstance(child, Log | Sink | Keeper):
             yield from start_replays(self._context, self._wiring, parent)
         remind_later(self._context, child)
         return replace(child.info, warning=beside_twin(self._graph, child))

@@ -44,7 +44,7 @@ class Inquiry:
         found: set[str] = set()
         for source in made.sources if names else ():
             if isinstance(source, Root):
-                found |= yield from self._at_suppliers(source, names, holder)
+                found |= yield from self.at_suppliers(source, names, holder)
                 for relay in self._graph.relays_of(source):
                     if relay.supplier in names and made.name in relay.subscribers:
                         found |= yield from self._on_the_way(relay, [relay.supplier])
@@ -70,7 +70,7 @@ class Inquiry:
             found |= {merged[each] for each in (yield from self._on_the_way(channel, merged))}
         return {prefix + each for each in found}
 
-    def _at_suppliers(self, root: Root, names: Names, holder: str) -> Change[set[str]]:
+    def at_suppliers(self, root: Root, names: Names, holder: str) -> Change[set[str]]:
         found: set[str] = set()
         outlets = {each.supplier: each for each in root.outlets.values() if each.supplier}
         programs = sorted(name for name in names if name in outlets and not outlets[name].source)

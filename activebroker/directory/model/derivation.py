@@ -8,6 +8,7 @@ from enum import Enum, auto
 from activebroker.directory.model.parts import Stage
 from activebroker.filters import Envelope
 from activebroker.protocol.specs import Checkpoint, Had, Horizon, Offsets, Replay
+from activebroker.protocol.tables import Stretch
 
 
 @dataclass(slots=True)
@@ -60,6 +61,11 @@ class Recovery:
     awaits: bool = False  # a stage keeps events for subscribers that are to join the fabric again
     # By inlet, the subscriptions that were lost with their processes: where each had begun.
     away: dict[int, Had] = field(default_factory=dict)
+    connecting: bool = False  # it has restarted, and its flows are being opened
+    # Of a filter that reads tables: its input since the checkpoint, by supplier; and by table, the
+    # version at which that was loaded for it.
+    stretches: dict[str, list[Stretch]] = field(default_factory=dict)
+    loaded: dict[str, int] = field(default_factory=dict)
 
 
 @dataclass(slots=True)

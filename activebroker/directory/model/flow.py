@@ -61,5 +61,12 @@ class Flow:
             right=self.inlet.right,
             member=self.member,
             aligns=isinstance(made := self.inlet.makes, Derived) and bool(made.envelope.alignment),
-            cuts=isinstance(made, Partitioner) and not made.aligns,
+            cuts=isinstance(made, Derived) and _cuts(made),
         )
+
+
+def _cuts(made: Derived) -> bool:
+    """Whether a filter has to cut batches where an earlier place has."""
+    if isinstance(made, Partitioner):
+        return not made.aligns
+    return bool(made.envelope.tables) and not made.envelope.commits

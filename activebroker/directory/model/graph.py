@@ -13,7 +13,7 @@ from activebroker.directory.model.channels import Channel, Derived, Inlet, Made,
 from activebroker.directory.model.derivation import Next
 from activebroker.directory.model.flow import Flow
 from activebroker.directory.model.parts import SUPPLIER, Outlet, Stage
-from activebroker.directory.model.roles import Log, Sink
+from activebroker.directory.model.roles import Keeper, Log, Sink
 from activebroker.directory.model.tree_shapes import Branch, attach
 from activebroker.filters import Envelope
 from activebroker.filters.shipping.lineage import Version
@@ -80,6 +80,16 @@ class Graph:
     def sinks(self) -> list[Sink]:
         """Those that are open."""
         return [e for e in self.channels.under(_WRITES) if isinstance(e, Sink) and not e.closed]
+
+    @property
+    def keepers(self) -> list[Keeper]:
+        """Closed ones, too."""
+        return [each for each in self.channels.under(_KEEPS) if isinstance(each, Keeper)]
+
+    def readers(self, table: str, or_closed: bool = False) -> list[Derived]:
+        """The steps whose filters refer to a table."""
+        found = (each for each in self.channels.under(_READS) if table in _tables(each))
+        return [e for e in found if isinstance(e, Derived) and (or_closed or not e.closed)]
 
     def made(self, name: str) -> Made | None:
         """The derived channel, or the relay, of this name."""
@@ -166,6 +176,8 @@ class Graph:
         """Note that a channel's filter is about to get another envelope."""
         self.changing = [*(each for each in self.changing if each.next), channel]
         channel.next = Next(self.new_id(), envelope)
+        if envelope.tables and self.channels.get(channel.name) is channel:
+            self.channels[channel.name] = channel  # for its labels
         return channel.next
 
     def relays_of(self, channel: Channel, supplier: str | None = None) -> list[Relay]:
@@ -391,11 +403,21 @@ class Graph:
 
 
 _JOINS, _KEPT, _CLOSED, _WRITES = "joins", "kept", "closed", "writes"
+_KEEPS, _READS = "keeps", "reads"  # a table
 
 
 def _labels(channel: Channel) -> list[Hashable]:
     kinds = [_CLOSED] * channel.closed + [_WRITES] * isinstance(channel, Log | Sink)
+    kinds += [_KEEPS] * isinstance(channel, Keeper) + [_READS] * bool(_tables(channel))
     return [*_ties(channel), *channel.outlets, *channel.left, *kinds]
+
+
+def _tables(channel: Channel) -> list[str]:
+    """Those that its filter reads, or will after the change under way."""
+    if not isinstance(channel, Derived):
+        return []
+    coming = () if channel.next is None else channel.next.envelope.tables
+    return [table.name for table in (*channel.envelope.tables, *coming)]
 
 
 def _ties(channel: Channel) -> list[Hashable]:

@@ -209,7 +209,8 @@ def free_name(graph: Graph, name: str, taken: Collection[str] = ()) -> str:
 
     def is_free(number: int) -> bool:
         known = graph.channels.get(wanted := numbered(number))
-        return (known is None or known.closed) and wanted not in taken
+        is_open = known is not None and not known.closed
+        return not (is_open or wanted in taken or graph.readers(wanted))
 
     # There may be thousands of one name: the search is for one that is free after one that is not.
     free = next(2**power for power in count() if is_free(2**power))

@@ -15,7 +15,7 @@ from activebroker.core.errors import NameTaken
 from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.parts import CONSUMER, SUPPLIER
-from activebroker.directory.model.roles import Log, Merger, PartialAggregator, Sink
+from activebroker.directory.model.roles import Keeper, Log, Merger, PartialAggregator, Sink
 from activebroker.filters import Envelope
 from activebroker.filters.shipping.lineage import Version
 from activebroker.filters.shipping.next_version import version_of
@@ -77,7 +77,13 @@ def found_again(
             return answer((), needs_code=True)
     if later is None:
         return None
-    if known.orphaned and known.owner == body.node:  # an earlier process of its name derived it
+    if isinstance(known, Keeper):  # programs share a table
+        known.holders[body.node] = None
+        if known.orphaned:
+            known.orphaned, known.definition.owner = None, body.node
+        if body.lease is None:
+            known.definition.lease = None
+    elif known.orphaned and known.owner == body.node:  # an earlier process of its name derived it
         for step in known.steps:
             step.orphaned, step.definition.lease = None, body.lease
     elif known.definition.lease is not None or body.lease is not None:

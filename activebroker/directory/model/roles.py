@@ -5,17 +5,28 @@ All are placed, moved, recovered and stored as a filter is. Each class says how 
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 
+from activebroker.core.errors import PayloadRefused
 from activebroker.directory.model.channels import Derived
 from activebroker.filters import Envelope
 from activebroker.filters.partitioned.parcels import group_prefix
 from activebroker.filters.partitioned.part import Part
 from activebroker.filters.runners.join_runner import branch_prefix
+from activebroker.filters.tables.store import TableHead, head_of
 from activebroker.matching import EVERYTHING, Interest
-from activebroker.protocol.roles import BranchRole, LogRole, PartRole, Role, SequencerRole, SinkRole
-from activebroker.protocol.specs import LOG, SINK, ConnectorSpec, Cut, LogSpec
+from activebroker.protocol.roles import (
+    BranchRole,
+    KeeperRole,
+    LogRole,
+    PartRole,
+    Role,
+    SequencerRole,
+    SinkRole,
+)
+from activebroker.protocol.specs import LOG, SINK, Checkpoint, ConnectorSpec, Cut, LogSpec
+from derivation.protocol import State
 from predicate_extract import Predicate
 
 
@@ -78,6 +89,41 @@ class Sequencer(Derived):
     @property
     def role(self) -> Role:
         return SequencerRole()
+
+
+@dataclass(slots=True, eq=False)
+class Keeper(Derived):
+    """Makes a lookup table of its parent's events, and has no events itself."""
+
+    needs_all = "a table has a row for every key"
+    state: State | None = None  # in its last checkpoint that no restart can undo
+    head: TableHead = field(default_factory=TableHead)  # of that state
+    awaits_supplier: bool = True  # unless it has had one, it does not count as empty
+    is_final: bool = False  # it had all rows when it was closed
+    needed_until: float = 0.0  # its blocks, even if it is closed
+    last_error: str = ""
+    holders: dict[str, None] = field(default_factory=dict)  # processes that have found it there
+    is_broken: bool = False  # its checkpoint is of no use
+
+    @property
+    def role(self) -> Role:
+        return KeeperRole()
+
+    @property
+    def blocks(self) -> list[str]:
+        return [name for name, _ in self.head.blocks]
+
+    def publish(self, checkpoint: Checkpoint) -> None:
+        """Let readers have the rows of a checkpoint that is stored."""
+        try:
+            head = head_of(state := checkpoint.state.get(""))
+        except PayloadRefused as error:
+            self.is_broken, self.last_error = True, str(error)
+            return
+        # Its snapshot has failed, or it has begun afresh.
+        self.is_broken |= head.version < self.head.version
+        if not self.is_broken:
+            self.state, self.head = state, head
 
 
 @dataclass(slots=True, eq=False)

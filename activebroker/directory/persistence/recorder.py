@@ -20,11 +20,13 @@ from activebroker.directory.persistence.format import (
     CHECKPOINT,
     CUT,
     LARGE_STATE,
+    LOADED,
     OFFSETS,
     RETURNED,
     SHARED,
     STATE,
     STREAMS,
+    STRETCHES,
     SUBSCRIBER,
     Declaration,
     Derivation,
@@ -77,6 +79,9 @@ class Recorder:
             self.update(each)
             if is_new and isinstance(each, Derived):
                 self.checkpoint(each)
+                self.loaded(each)
+                for supplier in each.recovery.stretches:
+                    self.stretches(each, supplier)
         for each in (channel, *filter(None, parts)):
             for source in each.sources if isinstance(each, Derived) else ():
                 self.filter(source, each.name)
@@ -141,6 +146,20 @@ class Recorder:
         """A partitioner has made these cuts."""
         for name, value in _records_of(cuts if channel in self._known else ()).items():
             self._records.put(CUT, channel.name, name, value)
+
+    def stretches(self, reader: Derived, supplier: str) -> None:
+        """The versions of tables that a supplier's events see may have changed."""
+        if reader not in self._known:
+            return
+        if stretches := reader.recovery.stretches.get(supplier):
+            self._records.put(STRETCHES, reader.name, supplier, encode(stretches))
+        else:
+            self._records.delete(STRETCHES, reader.name, supplier)
+
+    def loaded(self, reader: Derived) -> None:
+        if reader in self._known:
+            versions = {name: encode(version) for name, version in reader.recovery.loaded.items()}
+            self._records.replace(LOADED, reader.name, versions)
 
     def shared(self, channel: Derived) -> None:
         """A filter's shared objects may have changed."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 from activebroker.directory.engine.context import Context
 from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.derivation import Orphaned
+from activebroker.directory.model.roles import Keeper
 
 
 class Leases:
@@ -20,12 +21,19 @@ class Leases:
         self._orphans: dict[Derived, Orphaned] = {}  # only their leases may run
 
     def taken(self, channel: Channel) -> bool:
-        """Whether the channel has a subscription, or an open channel derived from it."""
+        """Whether the channel has a subscription, or an open channel derived from it; or is a
+        table with a reader."""
+        if self._graph.readers(channel.name):
+            return True
         return bool(channel.inlets) or any(not c.closed for c in self._graph.children(channel))
 
     def disown(self, node: str) -> None:
         """A process is gone; another one of its name does not own what it derived."""
         for channel in self._graph.derived:
+            if isinstance(channel, Keeper):
+                channel.holders.pop(node, None)
+                if channel.owner == node:
+                    channel.definition.owner = next(iter(channel.holders), node)
             if channel.owner == node:
                 self.orphan(channel)
 

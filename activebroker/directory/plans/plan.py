@@ -12,6 +12,7 @@ from activebroker.directory.model.channels import Channel, Derived, Junction, Ro
 from activebroker.directory.model.derivation import Definition, Placement, Recovery
 from activebroker.directory.model.roles import (
     JoinBranch,
+    Keeper,
     KeyGroup,
     Log,
     Merger,
@@ -100,4 +101,4 @@ def _class_of(step: Step) -> Callable[..., Derived]:
             return Sequencer
         case PartialRole():
             return PartialAggregator
-    return Derived
+    return Derived if step.definition.envelope.table is None else Keeper

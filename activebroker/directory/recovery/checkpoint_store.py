@@ -15,8 +15,9 @@ from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.derivation import Next, NoCheckpoint
 from activebroker.directory.model.parts import SUPPLIER
-from activebroker.directory.model.roles import Log, Partitioner
+from activebroker.directory.model.roles import Keeper, Log, Partitioner
 from activebroker.directory.recovery import dead_letters
+from activebroker.directory.tables import stretches
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.flows import BEGUN
 from activebroker.protocol.messages import CheckpointStored, CheckpointTaken, CutsMade, CutsStored
@@ -80,6 +81,9 @@ class CheckpointStore:
         waiting = (each.checkpoint for stages in self.waiting.values() for each in stages.values())
         for checkpoint in filter(None, (*kept, *waiting)):
             yield from blocks_of(checkpoint.state)
+        for keeper in self._graph.keepers:
+            if not keeper.closed or self._context.now < keeper.needed_until:
+                yield from keeper.blocks
 
     def accept(self, name: str) -> None:
         """Accept a checkpoint, unless what its filter made at an earlier place may still be
@@ -116,8 +120,11 @@ class CheckpointStore:
                 if isinstance(made, Partitioner):
                     made.cuts = cuts_after(made.cuts, whole.outputs)
                 stored = partial(self._tell, self._context.members[node], CheckpointStored(stage))
+                if isinstance(made, Keeper):
+                    stored = partial(self._publish, made, self._context.members[node], taken)
                 if isinstance(made, Derived):
                     self._goes_on(made, taken.change)
+                    stretches.trim(self._context, made)
                     self._begin_subscribers(made, whole)
                     dead_letters.checkpointed(self._context, made, taken.replayed)
                     if made.shared is not None:
@@ -140,6 +147,12 @@ class CheckpointStore:
         if self._context.members.get(member.name) == member:
             self._context.tell(member.name, stored)
 
+    def _publish(self, keeper: Keeper, member: Member, taken: CheckpointTaken) -> None:
+        """A table has a new version."""
+        keeper.is_broken |= taken.unsaved
+        keeper.publish(taken.checkpoint)
+        self._tell(member, CheckpointStored(taken.stage, stretches.floor(self._graph, keeper)))
+
     def _begin_subscribers(self, channel: Derived, checkpoint: Checkpoint) -> None:
         """Those that came while a log could not be opened begin at its first checkpoint since."""
         for inlet in channel.inlets.values() if isinstance(channel, Log) else ():
@@ -150,6 +163,8 @@ class CheckpointStore:
     def _goes_on(self, channel: Derived, change: int | None) -> None:
         """A filter has a new checkpoint, which was taken after a `change` of it."""
         if (next := channel.next) is not None and next.id == change:
+            if next.envelope.tables != channel.envelope.tables:
+                stretches.trim(self._context, channel, everything=True)
             channel.take(next.envelope)
             if next.late:
                 narrow = self._wiring.pushdown.narrow(channel)
@@ -169,6 +184,7 @@ class CheckpointStore:
         channel.placement.returning, channel.recovery.start = False, NoCheckpoint.MISSING
         if isinstance(channel, Partitioner):
             channel.cuts = ()
+        stretches.trim(self._context, channel, everything=True)
         channel.recovery.away, channel.recovery.delivered = {}, {}
         channel.recovery.stopped &= (
             len(channel.stages) == 1

@@ -15,7 +15,7 @@ from activebroker.directory.model.dead_letter_ledger import SPAN, Ledger, Remain
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.parts import Stage
-from activebroker.directory.model.roles import Log
+from activebroker.directory.model.roles import Keeper, Log
 from activebroker.protocol.letters import (
     DiscardLetters,
     FeedLetters,
@@ -39,6 +39,8 @@ def posted(context: Context, body: LettersPosted) -> None:
     ledger = _ledger(context, channel)
     if body.failed:
         ledger.post(body.failed, body.types)
+        if isinstance(channel, Keeper) and (letters := body.failed[-1].letters):
+            channel.last_error = letters[-1].error
     if body.replayed is not None:
         ledger.replayed(body.replayed)
 

@@ -177,7 +177,11 @@ class Restart:
         else:
             _relocate_relay(made, stage.node, inlets, received)
         if stage.node in self._members:
-            yield from self._connect(made, stage, feeds, received)
+            made.recovery.connecting = True
+            try:
+                yield from self._connect(made, stage, feeds, received)
+            finally:
+                made.recovery.connecting = False
         else:
             self._serve(made, stage, feeds)  # the node is lost by now, and recovery begins again
         return stage.node

@@ -16,6 +16,7 @@ from activebroker.node.dataplane.flow.shared_batch import Part
 from activebroker.node.dataplane.flow.subscribers import Item
 from activebroker.node.dataplane.stage.bypass import Bypass
 from activebroker.node.dataplane.stage.stage import Stage
+from activebroker.node.dataplane.table_replicas import TableReplicas
 from activebroker.protocol.messages import Body
 from activebroker.protocol.totals import Accounts
 from derivation.protocol import Error
@@ -96,6 +97,7 @@ class Plane:
         self.watched: dict[int, Stage] = {}
         self.bypasses: dict[int, Bypass] = {}  # of stages, which are not up to date meanwhile
         self.blocks = Blocks(context)
+        self.tables = TableReplicas(context)
         self.stopped: dict[int, Error] = {}  # outlets whose filter was stopped, and why
         self.under_way: deque[Body | Arrival | NarrowArrival] = deque()  # within this node
         self.facts: deque[Fact] = deque()  # for other parts of this node

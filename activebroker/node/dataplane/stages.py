@@ -29,6 +29,7 @@ from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.stage.states import BUSY, StageState
 from activebroker.node.dataplane.stage.watermarks import TimeOrder
 from activebroker.node.dataplane.state_transfer import BlockHolds
+from activebroker.node.dataplane.table_readers import TableReaders
 from activebroker.node.effects import CancelTimer, Effect, RunStage, SetTimer, UnloadStage
 from activebroker.node.inputs import StageMeasured
 from activebroker.node.links.link import Link
@@ -58,6 +59,7 @@ class Stages:
         self._outlets = outlets
         self._inlets = inlets
         self.holds = BlockHolds(plane)
+        self.readers = TableReaders(plane)
         self._ends: dict[int, list[Callable[[str], None]]] = {}  # by stage: who waits for its end
         self.cpu_seconds = 0.0  # used by filters, also by those that are gone
         self.filtered: Mapping[str, Offsets] = {}  # how far filters had come at the node before
@@ -156,6 +158,7 @@ class Stages:
             self._tell_home(stage.replica.farewell(saves=stage.checkpointer.in_use))
         self.holds.forget(id)
         self.holds.restored(id)
+        self.readers.forget(id)
         if stage.changer.is_under_way:
             self._plane.facts.append(FilterChanged(id, False))
         # A filter that was stopped continues elsewhere if this node is lost before the directory
@@ -209,9 +212,10 @@ class Stages:
             stage.output.cuts_stored()
             self._plane.touch(stage_id)
 
-    def checkpoint_stored(self, stage_id: int) -> None:
+    def checkpoint_stored(self, stage_id: int, floor: int = 0) -> None:
         """The directory has a stage's checkpoint: acknowledge the inputs before it."""
         if (stage := self._plane.stages.get(stage_id)) is not None:
+            stage.tables.floor = floor
             waited = stage.checkpointer.wanted
             if stage.checkpointer.state is CheckpointState.SENT:
                 self.holds.stored(stage_id)
@@ -252,6 +256,7 @@ class Stages:
         if (stage := self._plane.stages.get(stage_id)) is not None:
             if (work := stage.idle()) is not None:
                 self._ask_driver(work)
+                stage.tables.refresh()
             self._plane.touch(stage_id)  # it may have asked for the lease
             self._set_idle_timer(stage)
 
@@ -307,9 +312,13 @@ class Stages:
             is_urgent = ends or stage.handover.is_under_way or stage.changer.is_under_way
             if (after := stage.batcher.tend(self._context.now, is_urgent)) is not None:
                 self._context.effects.append(SetTimer(("batch", stage.spec.id), after))
+        if stage.tables.refs:
+            self.readers.ask(stage)
         if (work := stage.pump(beside)) is not None:
             self._ask_driver(work)
             stage.validate()
+        if stage.spec.id in self.readers.barriers:
+            self.readers.pass_barriers(stage)
         return_credit(self._plane, stage)
         if stage.checkpointer.take_haste():
             stage.outlet.hurry()
@@ -406,7 +415,8 @@ class Stages:
         if isinstance(work, RunStage):
             renew = self._context.registry.renew
             items = [each if isinstance(each, str) else renew(each) for each in work.items]
-            work = replace(work, items=tuple(items))
+            tables = self._plane.stages[work.stage].tables
+            work = replace(work, items=tuple(items), pins=tables.current, floor=tables.floor)
         self._context.effects.append(work)
 
     def _sweep(self, outlet: Outlet) -> None:

@@ -18,6 +18,7 @@ class Task(Enum):
     """What a stage may have to wait with."""
 
     EVENTS = "events"  # take the next ones
+    RUN = "run"  # the filter's code, for events or a hook
     CHECKPOINT = "checkpoint"
     BARRIER = "barrier"  # confirm that the filter has had certain events
     CHANGE = "change"  # give the filter other parameters or code

@@ -17,6 +17,7 @@ from activebroker.filters.batch_limits import BatchLimits
 from activebroker.filters.event_time.progress import is_progress
 from activebroker.filters.partitioned.parcels import group_prefix, suppliers_in
 from activebroker.filters.partitioned.part import KEY_GROUP, PARTITIONER, Part
+from activebroker.filters.tables.reference import TableRef
 from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane.flow.inlet import supplier_of
 from activebroker.node.dataplane.flow.outlet import Outlet
@@ -48,6 +49,8 @@ class Operator:
     calls = False  # its runner is offered items: see `CallWindow`
     always_ends = False  # its end hook runs even if it has not had all events
     prefix = ""  # that it puts before the names of its streams
+    tables: tuple[TableRef, ...] = ()  # that it reads
+    publishes = False  # others read its checkpoints, so it takes one after each run
 
     def passes(self, item: Item) -> bool:
         """Whether an item needs no run."""
@@ -104,7 +107,7 @@ class Filter(Operator):
         self.exact = envelope.exact
         self.stateless = envelope.exact and not envelope.lineage.carries
         self.aligns = self.reorders = envelope.alignment is not None
-        self.commits = envelope.commits
+        self.commits, self.tables = envelope.commits, envelope.tables
         self.batches = envelope.batches
         self.has_fixed_time = self.batches is not None or spec.engine == "spark"
         runs = not isinstance(spec.role, roles.PartRole) or spec.role.part.role == KEY_GROUP
@@ -136,6 +139,11 @@ class Filter(Operator):
         return made if (end := piece.end) is None else [*made, end]
 
 
+class Keeper(Filter):
+    publishes = True
+    growth = GROWTH  # each piece costs a checkpoint
+
+
 class Sink(Filter):
     always_ends = True
 
@@ -156,7 +164,7 @@ class Partitioner(Filter):
     def __init__(self, spec: StageSpec, envelope: Envelope, cuts: tuple[Cut, ...]) -> None:
         super().__init__(spec, envelope)
         self.reorders, self.commits, self.cuts = True, False, cuts
-        self.merges = envelope.shared
+        self.merges, self.tables = envelope.shared, ()
         if self.batches is not None and isinstance(spec.role, roles.PartRole):  # one for each group
             size = self.batches.size * spec.role.part.groups
             self.batches = structs.replace(self.batches, size=size)
@@ -210,7 +218,7 @@ class KeyGroup(Filter):
 class Merger(Filter):
     def __init__(self, spec: StageSpec, envelope: Envelope, part: Part) -> None:
         super().__init__(spec, envelope)
-        self.aligns, self.reorders, self.batches = False, True, None
+        self.aligns, self.reorders, self.batches, self.tables = False, True, None, ()
         self.commits = not part.ordered  # recovery would interleave the groups in another way
 
 
@@ -230,6 +238,8 @@ def operator_for(spec: StageSpec) -> Operator:
             return Log()
         case roles.SinkRole():
             return Sink(spec, envelope)
+        case roles.KeeperRole():
+            return Keeper(spec, envelope)
         case roles.PartRole(part, cuts):
             if part.role == PARTITIONER:
                 return Partitioner(spec, envelope, cuts)

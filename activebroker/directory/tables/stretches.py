@@ -1,0 +1,65 @@
+"""The record of which versions of tables each stretch of a reader's input sees.
+
+The first answer for an event stands until the reader's checkpoint covers the event. So it does not
+matter which stage asks: one that moves, one that was replaced, or its successor.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from activebroker.directory.engine.context import Context
+from activebroker.directory.model.channels import Derived, inputs_of
+from activebroker.directory.model.graph import Graph
+from activebroker.directory.model.roles import Keeper
+from activebroker.protocol.specs import NOWHERE
+from activebroker.protocol.tables import PinTables, Stretch
+
+
+def assign(
+    context: Context, reader: Derived | None, body: PinTables, keepers: Mapping[str, Keeper]
+) -> tuple[Stretch, ...]:
+    """The stretches that cover what a stage wants: those on record, and then new ones."""
+    newest = {name: keeper.head.version for name, keeper in keepers.items()}
+    reader = reader if body.recorded else None
+    record = {} if reader is None else reader.recovery.stretches
+    for wanted in body.wanted:
+        known, versions = record.setdefault(wanted.supplier, []), newest
+        if not known or known[-1].upto < wanted.upto:
+            if known and known[-1].versions == versions:
+                known.pop()
+            known.append(Stretch(wanted.supplier, wanted.upto, versions))
+    found = []
+    for supplier, upto in {wanted.supplier: wanted.upto for wanted in body.wanted}.items():
+        # An upgrade may have added tables.
+        record[supplier] = [
+            Stretch(supplier, e.upto, newest | e.versions) for e in record[supplier]
+        ]
+        for stretch in record[supplier]:
+            if stretch.upto >= upto:
+                found.append(Stretch(supplier, upto, stretch.versions))
+                break
+            if stretch.upto > body.done.get(supplier, NOWHERE):
+                found.append(stretch)
+        if reader is not None:
+            context.recorder.stretches(reader, supplier)
+    return tuple(found)
+
+
+def trim(context: Context, reader: Derived, everything: bool = False) -> None:
+    """Drop what a reader's checkpoint covers."""
+    record, inputs = reader.recovery.stretches, inputs_of(reader)
+    for supplier, known in list(record.items()):
+        record[supplier] = [each for each in known if each.upto > inputs.get(supplier, NOWHERE)]
+        if everything or not record[supplier]:
+            del record[supplier]
+        context.recorder.stretches(reader, supplier)
+
+
+def floor(graph: Graph, keeper: Keeper) -> int:
+    """The oldest version of a table that a reader may still ask for."""
+    newest = keeper.head.version
+    records = (
+        e for reader in graph.readers(keeper.name) for e in reader.recovery.stretches.values()
+    )
+    return min((known[0].versions.get(keeper.name, newest) for known in records), default=newest)

@@ -1,0 +1,274 @@
+"""Answers the readers of tables, and `sync`, as soon as the tables are far enough.
+
+A table is the last stored checkpoint of its keeper. Readers never talk to the keeper, so its moves
+and restarts concern only those who wait for a `Barrier`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+
+from activebroker.core.errors import ActiveBrokerError, Cause, Closed, DeadlineExceeded, flatten
+from activebroker.core.names import member_of
+from activebroker.core.timeouts import (
+    CHANNEL_DRAIN_TIMEOUT,
+    CLOSED_TABLE_TIMEOUT,
+    PARENT_TIMEOUT,
+    STALL_WARNING,
+)
+from activebroker.directory.durability.resumption import Resumption
+from activebroker.directory.engine.context import Context, Done
+from activebroker.directory.engine.request_queue import RequestQueue
+from activebroker.directory.handlers.idleness import Inquiry
+from activebroker.directory.handlers.sources import Sources
+from activebroker.directory.model.channels import Channel, Derived
+from activebroker.directory.model.roles import Keeper
+from activebroker.directory.model.streams import announced_to
+from activebroker.directory.tables import stretches
+from activebroker.directory.tables.barrier import Barrier, is_supplied, lineage
+from activebroker.directory.tables.references import may_read, table_named
+from activebroker.protocol.specs import Member
+from activebroker.protocol.tables import PinTables, SyncTable, TablesPinned, TableState
+from activebroker.protocol.watermarks import Warn
+
+RETRY = 0.05  # seconds between two looks at what waits, at first
+SLOWEST_RETRY = 0.5
+
+
+@dataclass(slots=True, eq=False)
+class _Question:
+    body: PinTables
+    asker: Member
+    reader: Derived | None  # a closed one may be forgotten before it has filtered its backlog
+    since: float
+    barriers: dict[str, Barrier] = field(default_factory=dict)  # by table
+    waits: str = ""  # as the stage was last told
+    warned: bool = False
+
+
+@dataclass(slots=True, eq=False)
+class _Sync:
+    barrier: Barrier
+    since: float
+    patience: float
+    done: Done
+
+
+class Tables:
+    def __init__(
+        self, context: Context, queue: RequestQueue, sources: Sources, resumption: Resumption
+    ) -> None:
+        self._context, self._graph = context, context.graph
+        self._queue, self._resumption = queue, resumption
+        self._inquiry = Inquiry(context, sources, 0.0, is_early=False, follows=False)
+        self._questions: dict[tuple[str, int], _Question] = {}  # by node and stage
+        self._syncs: list[_Sync] = []
+        # Of each kind, one barrier may have begun; all who come later share the next.
+        self._barriers: dict[tuple[Keeper, tuple[Channel, ...]], list[Barrier]] = {}
+        self._review_at = math.inf
+
+    def pin(self, node: str, body: PinTables) -> None:
+        reader = self._graph.channels.get(body.channel)
+        if not isinstance(reader, Derived) or body.stage <= reader.recovery.born:
+            reader = None
+        question = _Question(body, self._context.members[node], reader, self._context.now)
+        if not self._answer(question):
+            self._questions[node, body.stage] = question
+            self._review_in(0.0)
+
+    def sync(self, caller: str, body: SyncTable, done: Done) -> None:
+        try:
+            keeper = table_named(self._context, body.channel, member_of(caller))
+        except ActiveBrokerError as error:
+            done(None, error)
+            return
+        keeper.awaits_supplier = False
+        self._syncs.append(_Sync(self._barrier(keeper), self._context.now, body.patience, done))
+        self._review_in(0.0)
+
+    def before_closing(self, name: str, close: Callable[[], None]) -> None:
+        """A keeper ends without a checkpoint. Readers that are closed with it, or just after it,
+        need its last rows for their backlog."""
+        graph = self._graph
+        ending = graph.subtree(graph.channels[name]) if name in graph.channels else ()
+        keepers = [e for e in ending if isinstance(e, Keeper) and graph.readers(e.name, True)]
+
+        def synced(keeper: Keeper, result: object, error: ActiveBrokerError | None) -> None:
+            keeper.is_final |= error is None
+            keeper.needed_until = self._context.now + CLOSED_TABLE_TIMEOUT
+            keepers.remove(keeper)
+            if not keepers:
+                close()
+
+        if not keepers:
+            close()
+        for keeper in list(keepers):
+            self.sync("", SyncTable(keeper.name, CHANNEL_DRAIN_TIMEOUT), partial(synced, keeper))
+
+    def lends(self, node: str, block: str) -> bool:
+        """Whether the process of an invited member may fetch a block."""
+        having = (keeper for keeper in self._graph.keepers if block in keeper.blocks)
+        return any(may_read(self._context, member_of(node), keeper) for keeper in having)
+
+    def review(self) -> None:
+        """Answer those who need not wait any longer, and advance the barriers of the others."""
+        now, self._review_at = self._context.now, math.inf
+        self._questions = {key: e for key, e in self._questions.items() if not self._answer(e)}
+        syncs, self._syncs = self._syncs, []
+        self._syncs[:0] = [sync for sync in syncs if not self._end(sync)]
+        awaited = {e for question in self._questions.values() for e in question.barriers.values()}
+        awaited.update(sync.barrier for sync in self._syncs)
+        for kind, line in list(self._barriers.items()):
+            line[:] = [e for e in line if e.running or (e in awaited and not e.passed)]
+            if not line:
+                del self._barriers[kind]
+            elif not line[0].running and line[0].retry_at <= now + 1e-6:
+                self._attempt(line[0])
+        since = [e.since for e in self._questions.values()] + [e.since for e in self._syncs]
+        if since:
+            self._review_in(min(SLOWEST_RETRY, max(RETRY, (now - max(since)) / 10)))
+
+    # --- barriers -----------------------------------------------------------------------------
+
+    def _review_in(self, seconds: float) -> None:
+        if (at := self._context.now + seconds) < self._review_at:
+            self._review_at = at
+            self._context.set_timer(("tables", ""), seconds)
+
+    def _barrier(self, keeper: Keeper, reader: Derived | None = None) -> Barrier:
+        """One that begins after now."""
+        feeding = () if reader is None else lineage(reader)
+        shared = tuple(channel for channel in lineage(keeper) if channel in feeding)
+        line = self._barriers.setdefault((keeper, shared), [])
+        if not line or line[-1].begun:
+            line.append(Barrier(keeper, shared))
+        return line[-1]
+
+    def _attempt(self, barrier: Barrier) -> None:
+        def ended(result: object, error: ActiveBrokerError | None) -> None:
+            barrier.running, barrier.retry_at = False, self._context.now + RETRY
+            self._review_in(0.0 if barrier.passed else RETRY)
+
+        if self._resumption.expects_suppliers(barrier.keeper):
+            barrier.obstacle = "its suppliers may be on their way back after the restart"
+        else:
+            barrier.begun = barrier.running = True
+            attempt = barrier.attempt(self._graph, self._inquiry, self._queue.move_of)
+            self._queue.run_beside(attempt, ended)
+
+    def _end(self, sync: _Sync) -> bool:
+        keeper = sync.barrier.keeper
+        try:
+            table_named(self._context, keeper.name)
+        except ActiveBrokerError as error:
+            sync.done(None, error)
+            return True
+        if sync.barrier.passed:
+            sync.done(_state_of(keeper), None)
+        elif self._context.now >= sync.since + sync.patience:
+            why = self._why(sync.barrier)
+            text = f"Table {keeper.name!r} is not up to date after {sync.patience:g} s: {why}."
+            sync.done(None, DeadlineExceeded(text, cause=Cause.HELD_UP, channel=keeper.name))
+        else:
+            return False
+        return True
+
+    def _why(self, barrier: Barrier) -> str:
+        return self._barriers[barrier.keeper, barrier.shared][0].obstacle
+
+    # --- readers ------------------------------------------------------------------------------
+
+    def _answer(self, question: _Question) -> bool:
+        """Returns whether the question is settled."""
+        context, body, reader = self._context, question.body, question.reader
+        if context.members.get(question.asker.name) != question.asker:
+            return True
+        waited, is_closed = context.now - question.since, reader is None or reader.closed
+        member = member_of(question.asker.name) if reader is None else reader.envelope.author
+        try:
+            keepers = {name: table_named(context, name, member, is_closed) for name in body.tables}
+        except ActiveBrokerError as error:
+            is_next = isinstance(error, Closed) and error.cause == Cause.CLOSED and not is_closed
+            if is_next and waited < CHANNEL_DRAIN_TIMEOUT:  # a program may close the reader next
+                return False
+            self._tell(question.asker, TablesPinned(body.stage, error=flatten(error)))
+            return True
+        obstacles = [
+            (e.name, why) for e in keepers.values() if (why := self._obstacle(question, e))
+        ]
+        if obstacles:
+            self._report(question, *obstacles[0])
+            return False
+        if reader is not None and not (reader.recovers or self._queue.move_of(reader.name)):
+            reader = None  # it has come to its suppliers since it asked
+        for keeper in keepers.values():
+            keeper.needed_until = context.now + CLOSED_TABLE_TIMEOUT
+        found = stretches.assign(context, reader, body, keepers)
+        states = {name: _state_of(keeper) for name, keeper in keepers.items()}
+        tell = partial(self._tell, question.asker, TablesPinned(body.stage, found, states))
+        if body.recorded:
+            context.records.after_storing(tell)
+        else:
+            tell()
+        return True
+
+    def _obstacle(self, question: _Question, keeper: Keeper) -> str:
+        """Why a reader has to wait for a table; empty if it need not."""
+        body, reader, name = question.body, question.reader, keeper.name
+        is_loaded = reader is None or name in reader.recovery.loaded
+        if keeper.closed or (is_loaded and self._has_passed(keeper, body.times.get(name))):
+            return ""
+        if name not in question.barriers:
+            question.barriers[name] = self._barrier(keeper, reader)
+        if not (barrier := question.barriers[name]).passed:
+            return self._why(barrier)
+        if not body.wanted:  # the rows that are published before its first event count, too
+            return ""
+        if keeper.awaits_supplier and not (barrier.supplied or keeper.head.version):
+            if is_supplied(keeper):
+                del question.barriers[name]
+                return self._obstacle(question, keeper)
+            if self._context.now < question.since + PARENT_TIMEOUT:
+                return "it has no supplier or source yet. If it is to be empty, call table.sync()"
+            keeper.awaits_supplier = False
+            self._warn(
+                question, f"Table {name!r} has had no supplier, and counts as empty for now."
+            )
+        if reader is not None and not is_loaded:
+            reader.recovery.loaded[name] = keeper.head.version
+            self._context.recorder.loaded(reader)
+        return ""
+
+    def _has_passed(self, keeper: Keeper, time: float | None) -> bool:
+        """Whether all suppliers of a table have given it a row that is later than a time."""
+        if time is None:
+            return True
+        if keeper.root.left or self._resumption.expects_suppliers(keeper):
+            return False
+        times = (keeper.head.times.get(supplier, -math.inf) for supplier in announced_to(keeper))
+        return min(times, default=-math.inf) > time
+
+    def _report(self, question: _Question, table: str, why: str) -> None:
+        text = f"Channel {question.body.channel!r} waits for table {table!r}: {why}."
+        waited = self._context.now - question.since
+        if text != question.waits and waited >= RETRY:
+            question.waits = text
+            self._tell(question.asker, TablesPinned(question.body.stage, waits=text))
+        if waited >= STALL_WARNING / 3 and not question.warned:
+            question.warned = True
+            self._warn(question, text)
+
+    def _warn(self, question: _Question, text: str) -> None:
+        if question.reader is not None:
+            self._context.ask(question.reader.owner, Warn(text))
+
+    def _tell(self, member: Member, answer: TablesPinned) -> None:
+        if self._context.members.get(member.name) == member:
+            self._context.tell(member.name, answer)
+
+
+def _state_of(keeper: Keeper) -> TableState:
+    return TableState(keeper.recovery.born, keeper.state)

@@ -1,0 +1,71 @@
+"""What the readers of lookup tables and the directory say to each other."""
+
+from __future__ import annotations
+
+import msgspec
+
+from activebroker.protocol.specs import Count, Offset, Offsets, Request
+from derivation.protocol import Error, Message, State
+
+
+class Stretch(msgspec.Struct, frozen=True, array_like=True):
+    """The events of a supplier after its stretch before, and the versions that they see. It is
+    stored."""
+
+    supplier: str
+    upto: Offset
+    versions: dict[str, Count] = {}  # by table
+
+
+class TableState(msgspec.Struct, frozen=True):
+    """The state in a keeper's last stored checkpoint. Its blocks are at the directory's node."""
+
+    id: int  # differs between tables that have had the same name
+    state: State | None
+
+
+class PinTables(Message, frozen=True):
+    """A reader's node to the directory: answer with `TablesPinned`, however long that takes. A
+    stage has one such question at a time."""
+
+    channel: str
+    stage: int
+    tables: tuple[str, ...]
+    wanted: tuple[Stretch, ...]  # the events that wait
+    done: Offsets  # how far the filter has come with their suppliers
+    times: dict[str, float]  # that tables have to pass, unless they are at their present end
+    recorded: bool  # a later place has to get the same answer
+
+
+class TablesPinned(Message, frozen=True):
+    """With `waits`, the answer is yet to come, and this is why. An `error` stops the reader."""
+
+    stage: int
+    stretches: tuple[Stretch, ...] = ()
+    tables: dict[str, TableState] = {}
+    waits: str = ""
+    error: Error | None = None
+
+
+class SyncTable(Request, frozen=True):
+    """Answer when a stored checkpoint has all that was published to a table before."""
+
+    channel: str
+    patience: float
+
+    answer = TableState
+
+
+class ReadTable(SyncTable, frozen=True):
+    """As `SyncTable`, but the asking node fetches the rows, and replies with a `Pin`."""
+
+
+class AwaitInput(Request, frozen=True):
+    """Answer with whether a stage has passed on, within `patience` seconds, what it has now and
+    what outlets have sent it. Unlike `ChangeStage`, any number of these may be under way."""
+
+    stage: int
+    after: dict[int, Offsets]  # by outlet
+    patience: float
+
+    answer = bool | None  # None: there is no such stage
