@@ -34,6 +34,8 @@ if TYPE_CHECKING:
     from activebroker.fabric.connectors import SinkHandle, SourceHandle
     from activebroker.fabric.dead_letters import DeadLetter
     from activebroker.fabric.http_port import Http
+    from activebroker.fabric.loaded_table import load_table
+    from activebroker.fabric.table_handle import TableHandle
     from activebroker.filters import Failure, FIFOFilter, KeyedFilter, predicate_of
     from activebroker.filters.calls.options import Async
     from activebroker.filters.event_time.settings import Watermark
@@ -86,12 +88,14 @@ __all__ = [
     "Subscription",
     "Supplier",
     "Table",
+    "TableHandle",
     "Watermark",
     "Zone",
     "connect",
     "errors",
     "generate_key",
     "load_rules",
+    "load_table",
     "predicate_of",
     "serve",
 ]
@@ -106,6 +110,8 @@ _MODULES = {
     "activebroker.fabric.connectors": "SinkHandle SourceHandle",
     "activebroker.fabric.dead_letters": "DeadLetter",
     "activebroker.fabric.http_port": "Http",
+    "activebroker.fabric.loaded_table": "load_table",
+    "activebroker.fabric.table_handle": "TableHandle",
     "activebroker.filters": "Failure FIFOFilter KeyedFilter predicate_of",
     "activebroker.filters.event_time.settings": "Watermark",
     "activebroker.filters.needs": "Needs",

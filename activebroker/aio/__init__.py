@@ -29,6 +29,7 @@ from activebroker.aio.connectors import SinkHandle, SourceHandle
 from activebroker.aio.fabric import Balancing, Fabric, connect, open
 from activebroker.aio.subscription import Subscription
 from activebroker.aio.supplier import Supplier
+from activebroker.aio.table import TableHandle
 from activebroker.aio.wrapper import Opening
 
 __all__ = [
@@ -40,6 +41,7 @@ __all__ = [
     "SourceHandle",
     "Subscription",
     "Supplier",
+    "TableHandle",
     "connect",
     "open",
 ]

@@ -13,6 +13,7 @@ from activebroker.aio.connectors import SinkHandle, SourceHandle
 from activebroker.aio.dead_letters import DeadLetters
 from activebroker.aio.subscription import Subscription
 from activebroker.aio.supplier import Supplier
+from activebroker.aio.table import TableHandle
 from activebroker.aio.transforms import Transforms, deriving
 from activebroker.aio.wrapper import Opening, awaited, making, opening
 from activebroker.core import deprecated
@@ -21,6 +22,7 @@ from activebroker.events import Event, EventType
 from activebroker.events.match import Match
 from activebroker.fabric.callbacks.signature import check_callback
 from activebroker.fabric.requests.since import Since
+from activebroker.fabric.table_handle import Key, TableOptions
 from activebroker.fabric.type_hints import Placement, Record, Selector, Transformer
 from activebroker.filters.calls.options import Async
 from activebroker.filters.event_time.operator import Operator
@@ -48,6 +50,13 @@ class Channel(Transforms[T]):
 
     if TYPE_CHECKING:  # `making` loses type parameters and overloads
 
+        async def table(
+            self,
+            key: Key,
+            *,
+            deleted: str | Callable[[T], object] | None = None,
+            **options: Unpack[TableOptions],
+        ) -> TableHandle[T]: ...
         def supplier(
             self, name: str | None = None, *, keep: bool = False
         ) -> Opening[Supplier[T]]: ...
@@ -91,6 +100,7 @@ class Channel(Transforms[T]):
         ) -> Channel[T]: ...
 
     else:
+        table = making(blocking.Channel.table, TableHandle)
         supplier = opening(blocking.Channel.supplier, Supplier)
         derive = deriving(blocking.Channel.derive)
         derive_each = deriving(blocking.Channel.derive_each)

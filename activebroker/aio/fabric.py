@@ -10,8 +10,10 @@ import activebroker.fabric as blocking
 from activebroker.aio.blocking_calls import Calls
 from activebroker.aio.channel import Channel
 from activebroker.aio.connectors import handle_of
+from activebroker.aio.table import TableHandle
 from activebroker.aio.wrapper import CloseableWrapper, Opening, awaited, making, opening
 from activebroker.fabric.requests.since import Since
+from activebroker.fabric.table_handle import Key
 from activebroker.fabric.type_hints import Record
 from activebroker.protocol.specs import Ordering
 from activebroker.spark import SparkPlace
@@ -74,8 +76,16 @@ class Fabric(CloseableWrapper[blocking.Fabric]):
             order: Ordering | None = ...,
         ) -> Channel: ...
         async def channel(self, *args: Any, **options: Any) -> Channel: ...
+        @overload
+        async def table(
+            self, source: object, /, key: Key, *, type: type[Record], **options: Any
+        ) -> TableHandle[Record]: ...
+        @overload
+        async def table(self, source: object, /, key: Key, **options: Any) -> TableHandle: ...
+        async def table(self, *args: Any, **options: Any) -> TableHandle: ...
 
     else:
+        table = making(blocking.Fabric.table, TableHandle)
         channel = making(blocking.Fabric.channel, Channel)
 
     async def derive(

@@ -30,6 +30,7 @@ from activebroker.fabric.session.membership import Described, Membership
 from activebroker.fabric.session.process_bound import Bound
 from activebroker.fabric.subscription import NamedSubscription, Subscription
 from activebroker.fabric.supplier import Supplier, check_keep
+from activebroker.fabric.table_handle import TableMaker
 from activebroker.fabric.transforms import Transforms
 from activebroker.fabric.type_hints import Placement, Record, Selector, Transformer
 from activebroker.filters import FilterSpec, analyse, pack
@@ -54,7 +55,7 @@ from activebroker.spark import SparkPlace
 from predicate_extract import Extraction, Predicate
 
 
-class Channel(FilterHandle, Bound, Transforms[T]):
+class Channel(FilterHandle, Bound, Transforms[T], TableMaker[T]):
     """A named stream of events; `Channel[T]` has contents of type `T`.
 
     Get it from `fabric.channel(name, type)` or `channel.derive(filter)`.

@@ -31,6 +31,7 @@ from activebroker.fabric.broker.host import EmbeddedHost, Host, JoinedHost
 from activebroker.fabric.channel import Channel
 from activebroker.fabric.connectors import SinkHandle, SourceHandle, find
 from activebroker.fabric.http_port import Http, open_port, options_of
+from activebroker.fabric.loaded_table import TableLoader
 from activebroker.fabric.notebook import fabric_html
 from activebroker.fabric.requests import invitations
 from activebroker.fabric.requests.since import Since
@@ -54,7 +55,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 
-class Fabric(Closeable, Bound):
+class Fabric(TableLoader, Closeable, Bound):
     """The connected brokers and processes. Use it as a context manager, or call `close`.
 
     `Fabric()` is embedded: all of it runs in this process, without sockets or servers.

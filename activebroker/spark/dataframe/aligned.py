@@ -24,6 +24,7 @@ from activebroker.filters.event_time.settings import Watermark
 from activebroker.filters.event_time.timescale import LAST_YEAR, TimeScale
 from activebroker.filters.keyed import lateness_of, scale_of, watermark_of
 from activebroker.spark.dataframe.aligned_streams import PLACE, AlignedTask
+from activebroker.spark.dataframe.broadcast import with_tables
 from activebroker.spark.dataframe.frame import (
     column,
     contents,
@@ -91,7 +92,11 @@ def apply_aligned(
         order = order or [field_column(type, timing.field)] * whole
         rows = _placed(df, task, timing, stream, order, parts, wanted)
         return _readable_key(
-            _divided(rows, len(parts), whole).mapInArrow(aligned.whole, result), spec, type
+            _divided(rows, len(parts), whole).mapInArrow(
+                with_tables(task.tables, aligned.whole), result
+            ),
+            spec,
+            type,
         )
     # Whether a jump is confirmed depends on the supplier's next row, whatever its key is.
     jumps = timing.watermark.max_jump is not None

@@ -1,0 +1,249 @@
+"""Tables of files, frames and other systems.
+
+A file is the whole table, not a stream of changes. So the program reads all of it, and publishes
+how it differs from the table in the fabric.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import re
+import threading
+from dataclasses import replace
+from os import PathLike
+from pathlib import Path
+from typing import Any, overload
+
+from msgspec import structs
+
+from activebroker.core.errors import EventRefused, InvalidArgument, LimitExceeded
+from activebroker.core.generics import T_co
+from activebroker.core.names import fitted
+from activebroker.core.timeouts import CLOSE_TIMEOUT, REQUEST_TIMEOUT
+from activebroker.events import JSON, Batch, TypeRegistry, describe, dump, type_of
+from activebroker.fabric.channel import Channel
+from activebroker.fabric.session.membership import Membership
+from activebroker.fabric.shutdown import Closeable, time_left
+from activebroker.fabric.table_handle import Key, TableHandle, name_of, spec_of
+from activebroker.fabric.type_hints import Record
+from activebroker.filters import unpack
+from activebroker.filters.runners.table_keeper import KeeperRunner
+from activebroker.filters.shipping.system_envelopes import pack_keeper
+from activebroker.filters.tables.checks import check_definition
+from activebroker.filters.tables.difference import difference
+from activebroker.filters.tables.store import Pin
+from activebroker.io import Url
+from activebroker.io.files import FileSource
+from activebroker.io.files.reader import Options
+from activebroker.io.table_rows import read_rows
+from activebroker.io.url import FILE
+from activebroker.protocol.requests import OpenChannel
+from activebroker.protocol.specs import DIRECT
+
+log = logging.getLogger(__name__)
+POLL = 0.25  # seconds between two looks at a file that is followed
+_KEY = b"local"
+
+
+@overload
+def load_table(
+    source: object, /, key: Key, *, type: type[Record], **options: Any
+) -> TableHandle[Record]: ...
+@overload
+def load_table(source: object, /, key: Key, **options: Any) -> TableHandle: ...
+def load_table(source: object, /, key: Key, **options: Any) -> TableHandle:
+    """Make a table as `Fabric.table` does, without a fabric.
+
+    Use it in a filter's file for `activebroker run` and `activebroker deploy`, in unit tests and on
+    Spark. The table joins a fabric when a filter that reads it is derived there.
+    """
+    is_remote = isinstance(source, str) and Url.parse(source).scheme != FILE
+    return (_StreamedTable if is_remote else _WholeTable)(source, key, options)
+
+
+class TableLoader:
+    """A base class of `Fabric`."""
+
+    _membership: Membership
+
+    @overload
+    def table(
+        self, source: object, /, key: Key, *, type: type[Record], **options: Any
+    ) -> TableHandle[Record]: ...
+    @overload
+    def table(self, source: object, /, key: Key, **options: Any) -> TableHandle: ...
+    def table(self, source: object, /, key: Key, **options: Any) -> TableHandle:
+        """Create a table of a file, a URL, a data frame, an Arrow table or a list of rows.
+
+        Without `type=`, the rows of a file or frame have an attribute for each column, and those of
+        a URL are dicts. The other `options` are those of `Channel.table` and of the source.
+
+        This process reads a file whole, before the call returns. With `follow=True` it does so
+        again whenever the file changes; rows that are gone are deleted.
+
+        Raises as `Channel.table` and `add_source` do, and EventRefused for a bad row in a file.
+        """
+        table = load_table(source, key, **options)
+        table._join(self._membership)
+        return table
+
+
+class _SourcedTable(TableHandle[T_co]):
+    """It has a channel of its own. It takes its options out of `options`."""
+
+    def __init__(self, key: Key, options: dict[str, Any]) -> None:
+        given = {n: options.pop(n) for n in ("time", "time_unit", "max_bytes") if n in options}
+        declared = options.pop("type", None)
+        self._declared = None if declared is None else type_of(declared)
+        self._at, self._keep = options.pop("at", None), options.pop("keep", False)
+        name, deleted = options.pop("name", None), options.pop("deleted", None)
+        super().__init__(name or "", spec_of(key, **given), self._declared or JSON, deleted)
+        check_definition(self.type, self.spec, deleted)
+
+    def _name_after(self, path: str, origin: str) -> None:
+        stem = re.sub(r"[^\w.-]", "_", Path(path).name, flags=re.ASCII) or "rows"
+        same = origin, structs.astuple(self.spec), self._deleted, self.type.fingerprint
+        self.name = self.name or name_of(f"{stem}.table", *same)
+        self.ref = structs.replace(self.ref, name=self.name)
+
+    def _join(self, membership: Membership) -> None:
+        if self._joined is membership:
+            return
+        membership.register(self.type)
+        opening = OpenChannel(fitted(f"{self.name}.rows"), describe(self.type), DIRECT, None, None)
+        self._channel = Channel._of(membership, membership.open_channel(opening))
+        self._channel.type = self.type
+        self._derive(membership, self._channel.name, self._at, self._keep)
+        try:
+            self._fill()
+        except BaseException:
+            self._joined = None
+            raise
+
+    def _fill(self) -> None:
+        raise NotImplementedError
+
+    def close(self) -> None:
+        if (original := self._original)._joined is not None:
+            original._channel.close()
+            original._joined = None
+
+
+class _StreamedTable(_SourcedTable[T_co]):
+    """A source publishes its changes."""
+
+    def __init__(self, url: Any, key: Key, options: dict[str, Any]) -> None:
+        super().__init__(key, options)
+        parsed = Url.parse(url, **options)
+        self._url, self._options = url, options
+        self._name_after(parsed.path, str(parsed))
+
+    def _fill(self) -> None:
+        name = fitted(f"{self.name}.source")
+        self._channel.add_source(self._url, at=self._at, name=name, **self._options)
+
+
+class _WholeTable(_SourcedTable[T_co]):
+    """This process has all its rows."""
+
+    def __init__(self, source: Any, key: Key, options: dict[str, Any]) -> None:
+        super().__init__(key, options)
+        self._lock = threading.Lock()
+        self._followed: FileSource | None = None
+        path = origin = ""
+        if isinstance(source, str | PathLike):
+            url = Url.parse(source, **options).expanded()
+            path = str(Path(url.path).expanduser().absolute())
+            source = FileSource(replace(url, path=path, options={**url.options, "follow": False}))
+            self._followed = source if url.settings(Options).follow else None
+            origin = str(source.url)
+        elif options:
+            raise InvalidArgument(f"Only a file or a URL takes {', '.join(options)}.")
+        self._stamp = self._look()
+        others = [field for field in (self.spec.time, self._deleted) if isinstance(field, str)]
+        self.type, batches, text = read_rows(source, self._declared, self.spec.key, others)
+        self.spec = structs.replace(self.spec, text=text)
+        data = (dump(batch)[0] for batch in batches)
+        self._name_after(path, origin or hashlib.sha256(b"".join(data)).hexdigest())
+        self._rows = self._kept(batches)
+
+    def _kept(self, batches: list[Batch]) -> Pin:
+        envelope = pack_keeper(self.type, self.spec, self._deleted, key=_KEY)
+        keeper = KeeperRunner.of(unpack(envelope, _KEY), envelope, self.name)
+        if (result := keeper.run(batches)).failures:
+            failure = result.failures[-1 if result.stopped else 0]
+            text = f"Table {self.name!r} is not loaded. {failure.error} {failure.content}"
+            raise (LimitExceeded if result.stopped else EventRefused)(text.strip())
+        return Pin(keeper.generation, keeper.generation.version)
+
+    def _pin(self) -> Pin:
+        return self._original._rows
+
+    def _fill(self) -> None:
+        self._publish(self._rows)
+        if self._followed is not None:
+            self._membership.objects.remember(_Follower(self))
+
+    def _publish(self, rows: Pin) -> None:
+        types = TypeRegistry()
+        types.register(self.type)
+        present = super()._pin().generation.segments[:]
+        if batches := difference(present, rows.generation.segments, types):
+            with self._channel.supplier() as supplier:
+                for batch in batches:
+                    supplier.publish_batch(types.conform(batch, self.type))
+            super().sync()
+
+    def sync(self, timeout: float = REQUEST_TIMEOUT) -> None:
+        self._original._refresh()
+        if self._original._joined is not None:
+            super().sync(timeout)
+
+    def _look(self) -> list[tuple[int, ...]]:
+        """What differs once a followed file has changed."""
+        files = [] if self._followed is None else self._followed.files()
+        return [(s.st_ino, s.st_size, s.st_mtime_ns, s.st_ctime_ns) for s in map(Path.stat, files)]
+
+    def _refresh(self) -> None:
+        with self._lock:
+            while (stamp := self._look()) != self._stamp:
+                if self.spec.text and not any(size for _, size, *_ in stamp):  # as after `>`
+                    raise EventRefused(
+                        f"The file of table {self.name!r} is gone, or has no header."
+                    )
+                batches = read_rows(self._followed, self.type, self.spec.key, ()).batches
+                if self._look() == stamp:  # else it was being written
+                    rows = self._kept(batches)
+                    if self._joined is not None:
+                        self._publish(rows)
+                    self._rows, self._stamp = rows, stamp
+                    return
+
+
+class _Follower(Closeable):
+    """Reads a table's file again when it has changed, and then stayed the same for a moment."""
+
+    def __init__(self, table: _WholeTable) -> None:
+        self._table, self._closed = table, threading.Event()
+        self._thread = threading.Thread(target=self._run, name="activebroker table", daemon=True)
+        self._thread.start()
+
+    def _run(self) -> None:
+        table, membership = self._table, self._table._joined
+        seen: object = None
+        reported, restless = "", 0
+        while not self._closed.wait(POLL * (8 if reported else 1)) and table._joined is membership:
+            try:
+                before, seen = seen, table._look()
+                restless = 0 if seen == before else restless + 1
+                if restless % 20 == 0:  # a file that grows all the time is read too
+                    table._refresh()
+                    reported = ""
+            except Exception as error:  # noqa: BLE001 - whatever a file or a fabric does
+                if reported != (reported := str(error)) and not self._closed.is_set():
+                    log.warning("table %r keeps its earlier rows: %s", table.name, error)
+
+    def close(self) -> None:
+        self._closed.set()
+        self._thread.join(time_left(CLOSE_TIMEOUT))

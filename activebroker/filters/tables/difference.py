@@ -1,0 +1,52 @@
+"""The events that turn one table into another."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import numpy as np
+
+from activebroker.core.errors import EventRefused
+from activebroker.events import Batch, TypeRegistry
+from activebroker.filters.tables.segment import Segment
+
+Rows = dict[tuple[Any, int | None], tuple[int, int, str | None]]
+
+
+def difference(old: list[Segment], new: list[Segment], types: TypeRegistry) -> list[Batch]:
+    """New and changed rows, and then tombstones. Raises EventRefused if none would do."""
+    if not old:
+        return [segment.batch(types) for segment in new]
+    before, after = _rows(old, types), _rows(new, types)
+    changed = {id: row for id, row in after.items() if id not in before or before[id][2] != row[2]}
+    gone = {id: row for id, row in before.items() if id not in after and row[2] is not None}
+    if kept := {key for key, _ in gone} & {key for key, _ in after}:
+        raise EventRefused(
+            f"An earlier row of the key {min(kept)!r} is gone, and a table with time= cannot "
+            "forget a part of a key's history. Put the row back, or give it another name=."
+        )
+    tombstones = (
+        Batch("", batch.type, batch.columns, tombstones=np.ones(len(batch), np.bool_))
+        for batch in _batches(old, gone, types)
+    )
+    return [*_batches(new, changed, types), *tombstones]
+
+
+def _rows(segments: list[Segment], types: TypeRegistry) -> Rows:
+    """By key and time: the numbers of the segment and the row, and its values unless it deletes."""
+    found: Rows = {}
+    for number, segment in enumerate(segments):
+        keys, times, deleted = segment.keys(), segment.times(), set(segment.deleted)
+        columns = (column.to_pylist() for column in segment.batch(types).columns.columns[2:])
+        for row, values in enumerate(zip(*columns, strict=True)):
+            text = None if row in deleted else repr(values)  # in which NaN equals NaN
+            found[keys[row], times[row] if times else None] = number, row, text
+    return found
+
+
+def _batches(segments: list[Segment], rows: Rows, types: TypeRegistry) -> Iterator[Batch]:
+    wanted: dict[int, list[int]] = {}
+    for number, row, _ in rows.values():
+        wanted.setdefault(number, []).append(row)
+    return (segments[number].batch(types).copy_of(its) for number, its in wanted.items())

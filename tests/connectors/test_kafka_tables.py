@@ -1,0 +1,146 @@
+"""Tables of Kafka topics. DuckDB's ASOF JOIN is the reference for lookups by time."""
+
+import json
+import os
+import random
+import signal
+import subprocess
+import sys
+from dataclasses import dataclass
+
+import duckdb
+import kafka_calls_for_tests as fixtures
+import pyarrow as pa
+import pytest
+from brokers_for_tests import until
+from kafka_for_tests import free_port
+
+import activebroker as ab
+
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("kafka")]
+kafka = fixtures.kafka
+PAYMENTS, PHASES, PARTITIONS, CARDS = 30_000, 5, 4, 500
+
+
+@dataclass(frozen=True)
+class Customer:
+    card: int
+    at: int
+    tier: int
+
+
+@dataclass(frozen=True)
+class Payment:
+    card: int
+    at: int
+
+
+class Brokers:
+    """Three processes with data directories."""
+
+    def __init__(self, folder):
+        self.folder, self.key, self.running = folder, ab.generate_key(), {}
+        self.listens = {name: f"tcp://127.0.0.1:{free_port()}" for name in "abc"}
+
+    def start(self, names):
+        for name in names:
+            command = [sys.executable, "-c", "from activebroker.cli import main; main()", "broker"]
+            command += ["--name", name, "--listen", self.listens[name], "--data", name]
+            command += ["--join", self.listens["a"]] * (name != "a")
+            env = os.environ | {"ACTIVEBROKER_KEY": self.key}
+            with (self.folder / f"{name}.log").open("w") as log:
+                self.running[name] = subprocess.Popen(
+                    command, cwd=self.folder, env=env, stdout=log, stderr=log
+                )
+        logs = [self.folder / f"{name}.log" for name in names]
+        until(lambda: all("listens at" in log.read_text() for log in logs), "they listen")
+
+    def kill(self, names):
+        for name in names:
+            self.running[name].send_signal(signal.SIGKILL)
+        for name in names:
+            self.running[name].wait()
+
+    def connect(self):
+        return ab.connect(",".join(self.listens.values()), self.key)
+
+
+@pytest.fixture
+def brokers(tmp_path):
+    yield (brokers := Brokers(tmp_path))
+    brokers.kill(brokers.running)
+
+
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("first", ["payments", "customers"])
+def test_enrichment_equals_an_asof_join_through_a_move_a_kill_and_a_restart(kafka, brokers, first):
+    draw = random.Random(first)
+    paid = [{"card": draw.randrange(CARDS), "at": at} for at in range(PAYMENTS)]
+    # Half of the changes tie with a payment of their card.
+    changes = [
+        {"card": draw.choice([each["card"], draw.randrange(CARDS)]), "at": each["at"], "tier": n}
+        for n, each in enumerate(paid[::6])
+    ]
+    rows = {"customers": changes, "payments": paid}
+    topics, output = {name: kafka.topic(PARTITIONS) for name in rows}, kafka.topic()
+
+    def send(phase):
+        for name, records in rows.items():
+            now = [each for each in records if each["at"] * PHASES // PAYMENTS == phase]
+            for partition in range(PARTITIONS):
+                own = [json.dumps(each) for each in now if each["card"] % PARTITIONS == partition]
+                kafka.send(topics[name], own, partition=partition)
+
+    def written(count):
+        until(lambda: len(kafka.messages(output)) >= count, f"{count} are written", 120)
+
+    def program(fabric):
+        tiers = fabric.channel("customers", Customer).table(key="card", time="at", at="c")
+
+        def enrich(payment):
+            row = tiers.get(payment.card)
+            return {"at": payment.at, "tier": row and row.tier}
+
+        return fabric.channel("payments", Payment).map(enrich, at="b", name="enriched", keep=True)
+
+    brokers.start("a")
+    brokers.start("bc")
+    send(0)
+    with brokers.connect() as fabric:
+        until(lambda: len(fabric.status()["registrars"]) == 3, "there are three copies")
+        enriched = program(fabric)
+        enriched.add_sink(f"kafka://{kafka.plain}/{output}", at="a")
+        for name in sorted(topics, key=lambda name: name != first):
+            fabric.channel(name).add_source(f"kafka://{kafka.plain}/{topics[name]}", at="a")
+        written(1)
+        send(1)
+        enriched.move("c")
+        send(2)
+        brokers.kill("c")  # with the filter and the table's keeper
+        brokers.start("c")
+        written(2 * PAYMENTS // PHASES + 1)
+    send(3)
+    brokers.kill("abc")
+    send(4)
+    brokers.start("abc")
+    written(PAYMENTS)
+    with brokers.connect() as fabric:
+        assert not list(program(fabric).errors)
+
+    with duckdb.connect() as database:
+        for name, records in rows.items():
+            database.register(name, pa.Table.from_pylist(records))
+        join = 'SELECT "at", tier FROM payments ASOF LEFT JOIN customers USING (card, "at")'
+        expected = database.sql(f"{join} ORDER BY 1").fetchall()
+    found = (json.loads(each.value()) for each in kafka.messages(output))
+    assert sorted((each["at"], each["tier"]) for each in found) == expected
+
+
+def test_a_record_without_a_value_deletes_its_key(kafka, fabric):
+    topic = kafka.topic()
+    for id in (1, 2):
+        kafka.send(topic, [json.dumps({"id": id})], key=str(id))
+    table = fabric.table(f"kafka://{kafka.plain}/{topic}?key=id", key="id")
+    assert 1 in table
+    kafka.send(topic, [None], key="1")
+    assert (table.get(1), table.get(2)) == (None, {"id": 2})

@@ -1,0 +1,192 @@
+"""Lookups as users write them, without a fabric."""
+
+import enum
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from uuid import UUID
+
+import msgspec
+import pandas as pd
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+import activebroker as ab
+from activebroker import errors
+from activebroker.testing import check_snapshots, run_filter
+
+NOW = 1_700_000_000
+
+
+@dataclass(frozen=True)
+class Payment:
+    card: str
+    at: int = 0
+
+
+@dataclass
+class Flat:
+    id: object
+    tier: str = "gold"
+
+
+@dataclass(frozen=True)
+class Nested:
+    id: int
+    tags: list[str] = field(default_factory=list)
+
+
+class Slotted(msgspec.Struct):
+    id: int
+    tier: str = "gold"
+
+
+@dataclass
+class Customer:
+    id: int
+    tier: str = "gold"
+
+
+class Colour(enum.Enum):
+    RED = "r"
+
+
+def readers(table):
+    class Plain(ab.FIFOFilter):
+        def __init__(self, own):
+            self.own = own
+
+        def enqueue(self, event):
+            if event.content.card in self.own:
+                super().enqueue(event)
+
+    class Keyed(ab.KeyedFilter):
+        key, own = "card", table
+
+        def enqueue(self, event):
+            if self.own.get(event.content.card):
+                super().enqueue(event)
+
+    class Aligned(Keyed):
+        time, shared, lateness = "at", True, 100
+
+    async def ask(p):
+        return p.card in table
+
+    return {
+        "function": lambda p: p.card in table,
+        "async": ask,
+        "argument": (Plain, table),
+        "instance": Plain(table),
+        "keyed": Keyed,
+        "aligned": Aligned,
+        "rules": {"known": lambda p: p.card in table},
+        "map": ab.Map(lambda p: table.get(p.card)),
+        "flat_map": ab.FlatMap(lambda p: [table.get(p.card)]),
+    }
+
+
+@pytest.mark.parametrize("kind", readers(None))
+def test_each_kind_of_filter_looks_up_as_of_its_event(kind):
+    rows = [{"card": "a", "at": 7, "closed": True}, {"card": "a", "at": 5}]
+    filter = readers(ab.load_table(rows, key="card", time="at", deleted="closed"))[kind]
+    payments = [Payment("a", at) for at in range(4, 8)]
+    result = run_filter(filter, payments)
+    assert (result.errors, [event.seq for event in result.events]) == ([], [1, 2])
+    check_snapshots(filter, payments)
+
+
+@pytest.mark.parametrize(
+    ("row", "change"),
+    [
+        (Customer(1), lambda row: setattr(row, "tier", "")),
+        (Slotted(1), lambda row: setattr(row, "tier", "")),
+        (Nested(1), lambda row: row.tags.append("")),
+        ({"id": 1}, dict.clear),
+        ({"id": 1, "tags": []}, lambda row: row["tags"].append("")),
+    ],
+)
+def test_changing_a_row_leaves_the_table_as_it_is(row, change):
+    table = ab.load_table([row], key="id")
+    change(table[1])
+    assert table[1] == row
+
+
+@pytest.mark.parametrize("key", [1.5, b"x", Colour.RED, UUID(int=1), date(2024, 1, 1), Decimal(3)])
+def test_kinds_of_keys(key):
+    table = ab.load_table([Flat(key)], key=("id", "tier"), type=object)
+    assert table[key, "gold"] == Flat(key)
+    assert (key, "") not in table and (None, "gold") not in table
+    with pytest.raises(errors.InvalidFilter, match="never be found"):
+        table.get(key)
+
+
+def test_a_key_of_another_type_is_an_error_and_a_missing_one_is_not():
+    table = ab.load_table([Customer(1)], key="id")
+    (failure,) = run_filter(lambda p: p.card in table, [Payment("1")]).errors
+    assert "is a number, and '1' is a string" in failure.error
+    assert table.get(2, "none") == "none" and 1.0 in table
+    with pytest.raises(KeyError):
+        table[2]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "card\n4111111111111111\n0042\n",
+        "\ufeffCard;Limit\r\n4111111111111111;1,5\r\n\r\n 0042 ;2\r\n",
+        'Blocked cards\n\nCARD,why\n"4111111111111111",lost\n0042,stolen',
+    ],
+)
+def test_strings_and_numbers_find_the_keys_of_a_csv_file(text, tmp_path):
+    (path := tmp_path / "cards.csv").write_text(text)
+    table = ab.load_table(path, key="card")
+    assert all(key in table for key in ("4111111111111111", 4111111111111111, "0042", 42))
+    assert "42" not in table and table[42].card == "0042"
+
+
+@pytest.mark.parametrize(
+    ("row", "why"), [("4.11111E+15,a", "lost its digits"), ("3,a,b", "line 4"), (",a", "no key")]
+)
+def test_a_file_with_a_bad_row_is_refused(row, why, tmp_path):
+    (path := tmp_path / "cards.csv").write_text(f"card,why\n1,a\n2,b\n{row}\n")
+    with pytest.raises(errors.EventRefused, match=why):
+        ab.load_table(path, key="card")
+
+
+def test_frames_and_files_have_rows_with_attributes(tmp_path):
+    frame = pd.DataFrame({"id": [1, 2], "tier": ["gold", None]})
+    frame.to_json(tmp_path / "t.jsonl", orient="records", lines=True)
+    pq.write_table(pa.table(frame), tmp_path / "t.parquet")
+    for source in (frame, frame.set_index("id"), pa.table(frame), *tmp_path.iterdir()):
+        table = ab.load_table(source, key="id")
+        assert (table[1].tier, table[2].tier) == ("gold", None)
+    assert ab.load_table(frame[:1], key="id", type=Customer)[1] == Customer(1)
+
+
+def test_the_time_of_events_is_checked():
+    since = datetime.fromtimestamp(NOW, UTC).isoformat()
+    table = ab.load_table([{"card": "a", "since": since}], key="card", time="since")
+    payments = [Payment("a", NOW * 1000 - 1), Payment("a", NOW * 1000)]
+    with pytest.raises(errors.UnknownField, match="as_of"):
+        run_filter(lambda p: p.card in table, payments)
+    seconds, millis = table.as_of("at"), table.as_of("at", time_unit="ms")
+    assert "time_unit" in run_filter(lambda p: p.card in seconds, payments).errors[0].error
+    assert run_filter(lambda p: p.card in millis, payments).contents == payments[1:]
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"key": ()},
+        {"key": len},
+        {"time_unit": "h"},
+        {"deleted": 1},
+        {"max_bytes": 0},
+        {"follow": 1},
+    ],
+)
+def test_bad_options(options):
+    with pytest.raises(errors.InvalidArgument):
+        ab.load_table([Customer(1)], **{"key": "id"} | options)
