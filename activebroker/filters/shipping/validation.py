@@ -322,5 +322,6 @@ def _returns(code: CodeType) -> Iterator[bool]:
         if instruction.opname == "RETURN_CONST":
             yield instruction.argval is not None
         elif instruction.opname == "RETURN_VALUE":
-            yield not (before.opname == "LOAD_CONST" and before.argval is None)
+            is_none = before.opname == "LOAD_CONST" and before.argval is None
+            yield instruction.is_jump_target or not is_none  # as in `x if test else None`
         before = instruction

@@ -11,7 +11,7 @@ import pyarrow as pa
 
 from activebroker.core import combinations
 from activebroker.core.combinations import Feature
-from activebroker.core.errors import InvalidArgument, UnknownField
+from activebroker.core.errors import EventTypeError, InvalidArgument, UnknownField
 from activebroker.events import EventType
 from activebroker.filters import (
     FIFOFilter,
@@ -166,7 +166,7 @@ def apply(
         )
     if extraction.as_it_is and spec.output is None:
         return _masked(df, task, stream)
-    return _mapped(df, task, stream, spec)
+    return _mapped(df, task, stream, spec, type)
 
 
 def _check_streaming(name: str, keeps_state: bool, counts: bool, ordered: bool) -> None:
@@ -255,8 +255,16 @@ def _masked(df: DataFrame, task: Task, stream: Column | None) -> DataFrame:
     return df.filter(mask(named(stream), *contents(df, task.names)))
 
 
-def _mapped(df: DataFrame, task: Task, stream: Column | None, spec: FilterSpec) -> DataFrame:
+def _mapped(
+    df: DataFrame, task: Task, stream: Column | None, spec: FilterSpec, type: EventType
+) -> DataFrame:
     """What the filter forwards."""
-    result = forwarded(df, task.names, spec.output)
+    output = spec.output_type(type)
+    if output.untyped and spec.transform is not None:
+        raise EventTypeError(
+            f"The columns of what {spec.name} returns are not known: give output=, a class with "
+            "fields. Dicts are converted to it."
+        )
+    result = forwarded(df, task.names, None if spec.output is None else output.cls)
     run = with_tables(task.tables, partial(task.forwarded, result=pa.schema(arrow_of(result))))
     return df.select(named(stream), *contents(df, task.names)).mapInArrow(run, result)

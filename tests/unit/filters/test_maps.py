@@ -112,7 +112,7 @@ def test_the_output_type(filter, output):
         (ab.Map(lambda o: o.note), "note IS NOT NULL"),
         (ab.Map(lambda o: o.n > 1), "TRUE"),  # False is a result
         (ab.Map(lambda o: {} if o.n == 2 else None), "n = 2"),
-        (ab.Map(lambda o: None if 1 / o.n else None), None),  # noqa: RUF034
+        (ab.Map(lambda o: o if 1 / o.n > 1 else None), None),
         (ab.Map(lambda o: o.note and o.n, output=object), None),
         (ab.Map(lambda o: Gift(1) if o.n else Item(2)), "TRUE"),
         (ab.Map(lambda o: Pair(o.n, o.n)), "TRUE"),  # an int is converted
@@ -233,6 +233,7 @@ def test_a_function_may_change_its_input(fabric, count):
     assert found == [[Order(2)] * count] * 2 + [[Order(1, None, [Item(1)])] * count]
 
 
+@pytest.mark.slow(sample=3)
 @pytest.mark.parametrize(
     ("at", "to"), [("supplier", "a"), ("a", "consumer"), (["a", "b"], ["b"])], ids=str
 )
@@ -247,7 +248,7 @@ def test_a_map_moves_and_is_upgraded(fabric, at, to, many):
 
     orders = fabric.channel("orders", Order)
     made = (orders.flat_map if many else orders.map)(version(1, 10), at=at)
-    wanted = made.derive(lambda item: item.n != 20)  # a map passes this on to the supplier
+    wanted = made.derive(lambda item: item.n != 20, at="consumer")  # a map passes this upstream
     with wanted.subscribe(timeout=60) as events, orders.supplier() as shop:
         shop.publish_batch([*map(Order, range(50))])
         made.move(to)
