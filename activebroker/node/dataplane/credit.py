@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 
 from activebroker.node.dataplane.flow.inlet import InFlow, Inlet
-from activebroker.node.dataplane.flow.window import STEP_SECONDS
+from activebroker.node.dataplane.flow.window import STEP_SECONDS, STEPS
 from activebroker.node.dataplane.plane import (
     Plane,
 )
@@ -22,6 +22,11 @@ def return_credit(plane: Plane, stage: Stage) -> None:
     flows, nbytes = stage.inbox.take_consumed()
     for flow in flows:
         give_back(plane, flow, stage.window if flow.elastic else math.inf)
+    for flow in stage.calls.flows:  # the first credit is too little to begin all calls
+        if flow.id in stage.inlet.flows and (credit := flow.widen(stage.window)):
+            plane.tell(
+                flow.source, CreditReturned(flow.id, flow.outlet, credit, flow.window // STEPS)
+            )
     if nbytes:
         advance(plane, stage.inlet, nbytes)
 

@@ -63,6 +63,14 @@ class Window:
         in_time = credit * STEP_SECONDS / max(seconds, STEP_SECONDS / STEPS**2)
         return credit, max(1, int(min(in_time, FLOW_CREDIT_BYTES)))
 
+    def widen(self, wanted: float) -> int:
+        """Grow an elastic window that is far too small, before anything is consumed. Returns by
+        how much."""
+        credit = int(min(wanted, FLOW_CREDIT_BYTES)) - self.window
+        credit *= self.elastic and credit > self.window
+        self.window += credit
+        return credit
+
     def advance(self, now: float, consumed: int, flows: int) -> int:
         """Widen the window, if its sender would wait for long: none of its events has had its turn
         lately, while so many bytes of the inlet's `flows` were `consumed`. Returns by how much."""

@@ -6,6 +6,7 @@ from itertools import islice
 
 from activebroker.filters.calls.options import Offer, Uptake
 from activebroker.matching import Chunk, split
+from activebroker.node.dataplane.flow.inlet import InFlow
 from activebroker.node.dataplane.stage.activity import Activity, Task, blocks
 from activebroker.node.dataplane.stage.inbox import Inbox
 from activebroker.node.dataplane.stage.piece import Piece
@@ -17,6 +18,7 @@ class CallWindow(Activity):
     def __init__(self, inbox: Inbox) -> None:
         self.nbytes = 0  # of the next offer; 0 if the runner has not said
         self.offered: Piece | None = None
+        self.flows: list[InFlow] = []  # of the last offer
         self._inbox = inbox
         self._under_way = False
 
@@ -55,6 +57,7 @@ class CallWindow(Activity):
             break
         for flow, item in zip(done.flows, done.items, strict=True):
             inbox.give_back(flow, item)
+        self.flows = list({each.id: each for each in offered.flows if each is not None}.values())
         self._under_way = uptake.under_way
         left = islice(inbox.items, at, at + max(0, len(offered.items) - uptake.items))
         self.nbytes = max(uptake.wanted, sum(e.nbytes for _, e in left if isinstance(e, Chunk)))
