@@ -27,7 +27,10 @@ class Frame:
     """The function gets the `columns`. That of untyped events is a list if its values are nested,
     or of several types."""
 
-    def __init__(self, batches: Sequence[Batch], type: EventType, fields: Sequence[str]) -> None:
+    def __init__(
+        self, batches: Sequence[Batch], type: EventType, fields: Sequence[str], format: Format
+    ) -> None:
+        self.format = format
         self.type, self.rows, self._batches = type, sum(map(len, batches)), batches
         self._kinds = type.codec.fields if isinstance(type.codec, Record) else {}
         self._records = [_record(c) for batch in batches if type.untyped for c in batch.contents()]
@@ -47,8 +50,8 @@ class Frame:
         chunks = [batch.columns.column(name) for batch in self._batches]
         return pa.concat_arrays(chunks) if chunks[1:] else chunks[0]
 
-    def in_format(self, format: Format) -> Any:
-        if format == "numpy":
+    def in_format(self) -> Any:
+        if (format := self.format) == "numpy":
             return {name: self._for_numpy(name) for name in self.columns}
         if format == "pandas":
             columns = {name: self._for_pandas(name) for name in self.columns}

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
-from typing import Any, ClassVar, get_args
+from inspect import getattr_static, isfunction
+from typing import Any, ClassVar, Literal, get_args
 
 from activebroker.batches.frames import Format
 from activebroker.batches.mapper import Mapper, Options
@@ -45,6 +46,8 @@ class MapBatches(BatchTransform):
         fields: Sequence[str] | None = None,
         output: type | None = None,
         deterministic: bool = True,
+        on_error: Literal["skip", "stop"] = "skip",
+        needs: Needs | None = None,
     ) -> None:
         code, args, keywords = _with_arguments(function)
         if output is None and isinstance(getattr(code, "output", None), type):
@@ -61,16 +64,20 @@ class MapBatches(BatchTransform):
             ("max_wait", max_wait, is_wait, "a number of seconds or a timedelta, up to a day"),
             ("fields", fields, are_names, "a list of one or more names"),
             ("deterministic", deterministic, isinstance(deterministic, bool), "True or False"),
+            ("on_error", on_error, on_error in ("skip", "stop"), '"skip" or "stop"'),
+            ("needs", needs, isinstance(needs, Needs | None), "an ab.Needs"),
         ):
             if not fits:
                 raise InvalidFilter(f"The {option} of map_batches is {expected}; got {given!r}.")
         options = Options(format, batch_size, float(wait), stored(where), names, args, keywords)
         self._options = options._asdict()  # it is stored, and so has no class of ours
-        found = {name: getattr(code, name, None) for name in _SETTINGS}
-        found |= {} if deterministic else {"deterministic": False}
-        if settings := {name: value for name, value in found.items() if _SETTINGS[name](value)}:
-            # The runtime reads settings from the filter's class.
-            self.__class__ = type("Batches", (type(self),), {"__module__": "__main__", **settings})
+        settings = {
+            name: value
+            for name, given in zip(_SETTINGS, (deterministic, on_error, needs), strict=True)
+            for value in (getattr(code, name, None), given)
+            if _SETTINGS[name](value)
+        }
+        self._declare(settings)
 
     def enqueue(self, event: Event[Any]) -> None:
         raise InvalidFilter("MapBatches takes whole batches: derive a channel of its own from it.")
@@ -85,6 +92,7 @@ class MapBatches(BatchTransform):
             return check_function(name, code)
         if not any("__call__" in vars(base) for base in code.__mro__):
             raise InvalidFilter(f"{name} needs a method __call__(self, batch) for map_batches.")
+        check_function(f"{name}.__call__", _bound_call(code))
         if not self._options["keywords"]:
             check_constructor(code, self._options["args"])
         return None
@@ -100,8 +108,8 @@ class MapBatches(BatchTransform):
         found = extraction_of(self._options["where"] or TRUE.to_json(), events, header)
         return replace(as_part_of(name, found), stateful=False, in_step=True)
 
-    def _mapper(self, input: EventType, output: EventType, channel: str, digest: str) -> Mapper:
-        return Mapper(self.function, Options(**self._options), input, output, channel, digest)
+    def _mapper(self, input: EventType, output: EventType, channel: str, scope: Hashable) -> Mapper:
+        return Mapper(self.function, Options(**self._options), input, output, channel, scope)
 
 
 def _with_arguments(given: Function) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
@@ -111,3 +119,9 @@ def _with_arguments(given: Function) -> tuple[Any, tuple[Any, ...], dict[str, An
     if isinstance(given, partial) and isinstance(given.func, type):
         return given.func, given.args, given.keywords
     return given, (), {}
+
+
+def _bound_call(cls: type) -> Any:
+    """Stands in for an instance, which is made only where the filter runs."""
+    call = getattr_static(cls, "__call__")
+    return partial(call, None) if isfunction(call) else len

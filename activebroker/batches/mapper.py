@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 from bisect import bisect_right
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from importlib import import_module
 from itertools import accumulate
 from typing import Any, NamedTuple
@@ -23,6 +23,7 @@ from activebroker.windows.condition import Condition, Test
 from predicate_extract import TRUE
 
 log = logging.getLogger(__name__)
+Parts = list[tuple[int, Batch]]  # events, each part with the number of its batch
 
 
 class Options(NamedTuple):
@@ -43,14 +44,15 @@ class Model:
     def __init__(self) -> None:
         self.call: Callable[[Any], object] | None = None
         self.lock = threading.RLock()
+        self.users: set[int] = set()
 
 
-_models: WeakValueDictionary[tuple[str, str], Model] = WeakValueDictionary()
+_models: WeakValueDictionary[Hashable, Model] = WeakValueDictionary()
 _lock = threading.Lock()
 
 
 class Mapper:
-    """Keeps no events between two runs. `digest` tells the versions of a channel's filter apart."""
+    """Keeps no events between two runs. Those of one channel and `scope` share a model."""
 
     def __init__(
         self,
@@ -59,7 +61,7 @@ class Mapper:
         input: EventType,
         output: EventType,
         channel: str,
-        digest: str,
+        scope: Hashable,
     ) -> None:
         self._code, self._options, self._channel = code, options, channel
         self._input, self._output = input, output
@@ -70,7 +72,16 @@ class Mapper:
         self._model = Model()
         if isinstance(code, type):
             with _lock:
-                self._model = _models.setdefault((channel, digest), self._model)
+                self._model = _models.setdefault((channel, scope), self._model)
+        with _lock:
+            self._model.users.add(id(self))
+
+    def close(self) -> None:
+        """The next filter of this name loads its model anew, since its file may have changed."""
+        with _lock:
+            self._model.users.discard(id(self))
+            if not self._model.users:
+                self._model.call = None
 
     def load(self) -> None:
         code, options, model = self._code, self._options, self._model
@@ -79,11 +90,10 @@ class Mapper:
                 if options.format in ("pandas", "polars"):
                     import_module(options.format)
                 is_class = isinstance(code, type)
-                made = code(*options.args, **options.keywords) if is_class else code
-                model.call = made
+                model.call = code(*options.args, **options.keywords) if is_class else code
 
     def map(self, batches: Sequence[Batch]) -> Iterator[Mapped]:
-        waiting: list[tuple[int, Batch]] = []
+        waiting: Parts = []
         for number, batch in enumerate(batches):
             if self._condition is not None:  # suppliers may send more than the predicate selects
                 errors: dict[int, BaseException] = {}
@@ -96,34 +106,17 @@ class Mapper:
         if waiting:
             yield from self._map(waiting)
 
-    def _map(self, batches: list[tuple[int, Batch]]) -> Iterator[Mapped]:
+    def _map(self, batches: Parts) -> Iterator[Mapped]:
         """Rows are counted through all batches, so one call has the events of many suppliers."""
         starts = [0, *accumulate(len(batch) for _, batch in batches)]
 
-        def parts(rows: range) -> list[tuple[int, Batch]]:
+        def parts(rows: range) -> Parts:
             found = []
             for at in range(bisect_right(starts, rows[0]) - 1, bisect_right(starts, rows[-1])):
                 (number, batch), first = batches[at], max(rows.start - starts[at], 0)
                 count = min(rows.stop - starts[at], len(batch)) - first
                 found.append((number, batch if count == len(batch) else batch.slice(first, count)))
             return found
-
-        def bisect(rows: range) -> Iterator[Mapped]:
-            given = parts(rows)
-            result = self._call([batch for _, batch in given])
-            if not isinstance(result, BaseException):
-                yield from self._with_headers(given, result)
-            elif len(rows) == 1:
-                yield *given[0], result
-            else:
-                why, is_explained, half = error_line(result), False, len(rows) // 2
-                del result  # its traceback holds the memory that the call may have run out of
-                for some in rows[:half], rows[half:]:
-                    for mapped in bisect(some):
-                        is_explained |= mapped[2] is not None
-                        yield mapped
-                if not is_explained:
-                    self._warn(len(rows), why)
 
         every, size = range(starts[-1]), self._options.batch_size
         try:
@@ -134,7 +127,24 @@ class Mapper:
                 yield *parts(every[row : row + 1])[0], error
             return
         for first in every[::size]:
-            yield from bisect(every[first : first + size])
+            yield from self._bisect(every[first : first + size], parts)
+
+    def _bisect(self, rows: range, parts: Callable[[range], Parts]) -> Iterator[Mapped]:
+        given = parts(rows)
+        result = self._call([batch for _, batch in given])
+        if not isinstance(result, BaseException):
+            yield from self._with_headers(given, result)
+        elif len(rows) == 1:
+            yield *given[0], result
+        else:
+            why, is_explained, half = error_line(result), False, len(rows) // 2
+            del result  # its traceback holds the memory that the call may have run out of
+            for some in rows[:half], rows[half:]:
+                for mapped in self._bisect(some, parts):
+                    is_explained |= mapped[2] is not None
+                    yield mapped
+            if not is_explained:
+                self._warn(len(rows), why)
 
     def _call(self, batches: list[Batch]) -> Result | BaseException:
         """A worker watches a call as it does an event, so a crash is bisected like an error."""
@@ -144,15 +154,15 @@ class Mapper:
             with model.lock:
                 if (barred := next(watch.events())) is not None:
                     raise barred
-                frame = Frame(batches, self._input, options.fields)
-                returned = model.call(frame.in_format(options.format))
+                frame = Frame(batches, self._input, options.fields, options.format)
+                returned = model.call(frame.in_format())
                 return result_of(returned, frame, self._output, self._channel)
         except BaseException as error:  # noqa: BLE001 - even SystemExit must not end a broker
             return error
         finally:
             watch.rest()
 
-    def _with_headers(self, given: list[tuple[int, Batch]], result: Result) -> Iterator[Mapped]:
+    def _with_headers(self, given: Parts, result: Result) -> Iterator[Mapped]:
         first = 0
         for number, batch in given:
             rows, first = slice(first, first + len(batch)), first + len(batch)

@@ -36,10 +36,11 @@ def result_of(returned: Any, frame: Frame, output: EventType, channel: str) -> R
     columns = {str(name): _column(values, frame.rows) for name, values in returned.items()}
     if isinstance(record := output.codec, Record):
         try:
-            columns = _fields(columns, frame, record)
+            arrays = _fields(columns, frame, record)
         except Misfit as misfit:
             raise refusal(channel, misfit) from None
-        made = concat(from_table(output, pa.record_batch(columns), channel, "", 0, 0))
+        made = concat(from_table(output, pa.record_batch(arrays), channel, "", 0, 0))
+        columns |= {name: arrays[name] for name in columns if name in arrays}
     else:
         rows = zip(*map(_values, columns.values()), strict=True) if columns else [()] * frame.rows
         contents = [output.check(dict(zip(columns, row, strict=True)), channel) for row in rows]
@@ -105,12 +106,14 @@ def _fields(columns: dict[str, Any], frame: Frame, record: Record) -> dict[str, 
                 f"output=, a class with that field or ab.Json.{suggestion(name, record.fields)}"
             )
     given = {record.names[name]: columns[name] for name in columns if name in record.names}
-    arrays = {}
+    arrays, in_utc = {}, frame.format == "numpy"  # which has no time zones
     for name, kind in record.fields.items():
         if (values := given[name] if name in given else frame.column(name)) is None:
             continue
         if isinstance(values, np.ndarray) and values.ndim == 1:
             values = pa.array(values, from_pandas=kind.nullable)
+            if in_utc and pa.types.is_timestamp(values.type) and getattr(kind.arrow, "tz", None):
+                values = values.cast(kind.arrow)
         elif isinstance(values, list) and not kind.metadata and set(map(type, values)) == {str}:
             values = pa.array(values, pa.string())  # much faster than one by one
         if not isinstance(values, pa.Array):

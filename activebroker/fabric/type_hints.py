@@ -83,6 +83,7 @@ class BatchOptions(Placement, total=False):
     """The keyword arguments of `Channel.map_batches` that involve no content type."""
 
     format: Literal["arrow", "pandas", "numpy", "polars"]
+    on_error: Literal["skip", "stop"]
     batch_size: int
     max_wait: float | timedelta | None
     fields: Sequence[str] | None

@@ -67,6 +67,9 @@ def run_filter(
     would raise, such as InvalidFilter or EventRefused, and InvalidOption for a bad step.
     """
     script = Script(filter, contents, type, end)
+    if script.envelope.batches is not None:  # full batches, which a step for each event would hide
+        items = tuple(item for work in script.work for item in work.items)
+        script.work = [RunStage(STAGE, items)]
     return joined(play(script))
 
 

@@ -24,6 +24,7 @@ from activebroker.fabric.requests.conditions import has_fitting_constants, parse
 from activebroker.filters import FIFOFilter, FilterSpec, KeyedFilter
 from activebroker.filters.keyed import watermark_of
 from activebroker.filters.shipping.analysis import extraction_of
+from activebroker.filters.transforms.transform import BatchTransform
 from activebroker.filters.where import Where
 from activebroker.io import Url
 from activebroker.io.files.formats import by_name
@@ -100,7 +101,8 @@ class Job:
     @property
     def needs_columns(self) -> bool:
         """Whether each field must have one type."""
-        return self.on_spark or self._format in ("parquet", "avro")
+        in_batches = any(isinstance(each, BatchTransform) for each in self.filters)
+        return in_batches or self.on_spark or self._format in ("parquet", "avro")
 
     @property
     def _has_output(self) -> bool:

@@ -13,7 +13,7 @@ from activebroker.filters.transforms.transform import BatchMapper, BatchTransfor
 
 def mapper_of(payload: Payload, channel: str) -> BatchMapper:
     assert payload.spec is not None and isinstance(payload.spec.instance, BatchTransform)
-    return payload.spec.instance._mapper(payload.input, payload.output, channel, payload.digest)
+    return payload.spec.instance._mapper(payload.input, payload.output, channel, payload.scope)
 
 
 def run_batches(

@@ -287,7 +287,8 @@ class FilterRunner:
 
     def close(self) -> None:
         """Drop everything at once."""
-        self._mapper = None
+        if self._mapper is not None:
+            self._mapper.close()
         self._instances.clear()
 
     def _end(self, supplier: str, result: RunResult) -> None:

@@ -7,8 +7,8 @@ unpickled. `load` falls back on the predicate if that is exact and the code cann
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Hashable, Mapping
+from dataclasses import dataclass, field, replace
 from types import FunctionType
 from typing import Any
 
@@ -54,7 +54,7 @@ class Payload:
     parents: Mapping[str, EventType] = field(default_factory=dict)  # if it has several
     namespace: Namespace = field(default_factory=Namespace)
     spec: FilterSpec | None = None  # as it was packed
-    digest: str = ""  # equal for the stages of one version of a filter
+    scope: Hashable = field(default_factory=object)  # equal for one filter at one node or worker
 
     def held(self, batch: Batch) -> tuple[Batch, list[Unreadable]]:
         """The events that the filter's version of their type can hold, as that; and the others."""
@@ -106,7 +106,7 @@ def load(envelope: Envelope, key: bytes, registry: TypeRegistry) -> Payload:
     # Before the first event comes: the filter meets instances of its own classes.
     registry.register(payload.input)
     registry.register(payload.output)
-    return payload
+    return replace(payload, scope=(registry, envelope.code_hash))
 
 
 class _Deciding(FIFOFilter):
@@ -164,7 +164,6 @@ def unpack(envelope: Envelope, key: bytes) -> Payload:
         live=is_live(spec.written if spec.original is None else cls),
         cls=spec.cls,
         spec=spec,
-        digest=envelope.code_hash,
         parents={name: event_type_of(each) for name, each in parents.items()},
         namespace=Namespace(defined, imported, cls),
     )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar, Protocol
 
 from activebroker.core.errors import InvalidFilter
@@ -68,6 +68,7 @@ Mapped = tuple[int, Batch, BaseException | None]
 
 class BatchMapper(Protocol):
     def load(self) -> None: ...
+    def close(self) -> None: ...
     def map(self, batches: Sequence[Batch]) -> Iterator[Mapped]: ...
 
 
@@ -79,6 +80,6 @@ class BatchTransform(Transform):
         raise NotImplementedError
 
     def _mapper(
-        self, input: EventType, output: EventType, channel: str, digest: str
+        self, input: EventType, output: EventType, channel: str, scope: Hashable
     ) -> BatchMapper:
         raise NotImplementedError

@@ -317,6 +317,8 @@ class Stages:
         if (work := stage.pump(beside)) is not None:
             self._ask_driver(work)
             stage.validate()
+            if stage.batcher is not None:
+                stage.batcher.taken()
         if stage.spec.id in self.readers.barriers:
             self.readers.pass_barriers(stage)
         return_credit(self._plane, stage)

@@ -6,9 +6,11 @@ import logging
 import os
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass, make_dataclass
+from dataclasses import dataclass, field, make_dataclass
+from functools import lru_cache
 from itertools import pairwise
 from typing import Any
+from uuid import UUID, uuid4
 
 import numpy as np
 import numpy.typing as npt
@@ -68,6 +70,7 @@ class Task:
     lost: Any
     converted: tuple[Converted, ...] = ()
     tables: Any = None  # for `with_tables`
+    id: UUID = field(default_factory=uuid4, compare=False)  # of the call of `apply`
 
     def misfits(self) -> list[str]:
         """Conditions in SQL, one of which holds for each row that cannot be an event."""
@@ -120,6 +123,8 @@ class Streams:
 
     def _make_runner(self, payload: Payload) -> FilterRunner:
         envelope = self._task.envelope
+        if envelope.batches is not None:
+            return _batch_runner(envelope, self._task.id)
         if envelope.calls is not None:
             return make_runner(payload, structs.replace(envelope, on_error="skip"), "DataFrame")
         return FilterRunner(
@@ -212,6 +217,13 @@ class Streams:
         log.warning("filter %s lost %d events, the first by %s", name, count, first)
         if self._task.lost is not None:
             self._task.lost.add(count)
+
+
+@lru_cache(maxsize=4)
+def _batch_runner(envelope: Envelope, task: UUID) -> FilterRunner:
+    """A worker process keeps a model for its later partitions and micro-batches."""
+    skipping = structs.replace(envelope, on_error="skip")
+    return make_runner(unpack(envelope, KEY), skipping, "DataFrame")
 
 
 def skips(on_error: str) -> bool:

@@ -35,6 +35,11 @@ class Batcher(Activity):
         self._waits = left > 1e-6 and not is_urgent and self._can_grow()
         return left if self._waits and not waited else None
 
+    def taken(self) -> None:
+        """Work has begun. Events that arrive during it have a deadline of their own."""
+        if not self._inbox:
+            self._deadline = None
+
     def hurry(self) -> bool:
         """Someone waits for the events that are here. Returns whether they were held up."""
         waited, self._waits, self._deadline = self._waits, False, -math.inf
