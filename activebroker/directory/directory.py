@@ -213,9 +213,8 @@ class Directory:
                 lacks, clients = self._trees.lack_broker(), self.routing.clients()
                 data = None if self.copies is None else self.copies.status()
                 done = self._groups.reporting(self._connectors.reporting(done))
-                report(
-                    self.context, self._stories, done, lacks, clients, data, self._scheduler.parked
-                )
+                waits, keys = self._scheduler.parked, self.tables.keys.describe()
+                report(self.context, self._stories, done, lacks, clients, data, waits, keys)
             case GatherTotals():
                 summary = self._summary
                 self._gatherer.gather(body, caller, summary.writing_nodes, summary.totals, done)
@@ -330,6 +329,7 @@ class Directory:
     def tick(self) -> None:
         """Called several times a second."""
         self._queue.expire()
+        self.tables.keys.review()
         self._shared_objects.review()
         for root in self._wiring.pushdown.bursts.ended():
             narrow, obstacle = self._wiring.pushdown.feed_relays(root), self._whole(root)

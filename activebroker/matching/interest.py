@@ -14,7 +14,7 @@ from activebroker.events import TypeDescription, schema_of
 from activebroker.filters.event_time.progress import Tracking
 from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.matching.assumptions import Assumptions, assumed, together
-from activebroker.matching.key_set import Uses
+from activebroker.matching.key_set import Reader, Uses
 from predicate_extract import (
     TRUE,
     Call,
@@ -80,18 +80,20 @@ class Tracked(msgspec.Struct, frozen=True):
 EVERYTHING = Interest()
 
 
-def interest_of(envelope: Envelope, onward: Interest = EVERYTHING) -> Interest:
+def interest_of(
+    envelope: Envelope, onward: Interest = EVERYTHING, reader: Reader = ("", 0)
+) -> Interest:
     """The interest of a filter."""
     wanted = interest_in(envelope.predicate, envelope.input, onward)
     if envelope.tracking is None:
-        return wanted
+        return _with_keys(wanted, envelope, reader) if envelope.tables else wanted
     return Interest(tracked=Tracked(wanted, envelope.tracking))
 
 
-def with_keys(interest: Interest, envelope: Envelope, reader: str) -> Interest:
+def _with_keys(interest: Interest, envelope: Envelope, reader: Reader) -> Interest:
     """The interest of a filter that reads tables. Their keys may select its events only if it looks
     each up with the version for its offset, and not when a watermark or partitioner releases it."""
-    if envelope.alignment or envelope.tracking or envelope.lineage.partitioned:
+    if envelope.alignment or envelope.lineage.partitioned:
         return interest
     # The filters below this one read a table at versions of their own.
     own = tables_in(interest.predicate or TRUE) - tables_in(interest.further)

@@ -26,6 +26,7 @@ _LONGEST = 256  # bytes of a key that count
 _WEIGHTS = np.array([pow(256, place, _PRIME) for place in range(_LONGEST)], np.uint64)
 _WORD = 2**64 - 1
 
+Reader = tuple[str, int]  # a channel, and what tells it from earlier ones of its name
 Prints = npt.NDArray[np.uint64]
 Bools = npt.NDArray[np.bool_]
 
@@ -120,11 +121,11 @@ class Grant(NamedTuple):
     """A key set at an outlet, and the filters whose versions the directory keeps behind it."""
 
     keys: KeySet
-    readers: frozenset[str]
+    readers: frozenset[Reader]
 
 
 Grants = Mapping[str, Grant]  # by table
-Uses = tuple[tuple[str, str], ...]  # tables, each with a reader
+Uses = tuple[tuple[str, Reader], ...]  # tables, each with a reader
 _COLUMN_SORTS = {pa.string(): STRING, pa.large_string(): STRING, pa.int64(): NUMBER}
 
 

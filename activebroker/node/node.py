@@ -184,6 +184,7 @@ class Node(Components):
                 incarnation=self.peers.incarnation,
                 set_timer=self._set_timer,
                 now=self._time,
+                read_blocks=self.plane.tables.read,
                 era=era,
             )
             self.directory = Directory(me, outside, budget, stored)

@@ -15,6 +15,7 @@ from activebroker.node.backlogs import Backlogs
 from activebroker.node.connectors import Connectors
 from activebroker.node.counters import counters
 from activebroker.node.dataplane.inlets import Inlets
+from activebroker.node.dataplane.key_grants import KeyGrants
 from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import FilterChanged, Plane
 from activebroker.node.dataplane.stage.checkpointer import CheckpointState
@@ -86,7 +87,7 @@ from activebroker.protocol.roles import (
 from activebroker.protocol.sources import ReportConnector, SourceOrder
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.status import NodeStatus
-from activebroker.protocol.tables import AwaitInput
+from activebroker.protocol.tables import AwaitInput, SetKeys
 from activebroker.protocol.totals import ReportTotals
 from activebroker.protocol.watermarks import (
     HoldSupplier,
@@ -123,6 +124,7 @@ class Orders:
         self.backlogs = Backlogs(plane)
         self.connectors = Connectors(plane.context)
         self._lookups = Lookups(plane)
+        self._keys = KeyGrants(plane)
         self.deploying: dict[int, Done] = {}
         self._unconnected: dict[int, None] = {}  # stages that wait for `StartStage`
         self._changing: dict[int, Done] = {}
@@ -239,6 +241,8 @@ class Orders:
                 return self._outlets.offsets(outlet)
             case SetPredicate(outlet, subscriber, interest):
                 return self._outlets.set_predicate(outlet, subscriber, interest)
+            case SetKeys():
+                return self._keys.set(order)
             case SkipEvents(outlet, subscriber, upto):
                 self._outlets.skip(outlet, subscriber, upto)
                 return True

@@ -50,6 +50,7 @@ class Channel(msgspec.Struct, frozen=True):
     """`parent`, `at`, `filter`, `predicate` (reads like SQL) and `exact` say how it is derived;
     `asked` is the place where its filter was asked to run, `instead` why it is not there.
     `wants` is the predicate by which the parent sends it events, `why` the reason for it.
+    `pushed_keys` describes the keys of tables that decide `in_table` there.
 
     `owner` is the process that derived it, empty if that is gone; `runs_out_in`: seconds after
     which it ends if nobody takes it; `ended`: why it did, if no user closed it.
@@ -79,6 +80,7 @@ class Channel(msgspec.Struct, frozen=True):
     routing: str = "direct"
     chosen: str = ""  # why, if the fabric has chosen that policy
     relays: list[RelayStatus] = []
+    pushed_keys: str = ""
 
 
 class Derivation(msgspec.Struct, frozen=True):

@@ -13,7 +13,7 @@ from activebroker.protocol.sources import ReportConnector, SourceOrder
 from activebroker.protocol.specs import FlowSpec, Horizon, LogInfo, Offset, Offsets, Request, Since
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.status import NodeStatus
-from activebroker.protocol.tables import AwaitInput
+from activebroker.protocol.tables import AwaitInput, SetKeys
 from activebroker.protocol.totals import OTHER, ReportTotals
 from activebroker.protocol.watermarks import (
     HoldSupplier,
@@ -408,6 +408,7 @@ Order = (
     | ReportSent
     | ReportOffsets
     | SetPredicate
+    | SetKeys
     | SkipEvents
     | SetHorizon
     | TellSuppliers

@@ -185,6 +185,7 @@ class ChannelStatus(msgspec.Struct, frozen=True):
     exact: bool | None = None
     wants: str | None = None  # the predicate by which its parent sends it events
     why: str = ""  # it wants no less
+    pushed_keys: str = ""  # of tables, by which its events are selected
     closed: bool = False
     ended: str = ""
     owner: str = ""

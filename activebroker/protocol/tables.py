@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from activebroker.matching.key_set import KeySet, Reader
 from activebroker.protocol.specs import Count, Offset, Offsets, Request
 from derivation.protocol import Error, Message, State
 
@@ -69,3 +70,27 @@ class AwaitInput(Request, frozen=True):
     patience: float
 
     answer = bool | None  # None: there is no such stage
+
+
+class KeysSet(msgspec.Struct, frozen=True):
+    offsets: dict[int, Offsets]  # by outlet that has the keys or has had them: where it is now
+    settled: tuple[int, ...]  # the outlets at which no event waits up to their `old` offsets
+
+
+class SetKeys(Request, frozen=True):
+    """From now on these outlets select by a table's keys for these readers. The others of the last
+    order with this `id` no longer do."""
+
+    id: int
+    table: str
+    outlets: tuple[int, ...]
+    readers: tuple[Reader, ...]
+    keys: KeySet | None  # None: those of the last order
+    added: bytes  # further fingerprints
+    old: dict[int, Offsets]  # by outlet
+
+    answer = KeysSet
+
+    def __post_init__(self) -> None:
+        if len(self.added) % 8:
+            raise ValueError("a fingerprint has eight bytes")

@@ -34,6 +34,7 @@ class Outside:
     # (key, after): have the directory's `timer_fired` called; None: do not, after all.
     set_timer: Callable[[DirectoryTimer, float | None], None]
     now: Callable[[], float]
+    read_blocks: Callable[[list[str], Callable[[object], None], dict[str, bytes]], None]
     era: int = 0  # higher than the numbers of all streams of earlier fabrics
 
 

@@ -377,7 +377,7 @@ class Derived(_Channel, Staged):
 
     def interest_of(self, envelope: Envelope, onward: Interest) -> Interest:
         """What it wants of its parent with this envelope."""
-        return self.within_right(interest_of(envelope, onward))
+        return self.within_right(interest_of(envelope, onward, (self.name, self.recovery.born)))
 
     def within_right(self, interest: Interest) -> Interest:
         """An interest of its filter, without what its right forbids."""

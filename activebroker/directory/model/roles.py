@@ -103,6 +103,7 @@ class Keeper(Derived):
     needed_until: float = 0.0  # its blocks, even if it is closed
     last_error: str = ""
     holders: dict[str, None] = field(default_factory=dict)  # processes that have found it there
+    capped: int | None = None  # the oldest version to which its keys upstream limit a reader
     is_broken: bool = False  # its checkpoint is of no use
 
     @property

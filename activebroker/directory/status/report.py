@@ -47,6 +47,7 @@ def report(
     clients: Sequence[ClientStatus] = (),
     data: DataStatus | None = None,
     waits: Mapping[str, str] = {},
+    keys: Mapping[str, str] = {},
 ) -> None:
     """Ask all nodes for their counters, and give `done` the status."""
     graph, now = context.graph, context.now
@@ -58,7 +59,11 @@ def report(
             for each in members.values()
         ],
         [
-            structs.replace(_channel(channel, graph, now), waits=waits.get(name, ""))
+            structs.replace(
+                _channel(channel, graph, now),
+                waits=waits.get(name, ""),
+                pushed_keys=keys.get(name, ""),
+            )
             for name, channel in graph.channels.items()
         ],
         stories.under_way(),

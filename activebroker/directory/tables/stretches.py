@@ -6,29 +6,35 @@ matter which stage asks: one that moves, one that was replaced, or its successor
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from activebroker.directory.engine.context import Context
 from activebroker.directory.model.channels import Derived, inputs_of
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.roles import Keeper
-from activebroker.protocol.specs import NOWHERE
+from activebroker.protocol.specs import NOWHERE, Offset
 from activebroker.protocol.tables import PinTables, Stretch
 
 
 def assign(
-    context: Context, reader: Derived | None, body: PinTables, keepers: Mapping[str, Keeper]
+    context: Context,
+    reader: Derived | None,
+    body: PinTables,
+    keepers: Mapping[str, Keeper],
+    choose: Callable[[Stretch, Offset], list[Stretch]],
 ) -> tuple[Stretch, ...]:
-    """The stretches that cover what a stage wants: those on record, and then new ones."""
+    """The stretches that cover what a stage wants: those on record, and then new ones, which
+    `choose` makes for the events after an offset."""
     newest = {name: keeper.head.version for name, keeper in keepers.items()}
     reader = reader if body.recorded else None
     record = {} if reader is None else reader.recovery.stretches
     for wanted in body.wanted:
-        known, versions = record.setdefault(wanted.supplier, []), newest
-        if not known or known[-1].upto < wanted.upto:
-            if known and known[-1].versions == versions:
-                known.pop()
-            known.append(Stretch(wanted.supplier, wanted.upto, versions))
+        known = record.setdefault(wanted.supplier, [])
+        for stretch in choose(wanted, body.done.get(wanted.supplier, NOWHERE)):
+            if not known or known[-1].upto < stretch.upto:
+                if known and known[-1].versions == stretch.versions:
+                    known.pop()
+                known.append(stretch)
     found = []
     for supplier, upto in {wanted.supplier: wanted.upto for wanted in body.wanted}.items():
         # An upgrade may have added tables.
@@ -62,4 +68,5 @@ def floor(graph: Graph, keeper: Keeper) -> int:
     records = (
         e for reader in graph.readers(keeper.name) for e in reader.recovery.stretches.values()
     )
-    return min((known[0].versions.get(keeper.name, newest) for known in records), default=newest)
+    recorded = [known[0].versions.get(keeper.name, newest) for known in records]
+    return min([*recorded, newest if keeper.capped is None else keeper.capped])

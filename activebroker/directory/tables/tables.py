@@ -29,6 +29,7 @@ from activebroker.directory.model.roles import Keeper
 from activebroker.directory.model.streams import announced_to
 from activebroker.directory.tables import stretches
 from activebroker.directory.tables.barrier import Barrier, is_supplied, lineage
+from activebroker.directory.tables.key_pushdown import KeyPushdown
 from activebroker.directory.tables.references import may_read, table_named
 from activebroker.protocol.specs import Member
 from activebroker.protocol.tables import PinTables, SyncTable, TablesPinned, TableState
@@ -55,6 +56,7 @@ class _Sync:
     since: float
     patience: float
     done: Done
+    version: int | None = None  # when the barrier had passed
 
 
 class Tables:
@@ -69,6 +71,7 @@ class Tables:
         # Of each kind, one barrier may have begun; all who come later share the next.
         self._barriers: dict[tuple[Keeper, tuple[Channel, ...]], list[Barrier]] = {}
         self._review_at = math.inf
+        self.keys = KeyPushdown(context, partial(self._review_in, 0.0))
 
     def pin(self, node: str, body: PinTables) -> None:
         reader = self._graph.channels.get(body.channel)
@@ -117,6 +120,7 @@ class Tables:
         """Answer those who need not wait any longer, and advance the barriers of the others."""
         now, self._review_at = self._context.now, math.inf
         self._questions = {key: e for key, e in self._questions.items() if not self._answer(e)}
+        self.keys.review()
         syncs, self._syncs = self._syncs, []
         self._syncs[:0] = [sync for sync in syncs if not self._end(sync)]
         awaited = {e for question in self._questions.values() for e in question.barriers.values()}
@@ -166,10 +170,13 @@ class Tables:
         except ActiveBrokerError as error:
             sync.done(None, error)
             return True
-        if sync.barrier.passed:
+        if sync.barrier.passed and sync.version is None:
+            sync.version = keeper.head.version
+        behind = self.keys.behind(keeper, sync.version or 0)
+        if sync.barrier.passed and not behind:
             sync.done(_state_of(keeper), None)
         elif self._context.now >= sync.since + sync.patience:
-            why = self._why(sync.barrier)
+            why = f"{behind!r} is yet to get its keys" if behind else self._why(sync.barrier)
             text = f"Table {keeper.name!r} is not up to date after {sync.patience:g} s: {why}."
             sync.done(None, DeadlineExceeded(text, cause=Cause.HELD_UP, channel=keeper.name))
         else:
@@ -206,7 +213,8 @@ class Tables:
             reader = None  # it has come to its suppliers since it asked
         for keeper in keepers.values():
             keeper.needed_until = context.now + CLOSED_TABLE_TIMEOUT
-        found = stretches.assign(context, reader, body, keepers)
+        choose = partial(self.keys.stretches, question.reader, keepers)
+        found = stretches.assign(context, reader, body, keepers, choose)
         states = {name: _state_of(keeper) for name, keeper in keepers.items()}
         tell = partial(self._tell, question.asker, TablesPinned(body.stage, found, states))
         if body.recorded:

@@ -1,0 +1,203 @@
+"""Sends the keys of tables to the outlets that feed their readers; see `key_holders.py`.
+
+Nothing here is stored: outlets lose their keys with their fabric.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+
+from activebroker.core.errors import ActiveBrokerError
+from activebroker.core.names import member_of
+from activebroker.core.streams import supplier_in
+from activebroker.core.timeouts import ORDER_TIMEOUT
+from activebroker.directory.engine.context import Context
+from activebroker.directory.model.channels import Channel, Derived, Junction
+from activebroker.directory.model.roles import Keeper
+from activebroker.directory.tables import stretches
+from activebroker.directory.tables.key_feed import KeyFeed
+from activebroker.directory.tables.key_holders import Cap, Holder
+from activebroker.directory.tables.references import may_read
+from activebroker.filters.tables.store import TableHead
+from activebroker.matching.key_set import Reader
+from activebroker.protocol.specs import Offset
+from activebroker.protocol.tables import KeysSet, SetKeys, Stretch
+from predicate_extract.algebra.lookups import IN_TABLE
+
+
+@dataclass(slots=True)
+class _Target:
+    """A channel whose outlets select by the keys of one table."""
+
+    readers: dict[Reader, int] = field(default_factory=dict)  # with the version when each came
+    holders: dict[tuple[str, int], Holder] = field(default_factory=dict)  # by node and incarnation
+    caps: dict[str | None, list[Cap]] = field(default_factory=dict)  # theirs, by supplier
+
+
+class KeyPushdown:
+    """`changed` has `review` called soon."""
+
+    def __init__(self, context: Context, changed: Callable[[], None]) -> None:
+        self._context, self._graph, self._changed = context, context.graph, changed
+        self._feeds: dict[Keeper, KeyFeed] = {}
+        self._targets: dict[Keeper, dict[Channel, _Target]] = {}
+
+    def review(self) -> None:
+        """Follow the tables, their readers, and the outlets that feed these."""
+        for keeper in dict.fromkeys([*self._targets, *self._graph.keepers]):
+            targets = self._admit(keeper)
+            if targets and (spec := keeper.envelope.table) is not None:
+                feed = self._feeds.setdefault(keeper, KeyFeed(spec.text))
+                for channel, target in list(targets.items()):
+                    self._tend(keeper, feed, channel, target)
+                    if not (target.readers or target.holders):
+                        del targets[channel]
+                self._read(keeper, feed)
+            else:
+                del self._targets[keeper]
+                self._feeds.pop(keeper, None)
+
+    def stretches(
+        self, reader: Derived | None, keepers: Mapping[str, Keeper], wanted: Stretch, after: Offset
+    ) -> list[Stretch]:
+        """The newest versions that a reader may use for a supplier's events after an offset."""
+        stream, end = wanted.supplier, wanted.upto
+        limits: dict[Offset, list[tuple[str, int]]] = {end: []}
+        for name, keeper in keepers.items():
+            if reader is not None and (target := self._target_of(keeper, reader)) is not None:
+                least = target.readers[_id(reader)]
+                for cap in (*target.caps.get(supplier_in(stream), ()), *target.caps.get(None, ())):
+                    for upto, version in cap.steps(stream, end):
+                        if upto > after or upto == end:
+                            limits.setdefault(upto, []).append((name, max(version, least)))
+        found, versions = [], {name: keeper.head.version for name, keeper in keepers.items()}
+        for upto in sorted(limits, reverse=True):
+            for name, version in limits[upto]:
+                versions[name] = min(versions[name], version)
+            found.append(Stretch(stream, upto, dict(versions)))
+        return found[::-1]
+
+    def behind(self, keeper: Keeper, version: int) -> str:
+        """A node that is yet to get the keys of a version, unless it has failed to answer."""
+        for holder in self._holders(keeper):
+            versions = (cap.version for cap in holder.caps.values() if cap.version is not None)
+            if min(versions, default=version) < version and not holder.has_failed:
+                return holder.member.name
+        return ""
+
+    def describe(self) -> dict[str, str]:
+        """For users, by channel: which keys select the events of its filter."""
+        found: dict[str, list[str]] = {}
+        for keeper, feed in self._feeds.items():
+            for target in self._targets[keeper].values() if feed.builds else ():
+                text = "none, since it has too many rows"
+                if feed.keys is not None:
+                    form = "Bloom filter" if feed.keys.is_bloom else "list"
+                    nodes = sum(bool(holder.outlets) for holder in target.holders.values())
+                    text = f"{feed.count:,} in a {form} of {len(feed.keys.data):,} bytes"
+                    text += f", at {nodes} process{'es' * (nodes != 1)}"
+                for name, _ in target.readers:
+                    found.setdefault(name, []).append(f"{keeper.name}: {text}")
+        return {name: "; ".join(texts) for name, texts in found.items()}
+
+    # --- inside -------------------------------------------------------------------------------
+
+    def _target_of(self, keeper: Keeper, reader: Derived) -> _Target | None:
+        target = self._targets.get(keeper, {}).get(reader.parent)
+        return target if target is not None and _id(reader) in target.readers else None
+
+    def _holders(self, keeper: Keeper) -> Iterator[Holder]:
+        for target in self._targets.get(keeper, {}).values():
+            yield from target.holders.values()
+
+    def _admit(self, keeper: Keeper) -> dict[Channel, _Target]:
+        """Until the table is loaded for a reader, that reader needs all events."""
+        targets, name = self._targets.setdefault(keeper, {}), keeper.name
+        is_known = self._graph.channels.get(name) is keeper
+        readers = {_id(each): each for each in self._graph.readers(name, True) if is_known}
+        for target in targets.values():
+            target.readers = {id: at for id, at in target.readers.items() if id in readers}
+        for id, reader in readers.items():
+            is_new = name in reader.recovery.loaded and self._target_of(keeper, reader) is None
+            is_fed = not (reader.closed or isinstance(reader.parent, Junction))
+            is_named = IN_TABLE in reader.envelope.predicate  # quicker than what follows
+            if is_new and is_fed and is_named and (name, id) in reader.interest.keys:
+                targets.setdefault(reader.parent, _Target()).readers[id] = keeper.head.version
+        return targets
+
+    def _outlets(self, keeper: Keeper, channel: Channel) -> dict[str, dict[int, str | None]]:
+        """By node, those that may have the keys, with their suppliers."""
+        found: dict[str, dict[int, str | None]] = {}
+        for made in (channel, *self._graph.relays_of(channel)):
+            for outlet in made.outlets.values():
+                member = member_of(outlet.node)
+                # The cap of a member's filter would let it hold back other suppliers' versions.
+                if not member or (outlet.supplier and may_read(self._context, member, keeper)):
+                    found.setdefault(outlet.node, {})[outlet.id] = outlet.supplier
+        return found
+
+    def _tend(self, keeper: Keeper, feed: KeyFeed, channel: Channel, target: _Target) -> None:
+        context, now = self._context, self._context.now
+        is_used = any(_id(each) in target.readers for each in self._graph.readers(keeper.name))
+        is_over = feed.is_refused or keeper.closed or keeper.stopped or not is_used
+        outlets = {} if is_over else self._outlets(keeper, channel)
+        for member in filter(None, map(context.members.get, outlets)):
+            if (key := (member.name, member.incarnation)) not in target.holders:
+                target.holders[key] = Holder(self._graph.new_id(), member)
+        target.caps = {}
+        for (node, incarnation), holder in list(target.holders.items()):
+            if node not in context.members or context.members[node].incarnation != incarnation:
+                holder.lose(now)
+            elif not holder.is_asked:
+                holder.aim(outlets.get(node, {}), keeper.head.version, now)
+                if order := holder.order(keeper.name, feed, target.readers, now):
+                    done = partial(self._answered, holder, order, feed.version)
+                    context.call(node, order, ORDER_TIMEOUT, done)
+            for cap in holder.caps.values():
+                target.caps.setdefault(cap.supplier, []).append(cap)
+            if not holder.caps:
+                del target.holders[node, incarnation]
+        if not (is_used or target.holders):
+            target.readers = {}
+
+    def _answered(
+        self,
+        holder: Holder,
+        order: SetKeys,
+        version: int,
+        answer: KeysSet | None,
+        error: ActiveBrokerError | None,
+    ) -> None:
+        holder.answered(order, version, answer, self._context.now)
+        self._changed()
+
+    def _read(self, keeper: Keeper, feed: KeyFeed) -> None:
+        caps = (cap for holder in self._holders(keeper) for cap in holder.caps.values())
+        oldest = (cap.points[0].version if cap.points else cap.version for cap in caps)
+        keeper.capped = min((each for each in oldest if each is not None), default=None)
+        head, floor = keeper.head, stretches.floor(self._graph, keeper)
+        if feed.is_reading or keeper.closed or (names := feed.needs(head, floor)) is None:
+            return
+        feed.is_reading = True
+        feed.blocks = {name: feed.blocks[name] for name in names if name in feed.blocks}
+        lacking = [name for name in names if name not in feed.blocks]
+        done = partial(self._arrived, keeper, feed, head, floor)
+        self._context.outside.read_blocks(lacking, done, feed.blocks)
+
+    def _arrived(
+        self, keeper: Keeper, feed: KeyFeed, head: TableHead, floor: int, found: object
+    ) -> None:
+        feed.is_reading = False
+        if found is not None:
+            try:
+                feed.update(head, floor)
+            except Exception:  # noqa: BLE001 - a member's keeper may have written anything
+                feed.refuse(head)
+        if found is not None or keeper.head != head:
+            self._changed()
+
+
+def _id(reader: Derived) -> Reader:
+    return reader.name, reader.recovery.born
