@@ -125,7 +125,7 @@ def test_enrichment_equals_an_asof_join_through_a_move_a_kill_and_a_restart(kafk
     brokers.start("abc")
     written(PAYMENTS)
     with brokers.connect() as fabric:
-        assert not list(program(fabric).errors)
+        errors = list(program(fabric).errors)
 
     with duckdb.connect() as database:
         for name, records in rows.items():
@@ -134,6 +134,7 @@ def test_enrichment_equals_an_asof_join_through_a_move_a_kill_and_a_restart(kafk
         expected = database.sql(f"{join} ORDER BY 1").fetchall()
     found = (json.loads(each.value()) for each in kafka.messages(output))
     assert sorted((each["at"], each["tier"]) for each in found) == expected
+    assert not errors
 
 
 def test_a_record_without_a_value_deletes_its_key(kafka, fabric):

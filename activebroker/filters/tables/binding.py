@@ -24,6 +24,7 @@ class View:
         self.name = name
         self.asked: float = -math.inf  # the latest time as of which it has looked up
         self.contents: dict[type, Contents] = {}
+        self._seen = pin.version  # the newest: after a recovery, suppliers' versions alternate
         self._enter(pin)
 
     def _enter(self, pin: Pin) -> None:
@@ -35,13 +36,13 @@ class View:
 
     def advance(self, pin: Pin) -> LateEvent | None:
         """Continue with another version. Reports its rows that earlier lookups have missed."""
-        before = self.pin
+        before, seen, self._seen = self.pin, self._seen, max(self._seen, pin.version)
         self._enter(pin)
         if pin.generation is not before.generation:
             self.contents = {}
-        if self.asked == -math.inf or pin.version <= before.version:
+        if self.asked == -math.inf or pin.version <= seen:
             return None
-        _, first = Index.of(Pin(pin.generation, before.version))
+        _, first = Index.of(Pin(pin.generation, seen))
         if not (
             late := [time for time in self.index.times[first : self.end] if time <= self.asked]
         ):

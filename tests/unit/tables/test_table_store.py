@@ -123,6 +123,14 @@ def test_a_row_is_late_only_if_a_lookup_has_passed_its_time():
         assert bool(kept.late) == is_late
 
 
+def test_no_row_is_late_because_versions_alternate():
+    kept = Kept(time="at")
+    kept.put({"id": 1, "at": 1}, {"id": 1, "at": 2})
+    for version in (1, 2, 1, 2):
+        kept.get(1, version, at=version)
+        assert not kept.late
+
+
 def test_a_stored_table_continues():
     kept = Kept(("shop", "id"), time="at")
     stored = msgspec.msgpack.decode(STORED.read_bytes())
