@@ -48,6 +48,16 @@ def test_a_piece_is_as_large_as_its_output_has_room():
     assert pace.limit(room=500) == 5000
 
 
+@pytest.mark.parametrize("room", [1, 1000, 100_000])
+def test_pieces_grow_again_between_the_bursts_of_a_window(room):
+    pace, taken = Pace(has_fixed_time=False), 0
+    pace.measure(20_000, 1 << 20, 20 << 20, 0.1)
+    for _ in range(20):
+        taken = max(ROW, int(min(pace.limit(room), 1 << 20)))
+        pace.measure(taken // ROW, taken, 0, taken * 1e-7)
+    assert taken == 1 << 20
+
+
 def test_a_trickle_causes_no_messages():
     window = Window(consumed=100)
     assert window.take_credit(1000.0, math.inf) is None

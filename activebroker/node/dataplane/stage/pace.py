@@ -29,10 +29,13 @@ class Pace:
         self._limit = 1.0  # bytes
         self._taken = self._made = 0.0  # bytes, of which each piece with output forgets half
         self._last = 0  # bytes of the last piece
+        self._silent = 0  # bytes taken since the last output
 
     def limit(self, room: float) -> float:
         """The bytes that the filter can take in time, and whose output fits into the `room`."""
         fitting = room * self._taken / self._made if self._made else math.inf
+        # Only output renews the room. A window has none for long, after a burst that left no room.
+        fitting = max(fitting, self._silent)
         cautious = max(room, self._growth * self._last)  # its next output may be more
         return min(self._limit, fitting, cautious)
 
@@ -44,7 +47,7 @@ class Pace:
         self.is_known = True
         kept = 0.5 if made else 1.0
         self._taken, self._made = kept * (self._taken + taken), kept * (self._made + made)
-        self._last = taken
+        self._last, self._silent = taken, 0 if made else self._silent + taken
         if self.has_fixed_time and (events == 1 or seconds < self._fixed):
             self._fixed = seconds
         fixed = self._fixed
