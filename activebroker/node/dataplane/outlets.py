@@ -386,7 +386,7 @@ class Outlets:
         if not isinstance(item, Chunk):
             self._context.send(spec.target, item, ())
             return
-        kind = spec.right, spec.cuts and item.positions is not None
+        kind = spec.right, None if item.positions is None else spec.cuts
         shipment = self._shipment(self._plane.outlets[spec.outlet], item, spec.target, 1, kind)
         shipment.parts.append((item, (spec.id, spec.inlet)))
 
@@ -405,11 +405,12 @@ class Outlets:
         chunk: Chunk,
         target: str,
         flows: int,
-        kind: tuple[str, bool] = ("", False),
+        kind: tuple[str, bool | None] = ("", None),
         narrow: bool = False,
     ) -> Shipment:
         """The shipment that takes rows of a chunk to so many more flows. They are of one `kind`:
-        they have the same right, since their inlets share its memory, and `with_counts` or not."""
+        they have the same right, since their inlets share its memory; and all have the positions
+        of a log, are `with_counts`, or have neither."""
         shipments = self._leaving.setdefault(target, [])
         by_seq = outlet.by_seq and chunk.upto[1] < COUNTED
         origin = chunk.origin if by_seq and chunk.positions is None else None

@@ -65,6 +65,7 @@ class Outage:
 
         def end(*_: object) -> None:
             if host.alive:
+                self._excuse_all()  # a program may have rejoined while the hub was leaving
                 world.end_process(host)
 
         def left(*_: object) -> None:
