@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from importlib import import_module
 from itertools import chain
 from typing import Any, Literal
@@ -54,8 +55,7 @@ class Frame:
         if (format := self.format) == "numpy":
             return {name: self._for_numpy(name) for name in self.columns}
         if format == "pandas":
-            columns = {name: self._for_pandas(name) for name in self.columns}
-            return import_module(format).DataFrame(columns, range(self.rows), copy=False)
+            return _data_frame({name: self._for_pandas(name) for name in self.columns}, self.rows)
         table = pa.table(self.columns)
         return table if format == "arrow" else import_module(format).from_arrow(table)
 
@@ -96,6 +96,19 @@ class Frame:
         if kind is not None and not pa.types.is_primitive(column.type):
             column = kind.decode(column)
         return np.fromiter(column, object, self.rows) if isinstance(column, list) else None
+
+
+def _data_frame(columns: dict[str, Any], rows: int) -> Any:
+    pandas, dtypes = import_module("pandas"), {column.dtype for column in columns.values()}
+    if len(dtypes) == 1 and dtypes.pop().kind == "f":  # one block is quicker to make and to read
+        block = np.array(list(columns.values())).T
+        return pandas.DataFrame(block, columns=_labels(*columns).view(), copy=False)
+    return pandas.DataFrame(columns, pandas.RangeIndex(rows), copy=False)
+
+
+@lru_cache(maxsize=64)
+def _labels(*names: str) -> Any:
+    return import_module("pandas").Index(names)
 
 
 def _writable(column: pa.Array) -> Any:

@@ -12,9 +12,10 @@ import pyarrow as pa
 
 from activebroker.batches.frames import Frame
 from activebroker.core.errors import EventRefused, InvalidFilter, suggestion
+from activebroker.core.limits import MAX_BATCH_BYTES
 from activebroker.events import EventType, from_table
-from activebroker.events.batch import Mask, concat
-from activebroker.events.builder import bounded, encode
+from activebroker.events.batch import Batch, Mask, concat
+from activebroker.events.builder import encode, with_header
 from activebroker.events.columns.kinds import Misfit, Origin
 from activebroker.events.columns.records import Record
 from activebroker.events.types import refusal
@@ -39,15 +40,22 @@ def result_of(returned: Any, frame: Frame, output: EventType, channel: str) -> R
             arrays = _fields(columns, frame, record)
         except Misfit as misfit:
             raise refusal(channel, misfit) from None
-        made = concat(from_table(output, pa.record_batch(arrays), channel, "", 0, 0))
+        table = pa.RecordBatch.from_arrays(list(arrays.values()), list(arrays))
+        made = record.fitting(table) or _content(from_table(output, table, channel, "", 0, 0))
         columns |= {name: arrays[name] for name in columns if name in arrays}
     else:
         rows = zip(*map(_values, columns.values()), strict=True) if columns else [()] * frame.rows
         contents = [output.check(dict(zip(columns, row, strict=True)), channel) for row in rows]
-        made = encode(output, contents, "", 0, 0)
+        made = _content([encode(output, contents, "", 0, 0)])
     for name in columns.keys() & frame.columns.keys():
         _check_order(name, frame.columns[name], columns[name])
-    return list(bounded(made).columns.columns[2:])
+    if sum(column.get_total_buffer_size() for column in made) > MAX_BATCH_BYTES // 2:
+        with_header(output, made, frame.rows, "", 0, 0)  # raises if a batch cannot hold them
+    return made
+
+
+def _content(batches: list[Batch]) -> list[pa.Array]:
+    return list(concat(batches).columns.columns[2:])
 
 
 def _mask(returned: Any, frame: Frame, output: EventType) -> Mask:

@@ -212,7 +212,13 @@ def test_the_command(name, text, tmp_path):
         "import activebroker as ab\n"
         "score = ab.MapBatches(lambda b: {'n': b['n'] * 2}, format='numpy', where='n > 1')"
     )
-    command = [Path(sys.executable).with_name("activebroker"), "run", "model.py:score", name]
+    command = [
+        Path(sys.executable).with_name("activebroker"),
+        "run",
+        "model.py:score",
+        "--from",
+        name,
+    ]
     ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert ran.stdout.replace(" ", "").split() == ['{"n":4}', '{"n":6}'], ran.stderr
 

@@ -25,6 +25,7 @@ async def typed() -> None:
             async for event in events:
                 print(event.content.prize)  # error
             await events.commit()
+        assert_type(await quotes.map_batches(lambda batch: batch), aio.Channel[Quote])
         await large.move("a")
         await large.move(1)  # error
         assert_type(large.sync, ab.Channel[Quote])

@@ -105,3 +105,18 @@ def untyped(fabric: ab.Fabric, channel: ab.Channel, supplier: ab.Supplier) -> ab
 
 def handle(error: ab.errors.MoveFailed) -> str:
     return f"{error.cause} {error.channel}"
+
+
+class Scorer:
+    output = Alert
+
+    def __call__(self, batch: Any) -> Any:
+        return batch
+
+
+def batches(quotes: ab.Channel[Quote]) -> None:
+    assert_type(quotes.map_batches(lambda batch: batch, format="numpy"), ab.Channel[Quote])
+    assert_type(quotes.map_batches((Scorer, 1), output=Alert, at="a"), ab.Channel[Alert])
+    assert_type(quotes.map_batches(Scorer, where=lambda q: q.price > 1), ab.Channel[Alert])
+    assert_type(quotes.map_batches(len, output=object), ab.Channel[Any])
+    quotes.map_batches(Scorer, format="torch")  # error
