@@ -43,12 +43,24 @@ class MapperAnalysis(Analysis):
                     return Leaf(not self._many or bool(items) or kind == "dict")
                 case Const() | Field(()):
                     return Leaf(value != NONE)
+                case Field() if self._many and self._is_list(value):
+                    return Analysis.forwards_for(self, value, frame)
             return self.when(
                 lambda: compare(ast.IsNot(), value, NONE, self.content.typed),
                 *(node, frame, lambda: Leaf(True), lambda: Leaf(False)),
             )
 
         return self.checked(returned, self.chosen((returned,), node, frame, decide))
+
+    def _is_list(self, field: Field) -> bool:
+        if self.content.schema is None:
+            return False
+        import pyarrow as pa
+
+        from predicate_extract.algebra.schema import find
+
+        slot = find(self.content.schema, field)
+        return slot is not None and pa.types.is_list(slot.column.type) and not slot.column.metadata
 
 
 class MapperOutputs(Outputs):

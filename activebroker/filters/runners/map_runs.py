@@ -29,7 +29,7 @@ def run_map(
     output: EventType,
     lose: Callable[[int, BaseException], bool],
 ) -> Batch | list[Event]:
-    """The results: as events if one has to be converted or refused. `lose` takes a row for which
+    """The results: as events if one is refused, or is of a subtype. `lose` takes a row for which
     the function raises, and returns whether to stop."""
     function, watch = instance.function, WATCH.get()
     usual = None if instance._many else dict if output.is_dict else output.cls
@@ -52,7 +52,9 @@ def run_map(
     if not made:
         return []
     with suppress(Exception, SystemExit):  # it is raised again, for its event
-        if all(map(output.fits, made)):
+        if not (fit := all(map(output.fits, made))):
+            made = list(map(output.accept, made))
+        if fit or all(output.concrete(each) is output for each in made):
             return with_contents(batch, rows, output, made)
     headers = list(zip(batch.seqs.tolist(), batch.times.tolist(), *batch._flags(), strict=True))
     origin, pairs = (batch.type.name, batch.supplier), zip(rows, made, strict=True)

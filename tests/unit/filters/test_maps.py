@@ -119,6 +119,7 @@ def test_the_output_type(filter, output):
         (ab.FlatMap(lambda o: [o, None, o] if o.n == 2 else []), "n = 2"),
         (ab.FlatMap(lambda o: (each for each in o.items if each.n > 1)), None),
         (ab.FlatMap(large_items), None),
+        (ab.FlatMap(lambda o: o.items), "items"),
     ],
 )
 def test_the_results_are_those_of_a_loop(fabric, filter, predicate):
@@ -276,6 +277,20 @@ def test_several_brokers_need_a_function_without_state(fabric):
         orders.map(Counter(), at=["a", "b"])
     for _ in range(2):  # the same call finds it again
         orders.map(Counter(), at=["a", "b"], stateless=True, name="counts", keep=True)
+
+
+@pytest.mark.parametrize("result", [Item(1), {"n": 1}, Gift(1)])
+def test_the_results_of_a_tombstone_are_tombstones(fabric, result):
+    class Deleting(ab.FIFOFilter):
+        def enqueue(self, event):
+            super().enqueue(event.replace(event.content, tombstone=event.seq == 1))
+
+    orders = fabric.channel("orders", Order)
+    made = orders.derive(Deleting).flat_map(lambda order: [result] * 2, output=Item)
+    with made.subscribe() as events, orders.supplier() as shop:
+        shop.publish_batch([Order(0), Order(1)])
+        orders.close()
+        assert [each.tombstone for each in events] == [False, False, True, True]
 
 
 def test_asyncio():
