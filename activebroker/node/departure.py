@@ -64,6 +64,7 @@ class Departure:
             resending = frozenset(e for e in before.streams if before.unacknowledged_of(*e))
             outlets.succeed(Succession(before.subscribers, before.streams, before.logs, resending))
             stages.filtered, stages.made = before.filtered, before.made
+            stages.unfiltered = dict(before.unfiltered)
             self._context.effects.append(SetTimer("awaited", SUBSCRIBER_RETURN_TIMEOUT))
 
     @property
@@ -184,6 +185,14 @@ class Departure:
                 stage.spec.channel: later(stage.inlet.since, stage.checkpointer.inputs)
                 for stage in stages
                 if stage.inlet.direct
+            },
+            unfiltered=self._stages.unfiltered
+            | {
+                stage.spec.channel: stage.waiting()
+                for stage in stages
+                if stage.tables.refs
+                and stage.spec.input.derived
+                and not stage.checkpointer.recovers
             },
             made={each.channel: dict(each.offsets) for each in self._counting},
             had={

@@ -148,6 +148,8 @@ class Legacy(Struct, frozen=True):
     # By derived channel: how far a filter at its suppliers had counted its output.
     made: Mapping[str, Offsets] = field(default_factory=dict)
     is_final: bool = False  # its token has ended, so there is no next node
+    # By channel: what filters at suppliers have made for a filter there that waits for a table.
+    unfiltered: Mapping[str, Sequence[Chunk]] = field(default_factory=dict)
 
     def then(self, later: Legacy) -> Legacy:
         """What this node has left together with a later one, which was lost before it had taken
@@ -165,6 +167,7 @@ class Legacy(Struct, frozen=True):
             {**self.had, **later.had},
             {**self.logs, **later.logs},
             {**self.made, **later.made},
+            unfiltered=later.unfiltered,
         )
 
     def unacknowledged_of(self, channel: str, supplier: str) -> list[Batch]:

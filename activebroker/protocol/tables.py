@@ -27,7 +27,7 @@ class TableState(msgspec.Struct, frozen=True):
 
 class PinTables(Message, frozen=True):
     """A reader's node to the directory: answer with `TablesPinned`, however long that takes. A
-    stage has one such question at a time."""
+    stage has one such question at a time; one without `tables` takes it back."""
 
     channel: str
     stage: int

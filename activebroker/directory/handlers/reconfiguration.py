@@ -43,7 +43,7 @@ from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import JoinBranch, Log, Merger, Sequencer, Sink
-from activebroker.directory.tables.references import check_tables
+from activebroker.directory.tables.references import check_tables, forget_unread
 from activebroker.filters import Envelope
 from activebroker.filters.shipping.next_version import history, version_of
 from activebroker.matching import EVERYTHING, Interest, union
@@ -94,6 +94,7 @@ def reconfigure(
     if body.envelope.table != channel.envelope.table:
         raise InvalidFilter(f"Channel {channel.name!r}: a table cannot be changed. Make a new one.")
     check_tables(context, body.envelope)
+    forget_unread(context, channel)
     before = [each.envelope for each in entry.branches]
     failure = yield from _change_branches(context, wiring, entry, body.between, body)
     if failure is None and isinstance(channel, Merger):

@@ -7,6 +7,7 @@ from its cursors. Requests only change what it is to do; `review` brings that ab
 from __future__ import annotations
 
 import logging
+import math
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -62,6 +63,7 @@ class Source:
     holder: Member | None = None  # of a local source: the process that has added it, and is there
     run: Run | None = None
     removed: bool = False
+    away_since: float = -math.inf  # when its holder went, while it has not finished
 
     @property
     def name(self) -> str:
@@ -303,6 +305,10 @@ class Sources:
         is_over = source.removed or (stored.outcome and stored.outcome.state == "finished")
         is_away = stored.local and not self._is_there(source.holder)
         source.channel.sources[source.name] = not (is_over or is_away)
+        if is_over or not is_away:
+            source.away_since = -math.inf
+        elif source.away_since == -math.inf:
+            source.away_since = self._context.now
 
     def _named(self, name: str) -> Source:
         if (source := self.all.get(name)) is None or source.removed:

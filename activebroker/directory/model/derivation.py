@@ -66,6 +66,7 @@ class Recovery:
     # version at which that was loaded for it.
     stretches: dict[str, list[Stretch]] = field(default_factory=dict)
     loaded: dict[str, int] = field(default_factory=dict)
+    unsupplied: dict[str, float] = field(default_factory=dict)  # since when stretches have been
 
 
 @dataclass(slots=True)

@@ -151,6 +151,7 @@ class CheckpointStore:
         """A table has a new version."""
         keeper.is_broken |= taken.unsaved
         keeper.publish(taken.checkpoint)
+        stretches.expire(self._context, keeper)
         if keeper.capped is not None:  # its new keys have to go upstream
             self._context.set_timer(("tables", ""), 0.0)
         self._tell(member, CheckpointStored(taken.stage, stretches.floor(self._graph, keeper)))

@@ -59,6 +59,14 @@ def check_tables(context: Context, envelope: Envelope) -> None:
         table_named(context, table.name, envelope.author)
 
 
+def forget_unread(context: Context, channel: Derived) -> None:
+    """A table that a filter has ceased to read has to be loaded again for a later version."""
+    for step in channel.steps:
+        names = [table.name for table in step.envelope.tables]
+        step.recovery.loaded = {n: at for n, at in step.recovery.loaded.items() if n in names}
+        context.recorder.loaded(step)
+
+
 def check_name(graph: Graph, name: str) -> None:
     """The versions on record for a table's readers would mean nothing in another of its name."""
     if readers := graph.readers(name):

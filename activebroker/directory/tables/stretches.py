@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from activebroker.core.timeouts import UNREPEATED_VERSIONS_TIMEOUT
 from activebroker.directory.engine.context import Context
 from activebroker.directory.model.channels import Derived, inputs_of
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.roles import Keeper
+from activebroker.directory.model.streams import suppliers_of
 from activebroker.protocol.specs import NOWHERE, Offset
 from activebroker.protocol.tables import PinTables, Stretch
 
@@ -48,6 +50,7 @@ def assign(
             if stretch.upto > body.done.get(supplier, NOWHERE):
                 found.append(stretch)
         if reader is not None:
+            reader.recovery.unsupplied.pop(supplier, None)
             context.recorder.stretches(reader, supplier)
     return tuple(found)
 
@@ -60,6 +63,24 @@ def trim(context: Context, reader: Derived, everything: bool = False) -> None:
         if everything or not record[supplier]:
             del record[supplier]
         context.recorder.stretches(reader, supplier)
+
+
+def expire(context: Context, keeper: Keeper) -> None:
+    """A supplier that was lost together with a reader may never repeat its events. Their versions
+    must not make the table grow for ever. Only a reader that runs can tell."""
+    for reader in context.graph.readers(keeper.name):
+        recovery, now = reader.recovery, context.now
+        runs = any(stage.node in context.members for stage in reader.stages.values())
+        if not (runs and recovery.fenced and recovery.stretches) or reader.root.left:
+            recovery.unsupplied = {}
+            continue
+        there = suppliers_of(reader)
+        gone = (supplier for supplier in recovery.stretches if supplier not in there)
+        recovery.unsupplied = {name: recovery.unsupplied.get(name, now) for name in gone}
+        for supplier, since in recovery.unsupplied.items():
+            if now > since + UNREPEATED_VERSIONS_TIMEOUT:
+                del recovery.stretches[supplier]
+                context.recorder.stretches(reader, supplier)
 
 
 def floor(graph: Graph, keeper: Keeper) -> int:

@@ -18,13 +18,14 @@ from activebroker.core.timeouts import (
     CLOSED_TABLE_TIMEOUT,
     PARENT_TIMEOUT,
     STALL_WARNING,
+    SUPPLIER_RETURN_TIMEOUT,
 )
 from activebroker.directory.durability.resumption import Resumption
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.handlers.idleness import Inquiry
 from activebroker.directory.handlers.sources import Sources
-from activebroker.directory.model.channels import Channel, Derived
+from activebroker.directory.model.channels import Channel, Derived, Root
 from activebroker.directory.model.roles import Keeper
 from activebroker.directory.model.streams import announced_to
 from activebroker.directory.tables import stretches
@@ -64,7 +65,7 @@ class Tables:
         self, context: Context, queue: RequestQueue, sources: Sources, resumption: Resumption
     ) -> None:
         self._context, self._graph = context, context.graph
-        self._queue, self._resumption = queue, resumption
+        self._queue, self._sources, self._resumption = queue, sources, resumption
         self._inquiry = Inquiry(context, sources, 0.0, is_early=False, follows=False)
         self._questions: dict[tuple[str, int], _Question] = {}  # by node and stage
         self._syncs: list[_Sync] = []
@@ -74,6 +75,9 @@ class Tables:
         self.keys = KeyPushdown(context, partial(self._review_in, 0.0))
 
     def pin(self, node: str, body: PinTables) -> None:
+        if not body.tables:
+            self._questions.pop((node, body.stage), None)
+            return
         reader = self._graph.channels.get(body.channel)
         if not isinstance(reader, Derived) or body.stage <= reader.recovery.born:
             reader = None
@@ -156,12 +160,22 @@ class Tables:
             barrier.running, barrier.retry_at = False, self._context.now + RETRY
             self._review_in(0.0 if barrier.passed else RETRY)
 
-        if self._resumption.expects_suppliers(barrier.keeper):
-            barrier.obstacle = "its suppliers may be on their way back after the restart"
+        if away := self._away(barrier.keeper):
+            barrier.obstacle = away
         else:
             barrier.begun = barrier.running = True
             attempt = barrier.attempt(self._graph, self._inquiry, self._queue.move_of)
             self._queue.run_beside(attempt, ended)
+
+    def _away(self, keeper: Keeper) -> str:
+        """Who may still come back with rows, in words."""
+        if self._resumption.expects_suppliers(keeper):
+            return "its suppliers may be on their way back after the restart"
+        roots = (channel for channel in lineage(keeper) if isinstance(channel, Root))
+        for source in (self._sources.all[name] for root in roots for name in root.sources):
+            if self._context.now < source.away_since + SUPPLIER_RETURN_TIMEOUT:
+                return f"the program that runs source {source.name!r} is gone, and may come back"
+        return ""
 
     def _end(self, sync: _Sync) -> bool:
         keeper = sync.barrier.keeper
@@ -245,6 +259,11 @@ class Tables:
             self._warn(
                 question, f"Table {name!r} has had no supplier, and counts as empty for now."
             )
+        if not is_loaded and keeper.definition.restored and keeper.definition.replay is None:
+            lost = f"Table {name!r} has lost its earlier rows with its fabric"
+            self._warn(
+                question, f"{lost}: publish them again, or give the brokers data directories."
+            )
         if reader is not None and not is_loaded:
             reader.recovery.loaded[name] = keeper.head.version
             self._context.recorder.loaded(reader)
@@ -254,7 +273,7 @@ class Tables:
         """Whether all suppliers of a table have given it a row that is later than a time."""
         if time is None:
             return True
-        if keeper.root.left or self._resumption.expects_suppliers(keeper):
+        if keeper.root.left or self._away(keeper):
             return False
         times = (keeper.head.times.get(supplier, -math.inf) for supplier in announced_to(keeper))
         return min(times, default=-math.inf) > time

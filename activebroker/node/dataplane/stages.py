@@ -64,6 +64,7 @@ class Stages:
         self.cpu_seconds = 0.0  # used by filters, also by those that are gone
         self.filtered: Mapping[str, Offsets] = {}  # how far filters had come at the node before
         self.made: Mapping[str, Offsets] = {}  # and how far they had counted their output
+        self.unfiltered: dict[str, Sequence[Chunk]] = {}  # see `Legacy`
 
     def open(self, spec: StageSpec) -> Stage:
         """Open a stage. Raises ProtocolError if the id is taken."""
@@ -86,6 +87,8 @@ class Stages:
             else Stage(spec, inlet, outlet)
         )
         self._plane.stages[spec.id] = self._plane.awake[spec.id] = stage
+        if (left := self.unfiltered.pop(spec.channel, ())) and not spec.recovers:
+            stage.handover.put_first([*left])
         stage.counters.totals.filters += 1
         if isinstance(stage, LogStage) or outlet.totals.channel != OTHER:
             self._plane.watched[spec.id] = stage
@@ -158,7 +161,7 @@ class Stages:
             self._tell_home(stage.replica.farewell(saves=stage.checkpointer.in_use))
         self.holds.forget(id)
         self.holds.restored(id)
-        self.readers.forget(id)
+        self.readers.forget(stage)
         if stage.changer.is_under_way:
             self._plane.facts.append(FilterChanged(id, False))
         # A filter that was stopped continues elsewhere if this node is lost before the directory

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from activebroker.core.errors import Cause, Closed, flatten
 from activebroker.directory.engine.context import Done
 from activebroker.node.dataplane.plane import Plane
@@ -86,9 +88,12 @@ class TableReaders:
             else:
                 self.barriers.setdefault(stage.spec.id, []).append((barrier, until, done))
 
-    def forget(self, stage: int) -> None:
-        self._errors.pop(stage, None)
-        self._gone.pop(stage, None)
-        self._plane.tables.release(stage)
-        for _, _, done in self.barriers.pop(stage, ()):
+    def forget(self, stage: Stage) -> None:
+        id = stage.spec.id
+        if (asked := stage.tables.asked) is not None:
+            self._context.send(self._context.directory, replace(asked, tables=()), ())
+        self._errors.pop(id, None)
+        self._gone.pop(id, None)
+        self._plane.tables.release(id)
+        for _, _, done in self.barriers.pop(id, ()):
             done(None, None)

@@ -18,6 +18,7 @@ from activebroker.core.errors import (
     UnknownChannel,
 )
 from activebroker.core.timeouts import PARENT_TIMEOUT
+from activebroker.directory.tables import stretches
 from activebroker.events import describe
 from activebroker.filters import FIFOFilter, FilterSpec, KeyedFilter, analyse, pack
 from activebroker.filters.runners import table_keeper
@@ -115,7 +116,9 @@ class Shop(Scene):
         assert not any(host.node.plane.tables.copies for host in self.net.alive())
 
     def check_nothing_left(self):
-        self.net.run_for(FOUND_LOST)
+        blocks = [host.node.plane.blocks for host in self.net.alive()]
+        self.net.run_until(lambda: not any(each.here or each.holds for each in blocks))
+        self.settle()
         super().check_nothing_left()
 
 
@@ -289,6 +292,22 @@ def test_a_table_lives_as_long_as_a_reader_or_a_program_that_has_asked_for_it():
     assert not shop.derived("t").closed
     shop.close("y")
     shop.net.run_until(lambda: shop.derived("t").closed)
+
+
+def test_the_versions_of_a_supplier_that_is_lost_with_its_reader_are_given_up(monkeypatch):
+    monkeypatch.setattr(stretches, "UNREPEATED_VERSIONS_TIMEOUT", 1.0)
+    shop = Shop()
+    shop.table()
+    rows, _ = shop.rows(), shop.read()
+    shop.events.publish(0)
+    shop.net.run_until(lambda: bool(shop.derived("y").recovery.stretches))
+    shop.net.crash("east")
+    shop.net.crash("atlanta")
+    shop.net.run_for(FOUND_LOST)
+    for oldest in (0, 2):
+        rows.publish(0)
+        shop.net.run_for(2)
+        assert stretches.floor(shop.directory.graph, shop.derived("t")) == oldest
 
 
 def test_a_process_has_one_copy_for_all_its_readers():

@@ -342,7 +342,6 @@ class Stage(Assembly):
             self.changer.cancel(0)
         if not self.checkpointer.recovers:
             self.output.give_up_home()
-            self.tables.give_up_directory()
 
     def stop(self, error: Error) -> None:
         self._end(finished=True, error=error)

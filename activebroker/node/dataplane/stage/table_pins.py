@@ -45,7 +45,7 @@ class TablePins(Activity):
         self._commits = self._recorded = False
         self._is_stale = False  # the next run needs an answer to a question that is yet to be asked
         self.is_void = False  # so the answer that is under way does not count
-        self._is_loaded = self._is_alone = False
+        self._is_loaded = False
 
     def read(self, refs: tuple[TableRef, ...], commits: bool) -> None:
         """The filter, or its next version, reads these tables."""
@@ -60,14 +60,10 @@ class TablePins(Activity):
         self._stretches.clear()
         self._is_stale, self.is_void = bool(self.refs), True
 
-    def give_up_directory(self) -> None:
-        """The fabric is lost, and no other place will have these events: the last versions do."""
-        self._is_alone = self._is_loaded and all(ref.time is None for ref in self.refs)
-
     @blocks(Task.RUN, *UNREPEATABLE, Task.REST, Task.SLEEP)
     def lacks_versions(self) -> bool:
         """The versions of tables for the next run are not known, or not here."""
-        if not self.refs or self._is_alone:
+        if not self.refs:
             return False
         first = next(self._items(), None)
         return self._is_stale or (first is not None and self._pins_of(first) is None)
