@@ -55,6 +55,16 @@ class Feature(StrEnum):
     RECONFIGURE = auto()
     SWITCH = auto()
     DEAD_LETTERS = auto()
+    # Functions and lookup tables
+    MAP = auto()
+    FLAT_MAP = auto()
+    BATCHES = auto()  # map_batches
+    MAX_WAIT = auto()
+    ASYNC = auto()
+    KEY_FUNCTION = auto()
+    TABLE = auto()
+    AS_OF = auto()
+    TABLE_KEYS = auto()  # that go upstream
 
 
 F = Feature
@@ -81,6 +91,11 @@ PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.07) | {
     F.RECONFIGURE: 0.2,
     F.SWITCH: 0.1,
     F.DEAD_LETTERS: 0.12,
+    F.BATCHES: 0.05,
+    F.ASYNC: 0.15,
+    F.KEY_FUNCTION: 0.05,
+    F.TABLE: 0.12,
+    F.TABLE_KEYS: 0.12,
 }
 NEEDS: dict[Feature, tuple[Feature, ...]] = {
     F.REPLAY: (F.LOG,),
@@ -92,7 +107,13 @@ NEEDS: dict[Feature, tuple[Feature, ...]] = {
     F.INTERVAL_JOIN: (F.JOIN, F.EVENT_TIME),
     F.IDLE_TIMEOUT: (F.EVENT_TIME,),
     F.MAX_JUMP: (F.EVENT_TIME,),
+    F.MAX_WAIT: (F.BATCHES,),
+    F.KEY_FUNCTION: (F.EVENT_TIME,),
+    F.AS_OF: (F.TABLE,),
+    F.TABLE_KEYS: (F.TABLE,),
 }
+# From here on, features have a random stream of their own: one more changes only the jobs with it.
+OWN_STREAM = list(Feature).index(F.MAP)
 # The table of combinations is about one request. Most refused pairs still fit into one job, at
 # different filters; but the order of a root channel holds for every request below it.
 OF_THE_ROOT = {F.CAUSAL: Property.CAUSAL}
@@ -127,8 +148,11 @@ def draw_features(
     rng: random.Random, forced: Collection[Feature] = (), barred: Collection[Feature] = ()
 ) -> frozenset[Feature]:
     """Draw each feature by itself. Of two that do not combine, chance keeps one."""
-    drawn = [each for each in Feature if rng.random() < PROBABILITIES[each]]
+    chances = {each: rng.random() for each in list(Feature)[:OWN_STREAM]}
+    drawn = [each for each in chances if chances[each] < PROBABILITIES[each]]
     rng.shuffle(drawn)
+    own = random.Random(chances[F.DATA])
+    drawn += [each for each in list(Feature)[OWN_STREAM:] if own.random() < PROBABILITIES[each]]
     features = with_needs(forced)
     for feature in drawn:
         more = with_needs([feature])

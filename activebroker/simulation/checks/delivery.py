@@ -381,6 +381,9 @@ def forgotten(host: Host) -> Iterator[str]:
         if isinstance(stage, LogStage) and stage.failure is not None and not stage.inlet.closing:
             if stage.state is StageState.IDLE and not host.expects(("log", id)):
                 yield f"forgotten: log {id} at {host.name} has failed, and is not tried again"
+        elif stage.batcher is not None and stage.batcher.is_filling:
+            if not host.expects(("batch", id)):
+                yield f"forgotten: filter {id} at {host.name} fills a batch, and has no timer"
         elif _can_go_on(stage):
             yield f"forgotten: filter {id} at {host.name} can continue"
         if id not in plane.awake and not stage.rests:
@@ -404,6 +407,8 @@ def _can_go_on(stage: Stage) -> bool:
         return not waits and (stage.state is not StageState.ENDED or bool(stage.inbox))
     if stage.state is not StageState.IDLE or not stage.outlet.ready or stage.checkpointer.holds:
         return False
+    if stage.tables.lacks_versions:
+        return stage.tables.asked is None
     if stage.replica is not None:
         return False  # it may wait for its home
     if isinstance(stage.output, CutCommit) and stage.output.unsent:

@@ -67,10 +67,13 @@ class Losses:
     def may_repeat(self, reader: Reader, own: Publisher) -> bool:
         """A subscription that has switched does not know the earlier offsets of a source, nor the
         numbers of batches. One that rejoins a root does not know those numbers either, nor does a
-        filter at a supplier that has lost the fabric."""
+        filter at a supplier that has lost the fabric. A switch may also repeat the events
+        of a supplier that was lost together with a filter."""
+        deaths = self._world.deaths
+        is_unmarked = bool(reader.depth) and own.host in deaths and len(deaths) > 1
         has_rejoined = reader.consumer and reader.consumer.gaps and not reader.depth
         has_rejoined = has_rejoined or self.excuse(own) is Excuse.AT_SUPPLIER
-        may = (reader.has_switched and own.supplier is None) or (
+        may = (reader.has_switched and (own.supplier is None or is_unmarked)) or (
             has_rejoined and own.name == BATCHES
         )
         return self.allowance.use(Excuse.REPEATED if may else None)

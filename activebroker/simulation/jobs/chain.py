@@ -22,12 +22,13 @@ from activebroker.protocol.specs import LogSpec, Partitioning, Since
 from activebroker.simulation.features import Feature
 from activebroker.simulation.jobs import code
 from activebroker.simulation.jobs.filters import MAX_JUMP, READING, UNWANTED, Adapter, HostCrash
-from activebroker.simulation.jobs.oracle import STREAMS
+from activebroker.simulation.jobs.oracle import STREAMS, TableHistory
 from activebroker.simulation.jobs.programs import AGAIN, LOOK, OWNER, Programs, Script, succeeded
 from activebroker.simulation.model.expected_contents import Content
 from activebroker.simulation.model.filters import All, payload_of
 from activebroker.simulation.model.job import (
     ALIGNED,
+    FUNCTIONS,
     JOINS,
     LEFT,
     MEMBERS_HOST,
@@ -62,6 +63,7 @@ class Chain:
         self.replayed = False  # letters may have been
         self.letters: dict[str, list[str]] = {}  # in the end, by kind: their traces
         self.total: int | None = None  # in the end: the value of the shared object
+        self.table = TableHistory()
         self._programs, self._users, self._world = programs, programs.users, programs.world
         self._changing: set[str] = set()
         self._half_upgraded: set[str] = set()
@@ -87,6 +89,11 @@ class Chain:
             self._failure(link),
             link.groups > 0,
             link.partial,
+            link.awaits,
+            link.varies,
+            link.max_wait,
+            link.by_function,
+            link.reads,
         )
 
     def _failure(self, link: Link) -> type[Exception] | None:
@@ -127,11 +134,11 @@ class Chain:
     def derive(self, upto: int) -> Script[None]:
         """Derive the links that are missing down to a depth."""
         if not self.depth and self._replays_right:
-            yield from self._log(RIGHT, f"{RIGHT}.log", 0)
+            yield from self.log(RIGHT, f"{RIGHT}.log", 0)
         for depth in range(self.depth, upto):
             link = self.links[depth]
             if link.kind == "log":
-                yield from self._log(self.name_at(depth), link.kind, link.place)
+                yield from self.log(self.name_at(depth), link.kind, link.place)
             else:
                 yield from self._derive(link, depth)
             self.depth = depth + 1
@@ -140,7 +147,7 @@ class Chain:
     def _replays_right(self) -> bool:
         return any(each.kind in JOINS for each in self.links[self.job.live :])
 
-    def _log(self, parent: str, name: str, place: int) -> Script[None]:
+    def log(self, parent: str, name: str, place: int) -> Script[None]:
         home = pick(self._users.brokers, place) or ""
         self._world.make_home(home)
         envelope = code.plain(All, READING)
@@ -151,6 +158,8 @@ class Chain:
         since = {parent: Since()} if depth == self.job.live else {}
         since |= {RIGHT: Since()} if packed.branches and self._replays_right else {}
         lease = self._world.options.lease or None
+        if link.reads == "keys":
+            self._world.forwarded.setdefault(link.kind, [])
         if packed.first_half is not None:
             self.at_supplier.add(link.kind)
         places = self._place(link, link.place, link.at_supplier)
@@ -209,7 +218,7 @@ class Chain:
 
     def change(self, step: Step) -> Script[None]:
         upgrades = step.do == "upgrade"
-        fixed = ("log",) if upgrades else ("log", "rules")
+        fixed = ("log",) if upgrades else ("log", "rules", *FUNCTIONS)
         links = [each for each in self.links[: self.depth] if each.kind not in fixed]
         if (link := pick(links, step.object)) and (yield from self._change(link, upgrades)):
             self._programs.took_effect(
@@ -256,7 +265,7 @@ class Chain:
         """Repair the filter that fails, with a `choice` by an upgrade; replay its letters."""
         for link in (each for each in self.links[: self.depth] if each.fails):
             if not self.confirmed[link.kind]:
-                yield from self._change(link, bool(step.choice))
+                yield from self._change(link, bool(step.choice) or link.kind in FUNCTIONS)
             self.replayed = True
             replay = ReplayLetters(link.kind, self._world.options.patience)
             if succeeded(answer := (yield from self._programs.attempt(replay))):

@@ -10,17 +10,21 @@ from activebroker.simulation.checks.allowance import Excuse
 from activebroker.simulation.checks.delivery import compare
 from activebroker.simulation.jobs.allowance import Losses
 from activebroker.simulation.jobs.chain import NO_EVENT, Chain
-from activebroker.simulation.jobs.filters import POISONED, TIMER, WRONG_TIME, as_reading
+from activebroker.simulation.jobs.filters import POISONED, TIMER, UNWANTED, WRONG_TIME, as_reading
+from activebroker.simulation.jobs.functions import ROWS
 from activebroker.simulation.jobs.oracle import Expected, Row, expect, grouped, origins_of
 from activebroker.simulation.jobs.publishers import Origin, Publishers
 from activebroker.simulation.jobs.readers import ALWAYS, Reader
+from activebroker.simulation.jobs.table import DELETABLE
 from activebroker.simulation.model.job import (
     ALIGNED,
+    FUNCTIONS,
     JOINS,
     LEFT,
     OPERATORS,
     RIGHT,
     SHARED,
+    STATELESS,
     Link,
 )
 from activebroker.simulation.world.world import World
@@ -39,6 +43,7 @@ class Checker:
         self._publishers, self._losses, self._is_over = publishers, losses, is_over
         self.lossy = [each for each in publishers.all if losses.excuse(each)]
         self._marks: Marks = {}
+        self._listed: set[str] = set()  # forwarded by the link that selects by a table's keys
         self._expected = [Expected(self._published(LEFT))]  # by depth
         for depth, link in enumerate(chain.links):
             rows = self._expected[-1].rows
@@ -48,6 +53,10 @@ class Checker:
             letters = set(chain.letters.get(link.kind, ()))
             if not is_over and self._is_strict(depth):  # a late event may never have come so far
                 letters |= expect(link, rows, (), chain.job.jumps).late
+            if link.reads == "keys":
+                batches = world.forwarded.get(link.kind, ())
+                self._listed = {each.trace for batch in batches for each in batch.contents()}
+                letters |= {r.trace for r in rows if r.group in DELETABLE} - self._listed
             self._expected.append(expect(link, rows, letters, chain.job.jumps))
 
     def _published(self, root: str) -> list[Row]:
@@ -65,6 +74,7 @@ class Checker:
             if self._is_known(depth):
                 yield from self._letters(link, depth)
                 yield from self._states(link, depth)
+                yield from self._lookups(link, depth) if link.reads else ()
 
     # --- what is known of a channel -----------------------------------------------------------
 
@@ -206,6 +216,8 @@ class Checker:
         has_late_panes = link.partial and not self._awaits_all(depth)
         may_report = link.kind == "unsaved" or self._world.costly or has_late_panes
         own = chain.letters[link.kind]
+        if link.reads == "as of" and self._has_late_rows(link, depth):
+            own = [each for each in own if each != f"{NO_EVENT}LateEvent"]
         letters = Counter(each for each in own if not (may_report and each.startswith(NO_EVENT)))
         self._world.counts["dead letters"] += len(letters)
         if link.kind in ALIGNED:
@@ -235,7 +247,11 @@ class Checker:
         for kind, trace, version, count in (each.split("|") for each in marks.split()):
             mark = int(version), int(count)
             before = self._marks.setdefault(kind, {}).setdefault(trace, mark)
-            if before == mark or self._is_lossy(trace) or self._mixes_losses(kind):
+            if (
+                before == mark
+                or self._is_lossy(trace)
+                or self._mixes_losses(kind.removesuffix(ROWS))
+            ):
                 continue
             if not any(map(self._losses.may_follow_replay, self._origins(trace))):
                 yield f"state: {kind} has marked {trace} with {mark}, and for others with {before}"
@@ -255,7 +271,7 @@ class Checker:
                 continue
             self._world.counts["states checked"] += len(lane)
             yield from self._versions(link, depth, lane)
-            if self._mixes_losses(kind):
+            if self._mixes_losses(kind) or (link.varies and kind in FUNCTIONS):
                 continue
             counts, due = (
                 [marks[r.trace][1] for r in lane],
@@ -267,7 +283,7 @@ class Checker:
                 counts, due = ([count % TIMER for count in each] for each in (counts, due))
             if counts != due:
                 yield f"state: {kind} counts {[row.trace for row in lane]} as {counts}, not {due}"
-        if kind != "rules" and not self.lossy:
+        if kind not in ("rules", *FUNCTIONS) and not self.lossy:
             yield from self._numbering(link, rows, expected.rows)
 
     def _numbering(self, link: Link, seen: list[Row], rows: list[Row]) -> Iterator[str]:
@@ -282,6 +298,8 @@ class Checker:
             is_wrong = len(set(counts)) < len(counts) or counts[-1] > sizes[key]
             if is_wrong and not self._losses.may_restart(self._origins(own[0].trace)[0].publisher):
                 yield f"history: {link.kind} counts {sizes[key]} events of {key} as {counts}"
+            elif link.reads and not is_wrong:
+                yield from self._remembered(link.kind, own)
 
     def _versions(self, link: Link, depth: int, lane: list[Row]) -> Iterator[str]:
         """The old code has the events published before the call, unless they wait on their way;
@@ -295,3 +313,60 @@ class Checker:
             if not (least := max(latest, origin.confirmed[kind])) <= version <= most:
                 yield f"version: {kind} took {row.trace} in {version}, not {least} to {most}"
             latest = version
+
+    # --- tables -------------------------------------------------------------------------------
+
+    def _lookups(self, link: Link, depth: int) -> Iterator[str]:
+        """Versions that never go back explain what a reader saw and dropped."""
+        marks, table = self._marks.get(link.kind + ROWS, {}), self._chain.table
+        expected, latest = self._expected[depth + 1], Counter[Hashable]()
+        for row in expected.rows if link.kind in ALIGNED else expected.inputs.values():
+            if self._world.era and not any(each.is_last for each in self._origins(row.trace)):
+                continue
+            if row.trace in marks:
+                seen, time = marks[row.trace][1], row.n if link.reads == "as of" else None
+                what, versions = f"saw the rows {seen:_} for", table.showing(seen, time)
+            elif link.reads == "keys" and row.trace in self._listed:
+                what, versions = "forwarded", table.listing(row.group, True)
+            elif link.reads == "keys" and self._lacked_a_row(row):
+                what, versions = "dropped", table.listing(row.group, False)
+            else:
+                continue
+            self._world.counts["lookups checked"] += 1
+            lane = self._lane_of(link, depth, row)
+            if max(versions, default=-1) < (
+                least := max(latest[lane], self._least_version(link, row))
+            ):
+                yield f"table: {link.kind} {what} {row.trace} as in {versions}, not from {least} on"
+            else:
+                latest[lane] = next(each for each in versions if each >= latest[lane])
+
+    def _lacked_a_row(self, row: Row) -> bool:
+        """An event that any link does not want may be dropped further up."""
+        may_lack = any(map(self._losses.may_lack, self._origins(row.trace)))
+        is_owed = self._is_over and not may_lack and row.gate % 10 != UNWANTED
+        return is_owed and row.group in DELETABLE
+
+    def _lane_of(self, link: Link, depth: int, row: Row) -> Hashable:
+        """The same for events that a reader takes in a known order."""
+        is_aside = row.group == POISONED or row.n >= WRONG_TIME or self._was_flushed(depth + 1)
+        if is_aside or (link.groups and link.kind in STATELESS):
+            return row.trace
+        return row.supplier, (link.groups or not self._is_ordered(depth)) and row.group + 1
+
+    def _least_version(self, link: Link, row: Row) -> int:
+        """With `time=`, an event needs no `sync`, unless the table's supplier was away."""
+        waits = link.reads == "as of" and self._chain.table.host not in self._world.deaths
+        return max(each.written if waits else each.synced for each in self._origins(row.trace))
+
+    def _has_late_rows(self, link: Link, depth: int) -> bool:
+        rows, events = self._chain.table.rows, self._expected[depth + 1].inputs.values()
+        return any(row.n <= e.n for e in events for row in rows[self._least_version(link, e) :])
+
+    def _remembered(self, kind: str, rows: list[Row]) -> Iterator[str]:
+        """The state of an instance has what its output for the event before has shown."""
+        traces = {self._marks[kind][row.trace][1] % TIMER: row.trace for row in rows}
+        marks = self._marks[kind + ROWS]
+        for count, trace in traces.items():
+            if (then := traces.get(count + 1)) and marks[then][0] != marks[trace][1]:
+                yield f"table: {kind} marks {trace} with {marks[trace]}, and then {marks[then]}"

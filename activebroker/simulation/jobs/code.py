@@ -6,25 +6,31 @@ import operator
 from functools import lru_cache
 from typing import Any, NamedTuple
 
+from activebroker.batches.map_batches import MapBatches
 from activebroker.events import EventType
 from activebroker.events.match import match_type
 from activebroker.filters import Envelope, FilterSpec, analyse, pack
+from activebroker.filters.calls.options import Async
 from activebroker.filters.event_time.settings import Watermark
 from activebroker.filters.shared import Shared
 from activebroker.filters.shipping.each import pack_each
 from activebroker.filters.shipping.join_branches import Branches, pack_join
 from activebroker.filters.shipping.next_version import branch_steps, pack_successor
-from activebroker.filters.shipping.system_envelopes import pack_sequencer, pack_sink
+from activebroker.filters.shipping.system_envelopes import pack_keeper, pack_sequencer, pack_sink
+from activebroker.filters.tables.reference import TableSpec
+from activebroker.filters.tables.table import Table
+from activebroker.filters.transforms.map import FlatMap, Map
 from activebroker.patterns import Pattern
 from activebroker.protocol.requests import Reconfigure
-from activebroker.simulation.jobs import filters
+from activebroker.simulation.jobs import filters, functions
 from activebroker.simulation.jobs.filters import GAP, LATENESS, READING, SIZE, UNWANTED, first_gate
 from activebroker.simulation.model.filters import KEY, payload_of
-from activebroker.simulation.model.job import OPERATORS, Kind
+from activebroker.simulation.model.job import FUNCTIONS, HISTORY, OPERATORS, STATELESS, TABLE, Kind
 from activebroker.windows import Aggregate, Collect, Count, Fold, IntervalJoin, Session, Tumbling
 
 CACHED = 4096
 CONSISTENCIES = "eventual", "sequential", "lease"
+TABLES = {TABLE: TableSpec(("group",)), HISTORY: TableSpec(("group",), "n")}
 CLASSES: dict[str, type[filters.Select]] = {
     "select": filters.Select,
     "rules": filters.Select,
@@ -53,6 +59,11 @@ class Code(NamedTuple):
     failure: type[Exception] | None
     partitioned: bool
     partial: bool
+    awaits: bool
+    varies: bool
+    max_wait: float
+    by_function: bool
+    reads: str
 
 
 class Packed(NamedTuple):
@@ -83,6 +94,11 @@ def plain(cls: Any, input: EventType) -> Envelope:
 @lru_cache(CACHED)
 def sink(input: EventType) -> Envelope:
     return pack_sink(input, key=KEY)
+
+
+@lru_cache(CACHED)
+def keeper(table: str) -> Envelope:
+    return pack_keeper(READING, TABLES[table], "marks", key=KEY)
 
 
 @lru_cache(1)
@@ -127,6 +143,36 @@ def _filter(code: Code, version: int) -> Any:
     """What a user would pass to `derive`, or to `derive_each`."""
     if code.kind in OPERATORS:
         return _operator(code, version)
+    name = HISTORY if code.reads == "as of" else TABLE
+    table: Any = Table(name, TABLES[name], READING) if code.reads else None
+    filter = (_function if code.kind in FUNCTIONS else _class)(code, version, table)
+    if not code.awaits:
+        return filter
+    timeout, is_pure = functions.CALL_TIMEOUT, not code.varies and code.kind != "idle"
+    return Async(filter, concurrency=3, timeout=timeout, retries=1, deterministic=is_pure)
+
+
+def _function(code: Code, version: int, table: Any) -> Any:
+    how = code.failure, table, code.reads == "keys", code.awaits, code.varies
+    function = functions.function_of(code.kind, version, *how)
+    if code.kind != "model":
+        cls = Map if code.kind == "map" else FlatMap
+        return cls(function, output=filters.Reading, stateless=code.partitioned or not code.failure)
+    return MapBatches(
+        function,
+        batch_size=functions.BATCH_SIZE,
+        max_wait=code.max_wait,
+        where=_wanted(code.kind, version),
+        output=filters.Reading,
+        deterministic=not code.varies,
+    )
+
+
+def _wanted(kind: Kind, version: int) -> str:
+    return f"gate <= {first_gate(kind) + version} OR gate > {first_gate(kind) + UNWANTED}"
+
+
+def _class(code: Code, version: int, table: Any) -> Any:
     own: dict[str, Any] = {"kind": code.kind, "gate": first_gate(code.kind)}
     own |= {"fails": True, "failure": code.failure} if code.failure else {}
     if code.watermark is not None:
@@ -137,16 +183,23 @@ def _filter(code: Code, version: int) -> Any:
         own["stateless"] = True
     elif code.consistency:
         own["total"] = Shared(0, code.consistency)
+    mixins: list[type] = [functions.Awaiting] * code.awaits
+    if code.reads:
+        is_plain = (code.kind, code.reads) == ("select", "keys")
+        mixins.append(functions.Listed if is_plain else functions.Lookup)
+        own |= {"table": table, "selects": code.reads == "keys"}
+        own["remembers"] = code.kind not in STATELESS
 
     def of(base: type) -> tuple[type, int]:
-        return type(base.__name__, (base,), own | {"__module__": "types"}), version
+        return type(base.__name__, (*mixins, base), own | {"__module__": "types"}), version
 
     filter = of(CLASSES[code.kind])
     return {"all": filter, "odd": of(filters.EverySecond)} if code.kind == "rules" else filter
 
 
 def _operator(code: Code, version: int) -> Any:
-    options = {"key": "group", "time": "n", "lateness": LATENESS, **vars(code.watermark)}
+    key = functions.group_of if code.by_function else "group"
+    options = {"key": key, "time": "n", "lateness": LATENESS, **vars(code.watermark)}
     if code.kind == "interval_join":
         return IntervalJoin(between=(-GAP, GAP), max_events=10_000 + version, **options)
     if code.kind == "pattern":
@@ -156,7 +209,5 @@ def _operator(code: Code, version: int) -> Any:
         fold = Fold(list, filters.appended, field=field, merge=operator.add, type=list[str])
         options[name] = fold if code.partial else Collect(field)
     options |= {"count": Count()} | ({"gained": Count()} if version else {})
-    gate = first_gate(code.kind)
-    where = f"gate <= {gate + version} OR gate > {gate + UNWANTED}"
     shape = Session(GAP) if code.kind == "session" else Tumbling(SIZE)
-    return Aggregate(shape, where=where, partial=code.partial, **options)
+    return Aggregate(shape, where=_wanted(code.kind, version), partial=code.partial, **options)

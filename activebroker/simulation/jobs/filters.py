@@ -47,8 +47,8 @@ class Reading:
         marks = f"{self.marks} {kind}|{self.trace}|{version}|{count}"
         return Reading(self.n, self.group, self.trace, self.gate, marks, self.blob)
 
-    def copied(self) -> Reading:
-        return Reading(self.n, self.group, self.trace + "'", self.gate, self.marks, self.blob)
+    def copied(self, sign: str = "'") -> Reading:
+        return Reading(self.n, self.group, self.trace + sign, self.gate, self.marks, self.blob)
 
 
 READING = EventType.of(Reading)
@@ -215,7 +215,8 @@ def as_reading(content: Any) -> Reading:
         return as_reading(content.content).marked("rules", -1, len(content.names))
     if hasattr(content, "traces"):
         traces = f"[{','.join(sorted(content.traces))}={content.count}]"
-        return Reading(content.end, content.group, traces, 0, "".join(content.marks))
+        group = content.key if hasattr(content, "key") else content.group
+        return Reading(content.end, group, traces, 0, "".join(content.marks))
     is_match = hasattr(content, "first")
     one, other = (content.first, content.second) if is_match else (content.left, content.right)
     traces = f"({one.trace},{other.trace})"

@@ -11,7 +11,7 @@ from activebroker.core.combinations import Feature as Property
 from activebroker.core.combinations import combine
 from activebroker.routing.policies import ROUTERS
 from activebroker.simulation.features import Feature, draw_features
-from activebroker.simulation.model.job import ALIGNED, Job, Kind, Link
+from activebroker.simulation.model.job import ALIGNED, FUNCTIONS, OPERATORS, Job, Kind, Link
 from activebroker.simulation.model.scenario import Do, Fault, FaultKind, Options, Scenario, Step
 from activebroker.simulation.model.systems import FAULTY, NARROWS, SPARSE
 from activebroker.simulation.scenarios.generator import AIMS
@@ -27,6 +27,8 @@ KIND_OF: dict[Feature, Kind] = {
     F.HOOKS: "hooks",
     F.ON_IDLE: "idle",
     F.LARGE_STATE: "table",
+    F.MAP: "map",
+    F.FLAT_MAP: "flat_map",
 }
 PLAIN: tuple[Kind, ...] = "select", "twice", "count", "keyed"
 # The first step of a feature always comes, and each of the others in a third of its jobs.
@@ -43,6 +45,7 @@ STEPS: dict[Feature, tuple[Do, ...]] = {
     F.SINK: ("publish", "fail server"),
     F.MEMBERS: ("publish", "revoke"),
     F.CONSUMER_GROUP: ("join group", "join group", "join group", "leave group", "commit"),
+    F.TABLE: ("change table", "move table", "move table"),
 }
 
 
@@ -67,6 +70,10 @@ def draw_job(
         sink=F.SINK in features,
         in_programs=rng.random() < 0.15,
     )
+    if F.TABLE in features:
+        feeds: list[Any] = [each.value for each in (F.LOG, F.SOURCE) if each in features]
+        feed, keeper = rng.choice(["supplier", *feeds, *feeds]), rng.randrange(64)
+        job = replace(job, feed=feed, keeper=keeper, compacts=rng.random() < 0.2)
     return Scenario(seed, options, *_Schedule(rng, features, options).draw(), job)
 
 
@@ -130,10 +137,16 @@ class _Chain:
             self._add("interval_join")
         elif has(F.JOIN) or (has(F.CAUSAL) and has(F.ROUTING)):  # only its other root is routed
             self._add("keyed_join" if has(F.EVENT_TIME) and rng.random() < 0.7 else "join")
+        if has(F.BATCHES):
+            wait = pick((0.02, 0.3, 2.0)) * has(F.MAX_WAIT)
+            self._add("model", max_wait=wait, varies=rng.random() < 0.3)
+        if has(F.KEY_FUNCTION):
+            self._give(lambda e: e.kind in OPERATORS, "window", by_function=True)
         if has(F.EVENT_TIME):
             self._give(lambda e: e.kind in ALIGNED, "aligned", idles=has(F.IDLE_TIMEOUT))
         if rng.random() < 0.3 or all(each.kind == "log" for each in links):
             self._add(pick(PLAIN))
+        self._draw_calls_and_lookups()
         if has(F.UNORDERED):
             self._give(lambda e: e.kind not in PLAIN[:2], "keyed", groups=2, ordered=False)
         if has(F.KEY_GROUPS) and (not has(F.UNORDERED) or rng.random() < 0.2):
@@ -141,7 +154,7 @@ class _Chain:
         if has(F.AT_SUPPLIER):
             self._give(lambda e: not e.groups, "count", at_supplier=True)
         if has(F.RECONFIGURE):
-            self._give(lambda e: e.kind != "rules", pick(PLAIN))
+            self._give(lambda e: e.kind not in ("rules", *FUNCTIONS), pick(PLAIN))
         if has(F.DEAD_LETTERS):
             self._give(lambda e: e.kind not in (*ALIGNED, "rules"), pick(PLAIN), fails=True)
         if has(F.SLOW):
@@ -152,6 +165,36 @@ class _Chain:
         while not self._is_in_order():
             rng.shuffle(links)
         return tuple(replace(each, declares=self._declares(each)) for each in links)
+
+    def _draw_calls_and_lookups(self) -> None:
+        def may_read(link: Link) -> bool:
+            return not link.reads and link.kind not in (*OPERATORS, "rules")
+
+        def may_select(link: Link) -> bool:
+            """Each run of such a filter has to drop the same events, so it is not async."""
+            return link.kind in ("select", "twice", "count", "table", "map", "flat_map")
+
+        def spare(*kinds: Kind) -> Kind:
+            return self._rng.choice(
+                [k for k in kinds if all(e.kind != k for e in self._links)] or kinds
+            )
+
+        rng, has = self._rng, self._has
+        if has(F.TABLE_KEYS):
+            self._give(may_select, spare("select", "count", "map"), reads="keys")
+        if has(F.AS_OF):
+            self._give(may_read, spare("count", "map"), reads="as of")
+        if has(F.TABLE) and (rng.random() < 0.3 or not any(e.reads for e in self._links)):
+            self._give(may_read, spare("count", "map", "keyed"), reads="rows")
+        if has(F.ASYNC):
+            self._give(
+                lambda e: e.kind != "model" and e.reads != "keys",
+                spare("map", "flat_map"),
+                awaits=True,
+            )
+            self._links[:] = (
+                replace(e, varies=rng.random() < 0.6) if e.awaits else e for e in self._links
+            )
 
     def _add(self, kind: Kind, **settings: Any) -> None:
         self._links.append(Link(kind, self._rng.randrange(64), **settings))
@@ -214,6 +257,10 @@ class _Schedule:
     def _publish(self, at: float, over: float, times: int) -> None:
         first, size = self._rng.randrange(64), self._rng.choice((1, 2, 3, 5))
         self._steps.append(Step(max(0.0, at), "publish", 0, first, size, 0, times, over))
+        if self._has(F.TABLE) and self._rng.random() < 0.6:
+            syncs = self._rng.random() < 0.3
+            at = max(0.0, at - self._rng.random() * self._turn * (2 if syncs else 0.5))
+            self._steps.append(Step(at, "change table", 0, 0, int(syncs), 0, 2 - syncs, 2 * over))
 
     def _draw_faults(self, moment: Callable[[], float]) -> None:
         rng, pick, has, options = self._rng, self._rng.choice, self._has, self._options

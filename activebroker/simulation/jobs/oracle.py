@@ -1,7 +1,8 @@
 """What each link of a job makes of the published events, in plain Python.
 
-The oracle is told one thing about the run: the dead letters of each link. It checks them against
-the events that must be letters and those that may, and continues without them.
+The oracle is told two things about the run: the dead letters of each link, and the events that a
+link has dropped for want of a row in a table. It continues without them, and the checker asks
+whether each had a cause.
 """
 
 from __future__ import annotations
@@ -21,9 +22,11 @@ from activebroker.simulation.jobs.filters import (
     TIMER,
     UNWANTED,
     WRONG_TIME,
+    Reading,
     first_gate,
 )
-from activebroker.simulation.model.job import ALIGNED, RIGHT, SHARED, WINDOWS, Link
+from activebroker.simulation.jobs.functions import BASE, KEYS
+from activebroker.simulation.model.job import ALIGNED, FUNCTIONS, RIGHT, SHARED, WINDOWS, Link
 
 STREAMS = {
     "window": "Aggregate",
@@ -60,6 +63,33 @@ class Expected:
     poisoned: set[str] = field(default_factory=set)
 
 
+@dataclass
+class TableHistory:
+    """Version v of a table is made of the first v rows, whose times do not decrease."""
+
+    rows: list[Reading] = field(default_factory=list)
+    synced: int = 0  # the latest version that is surely in effect
+    host: str = ""  # of its supplier; empty for a source
+
+    def versions(self, time: int | None) -> Iterator[dict[int, int]]:
+        """Of each version as of a time, the number of each key's row; 0 for none."""
+        yield (numbers := dict.fromkeys((row.group for row in self.rows), 0))
+        for row in self.rows:
+            if time is None or row.n <= time:
+                numbers = numbers | {row.group: 0 if row.marks else row.gate}
+            yield numbers
+
+    def showing(self, seen: int, time: int | None) -> list[int]:
+        """The versions in which `rows_in` returns this."""
+        rows = {key: seen // BASE**place % BASE for place, key in enumerate(KEYS[::-1])}
+        return [
+            n for n, numbers in enumerate(self.versions(time)) if rows.items() <= numbers.items()
+        ]
+
+    def listing(self, key: int, has: bool) -> list[int]:
+        return [n for n, numbers in enumerate(self.versions(None)) if bool(numbers[key]) is has]
+
+
 def expect(link: Link, rows: list[Row], letters: Collection[str], jumps: bool) -> Expected:
     kind, gate = link.kind, first_gate(link.kind)
     found = Expected([], {row.trace: row for row in rows})
@@ -71,8 +101,10 @@ def expect(link: Link, rows: list[Row], letters: Collection[str], jumps: bool) -
     dropped = found.unwanted.union(letters)
     found.counts = dict(_counts(link, rows, dropped))
     found.rows = [row for row in rows if row.trace not in dropped]
-    if kind == "twice":
-        found.rows = [each for row in found.rows for each in _twice(row)]
+    if kind in FUNCTIONS:
+        found.counts = dict.fromkeys(found.counts, 0)
+    if kind in ("twice", "flat_map"):
+        found.rows = [each for row in found.rows for each in _twice(row, "+'"[kind == "twice"])]
     elif kind in STREAMS:
         operator = _windows if kind in WINDOWS else _matches if kind == "pattern" else _pairs
         groups = grouped(found.rows, lambda row: row.group).items()
@@ -116,8 +148,8 @@ def _counts(link: Link, rows: list[Row], dropped: set[str]) -> Iterator[tuple[st
             yield trace, 1 + counts[group] % 2 if link.kind == "rules" else counts[group]
 
 
-def _twice(row: Row) -> list[Row]:
-    return [row, row._replace(trace=row.trace + "'")] if row.group == 1 else [row]
+def _twice(row: Row, sign: str) -> list[Row]:
+    return [row, row._replace(trace=row.trace + sign)] if row.group == 1 else [row]
 
 
 # Each operator takes the rows of one key in time order, and yields times and traces.

@@ -26,6 +26,7 @@ from activebroker.simulation.jobs.checker import Checker
 from activebroker.simulation.jobs.programs import LOOK, Programs, Script, is_ready
 from activebroker.simulation.jobs.publishers import Publishers, hosts_by_supplier
 from activebroker.simulation.jobs.readers import MIRROR, Readers
+from activebroker.simulation.jobs.table import TableOwner
 from activebroker.simulation.model.job import ALIGNED, JOINS, MEMBER, MEMBERS_HOST, WINDOWS
 from activebroker.simulation.model.machines import awaits_subscribers, given_up, waits_for_a_place
 from activebroker.simulation.model.scenario import Scenario, Step
@@ -48,6 +49,9 @@ BY_KINDS = {
     F.HOOKS: ("hooks",),
     F.ON_IDLE: ("idle",),
     F.LARGE_STATE: ("table",),
+    F.MAP: ("map",),
+    F.FLAT_MAP: ("flat_map",),
+    F.BATCHES: ("model",),
 }
 BY_COUNTS = {
     F.DATA: "data writes",
@@ -55,6 +59,7 @@ BY_COUNTS = {
     F.REJOINING: "hosts back",
     F.WORKERS: "workers killed",
     F.CONSUMER_GROUP: "events handed to members",
+    F.TABLE: "lookups checked",
 }
 
 
@@ -71,6 +76,7 @@ class Play:
         self._chain = chain = Chain(programs, job, list(hosts_by_supplier(job, scenario.options)))
         self._publishers = Publishers(programs, chain, scenario.seed)
         self._readers = Readers(programs, chain)
+        self._table = TableOwner(programs, chain, scenario.seed)
         self._groups = Groups(users)
         self._losses = Losses(self._world, chain, allowance)
         self._restless_from = math.inf  # filters that follow the clock may never let all be quiet
@@ -128,6 +134,7 @@ class Play:
         yield from self._publishers.open_roots()
         yield from self._publishers.open_suppliers()
         yield from self._publishers.add_source()
+        yield from self._table.open()
         yield from self._chain.derive(self._job.live)
         yield from self._readers.open_live(any(e.do == "switch" for e in self._scenario.steps))
         if self._job.live == len(self._job.links):
@@ -153,6 +160,8 @@ class Play:
             "move sink": readers.move_sink,
             "derive past": self._derive_rest,
             "revoke": self._revoke,
+            "change table": self._table.change,
+            "move table": self._table.move,
         }
         if step.do in scripts:
             self._programs.start(scripts[step.do](step))
@@ -191,6 +200,7 @@ class Play:
     def _repair(self) -> Script[None]:
         """Do what the manual tells users to do after such failures."""
         chain, publishers = self._chain, self._publishers
+        yield from self._table.repair()
         if self._world.era:
             depth, chain.depth = chain.depth, 0
             yield from publishers.open_roots()
@@ -236,6 +246,7 @@ class Play:
             yield LOOK
         while self._job.sink and not self._readers.store.finished:
             yield LOOK
+        yield from self._table.close()
 
     def _watch(self, _: object = None) -> None:
         self._given_up = given_up(self._world.directory)
@@ -313,6 +324,11 @@ class Play:
             F.UNORDERED: any(not each.ordered for each in links),
             F.PARTIAL: any(each.partial for each in links),
             F.IDLE_TIMEOUT: any(each.idles for each in links),
+            F.MAX_WAIT: any(each.max_wait for each in links),
+            F.ASYNC: any(each.awaits for each in links),
+            F.KEY_FUNCTION: any(each.by_function for each in links),
+            F.AS_OF: any(each.reads == "as of" for each in links),
+            F.TABLE_KEYS: any(each.reads == "keys" for each in links),
             F.SLOW: world.slow,
             F.LEASE: world.options.lease,
         }

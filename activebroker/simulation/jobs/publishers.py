@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections import Counter, deque
 from dataclasses import dataclass, field
+from itertools import dropwhile
 from typing import NamedTuple
 
 from activebroker.core.errors import Closed
@@ -46,6 +47,7 @@ from activebroker.simulation.jobs.programs import (
 )
 from activebroker.simulation.model.handles import Answered
 from activebroker.simulation.model.job import (
+    ALIGNED,
     BATCHES,
     JOINS,
     LEFT,
@@ -85,6 +87,8 @@ class Origin(NamedTuple):
     confirmed: Counter[str]
     asked: Counter[str]
     is_last: bool  # it was published when all faults were over
+    synced: int  # so many rows of the table were in effect
+    written: int  # and so many were published
 
 
 def hosts_by_supplier(job: Job, options: Options) -> dict[str, str]:
@@ -134,6 +138,9 @@ class Publishers:
         self.topic = Readings(self._world.random, options.source, options.partitions)
         self._batches: deque[Batch] = deque()  # numbered ones that are not acknowledged
         self._number = 0
+        # A held event may leave in the stream of replayed letters, which orders equal times anew.
+        kinds = [each.kind for each in dropwhile(lambda link: not link.fails, job.links)]
+        self._avoids_ties = any(each in ALIGNED for each in dropwhile("idle".__ne__, kinds))
         if options.partitions:
             self._world.systems[SOURCE] = self.topic
 
@@ -233,10 +240,15 @@ class Publishers:
         world, first, readings = self._world, len(own.rows), []
         stream = self._number if own.name == BATCHES and not self._job.keeps else 0
         versions = self._chain.confirmed.copy(), self._chain.asked.copy()
+        rows = self._chain.table.synced, len(self._chain.table.rows)
         for index, (time, group, gate) in enumerate(events, first):
+            while self._avoids_ties and any(
+                (e.n // UNIT, e.group) == (time, group) for e in own.rows
+            ):
+                time += 1
             n, trace = time * UNIT + 1 + self.all.index(own), f"{own.name}:{index}"
             own.rows.append(Row(n, group, trace, own.name, gate, stream))
-            self.origins[trace] = Origin(own, index, world.env.now, *versions, is_last)
+            self.origins[trace] = Origin(own, index, world.env.now, *versions, is_last, *rows)
             readings.append(Reading(n, group, trace, gate, "", bytes(self._options.blob)))
         world.counts["events published"] += len(events)
         world.note("step", own.host or OWNER, f"{own.name} publishes {first}, {len(events)} events")

@@ -28,6 +28,9 @@ Kind = Literal[
     "pattern",
     "log",
     "unsaved",  # its state cannot be pickled
+    "map",
+    "flat_map",
+    "model",  # map_batches
 ]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 JOINS = "join", "keyed_join", "interval_join"
@@ -35,6 +38,9 @@ WINDOWS = "window", "session"
 OPERATORS = *WINDOWS, "pattern", "interval_join"  # their results are a stream of their own
 ALIGNED = *OPERATORS, "aligned", "keyed_join"
 SHARED = *ALIGNED, "arrival", "join"
+FUNCTIONS = "map", "flat_map", "model"
+STATELESS = *FUNCTIONS, "select", "twice", "unsaved"
+CHANGES, TABLE, HISTORY = "z", "newest", "history"  # a root, its table, and that with `time=`
 LEFT, RIGHT = "x", "y"  # the roots; the second one feeds only a join
 SOURCE, BATCHES = "in", "batches"  # the names of the source, and of the numbered supplier
 MEMBER, MEMBERS_HOST = "ann", "~ann:home"
@@ -43,6 +49,7 @@ _PROPERTIES: dict[Property, tuple[str, ...]] = {
     Property.JOIN: JOINS,
     Property.WINDOW: OPERATORS,
     Property.SHARED: SHARED,
+    Property.KEYED: (*ALIGNED, "keyed", "arrival"),
     Property.LOG: ("log",),
     Property.EACH: ("rules",),
     Property.INTERCEPTS: ("hooks",),
@@ -66,6 +73,13 @@ class Link:
     declares: bool = False  # its watermark names its suppliers
     fails: bool = False  # on some events, until it is changed
     slow: bool = False
+    awaits: bool = False  # it is async
+    varies: bool = False  # a model or an async filter that is not deterministic
+    max_wait: float = 0.0
+    by_function: bool = False  # its key
+    reads: Literal["", "rows", "as of", "keys"] = (
+        ""  # a table; "keys": it drops events without a row
+    )
 
     @property
     def properties(self) -> list[Property]:
@@ -75,6 +89,7 @@ class Link:
             Property.KEY_GROUPS: self.groups > 0,
             Property.PARTIAL: self.partial,
             Property.IDLE_TIMEOUT: self.idles,
+            Property.ASYNC: self.awaits,
         } | {each: self.kind in kinds for each, kinds in _PROPERTIES.items()}
         return [each for each, holds in own.items() if holds]
 
@@ -92,6 +107,13 @@ class Job:
     kills: int = 0  # so many times, the filter that fails kills its process instead
     sink: bool = False
     in_programs: bool = False  # the source and the sink do not run at brokers
+    feed: Literal["supplier", "log", "source"] = "supplier"  # of its tables
+    keeper: int = 0  # their place
+    compacts: bool = False  # their rows are large
+
+    @property
+    def tables(self) -> list[str]:
+        return sorted({HISTORY if e.reads == "as of" else TABLE for e in self.links if e.reads})
 
     def has(self, *kinds: str, upto: int | None = None) -> bool:
         """Whether one of the first so many links is of these kinds."""

@@ -231,6 +231,7 @@ def leftovers(node: Node) -> dict[str, object]:
         "calls": node.calls.pending,
         "backlogs": {} if node.orphaned else node.orders.backlogs.published,
         "deploying": node.orders.deploying,
+        "copies of tables": plane.tables.copies,
         "blocks": plane.blocks.here,
         "holds on blocks": plane.blocks.holds,
         "copying": node.stages.holds.copying,

@@ -69,6 +69,8 @@ Do = Literal[
     "revoke",
     "publish once",
     "move sink",
+    "change table",
+    "move table",
 ]
 
 FaultKind = Literal[

@@ -12,6 +12,7 @@ from typing import Any
 import simpy
 from simpy.events import Event, Timeout
 
+from activebroker.events import Batch
 from activebroker.node import effects as fx
 from activebroker.simulation.features import Feature
 from activebroker.simulation.model.edge_faults import Cost
@@ -51,6 +52,7 @@ class Course:
         self.released = 0  # bytes: the most that an aligned filter has made at once
         self.kills = 0  # how many more processes the filters of a job kill
         self.slow: set[str] = set()  # channels whose filters take the option `cost` for an event
+        self.forwarded: dict[str, list[Batch]] = {}  # by any run of some channels' filters
         self.revoked: set[str] = set()  # hosts of members, which do not try to join again
         self.features: set[Feature] = set()  # of a job, as they take effect
         self.met: frozenset[Feature] = frozenset()  # the same, if the job has lost nothing

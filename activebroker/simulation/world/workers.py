@@ -12,6 +12,7 @@ from msgspec import structs
 from activebroker.core.names import member_of
 from activebroker.events import TypeRegistry
 from activebroker.filters import Envelope, Failure, Payload
+from activebroker.filters.calls.loop import LOOP
 from activebroker.filters.partitioned.part import KEY_GROUP
 from activebroker.filters.shipping.payload import load
 from activebroker.filters.shipping.signed_envelope import member_key
@@ -33,6 +34,7 @@ from activebroker.simulation.model import edge_faults
 from activebroker.simulation.model.filters import KEY, KILLS, payload_of
 from activebroker.simulation.model.logs import MemoryLog
 from activebroker.simulation.model.systems import Hangs, StoreTarget
+from activebroker.simulation.world.call_loop import VirtualLoop
 from activebroker.simulation.world.seats import DyingSeat
 from activebroker.simulation.world.timeline import Course
 
@@ -79,7 +81,12 @@ class Workers:
         does."""
 
         def carry_out(_: object) -> None:
-            for answer in action() if self._host.alive else ():
+            token = LOOP.set(VirtualLoop)
+            try:
+                answers = action() if self._host.alive else ()
+            finally:
+                LOOP.reset(token)
+            for answer in answers:
                 is_work = isinstance(answer, WorkDone)
                 self._host.give(structs.replace(answer, seconds=took) if is_work else answer)
 
@@ -150,6 +157,8 @@ class Workers:
                 self._world.counts["hosts killed by filters"] += 1
                 self._host.killed_by_filter(executor.spec.channel)
                 return []
+            if (noted := self._world.forwarded.get(executor.spec.channel)) is not None:
+                noted += (b for e in answers if isinstance(e, WorkDone) for b in e.result.batches)
             self._world.released = max([self._world.released, *map(_released, answers)])
             return list(map(_placeless, answers))
 
