@@ -12,11 +12,13 @@ import urllib.parse
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from types import FunctionType
 
 from activebroker.core.errors import EventTypeError
 from activebroker.events import EventType
 from activebroker.filters import FIFOFilter, FilterSpec, KeyedFilter
+from activebroker.filters.calls.options import is_async, routine_of
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.filter import FunctionFilter
 from activebroker.filters.pickling.origins import is_users_own
@@ -90,6 +92,8 @@ class Access:
         """A function is given the content as this argument."""
         if inspect.ismethod(function):
             function, place = function.__func__, place + 1
+        elif is_async(function) and not isinstance(function, FunctionType | partial):
+            function, place = routine_of(function), place + 1
         if not isinstance(function, FunctionType):
             return
         if _is_standard(function):  # it takes many kinds of values, so its source shows nothing

@@ -46,7 +46,7 @@ class Client:
                 opened.set_result(None)
                 await self._closing.wait()
 
-        holder = self._loop.spawn(hold())
+        holder = self._loop.hold(asyncio.create_task(hold()))
         try:
             await asyncio.wait([opened, holder], return_when=asyncio.FIRST_COMPLETED)
         finally:

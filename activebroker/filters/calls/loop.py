@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context, ContextVar, copy_context
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from random import Random
 from selectors import BaseSelector
 from typing import Any, TypeVar
@@ -26,7 +26,7 @@ from activebroker.filters.runners.watch import WATCH
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
-BEAT = 0.025  # seconds between two signs to a worker's monitor that the loop is not blocked
+BEAT = 0.01  # seconds between two looks at the job, which tell a worker's monitor that it is alive
 STALL = 0.5  # seconds without a turn of the loop that count as a pause, or as blocking
 FIRST_BACK_OFF, LONGEST_BACK_OFF = 0.1, 5.0  # seconds
 
@@ -35,10 +35,11 @@ FIRST_BACK_OFF, LONGEST_BACK_OFF = 0.1, 5.0  # seconds
 class Call:
     """The filter's work on one event."""
 
+    supplier: str
+    seq: int
     event: Event | None  # None: it cannot be decoded
-    failures: list[Failure] = field(default_factory=list)
-    forwarded: list[Event] = field(default_factory=list)
-    supplier: str = ""
+    failures: Sequence[Failure] = ()
+    forwarded: Sequence[Event] = ()
     position: int = 0  # among the events of the job at hand
     begun: bool = False
     done: bool = False
@@ -52,7 +53,7 @@ class CallLoop(asyncio.SelectorEventLoop):
         super().__init__(selector)
         self.options = options
         self._name = name
-        self._random = Random(self.clock())
+        self.random = Random(self.clock())
         self._watch = WATCH.get()
         self._left_at, self._paused = self.clock(), 0.0
         self._has_warned = False
@@ -68,14 +69,13 @@ class CallLoop(asyncio.SelectorEventLoop):
 
     def call_soon(self, callback: Any, *args: Any, context: Context | None = None) -> Any:
         """Every step of a task comes through here, also of the tasks that a call creates."""
-        if context is not None and (call := context.get(CALL)) is not None:
+        if context is not None and (call := context.get(CALL)) is not None and not call.done:
             callback, args = self._step, (call, callback, *args)
         return super().call_soon(callback, *args, context=context)
 
     def _step(self, call: Call, callback: Callable[..., object], *args: Any) -> None:
         began = self.clock()
-        if not call.done:
-            self._watch.event(call.position)
+        self._watch.event(call.position)
         callback(*args)
         self._watch.rest()
         if (seconds := self.clock() - began) > STALL and not self._has_warned:
@@ -86,8 +86,8 @@ class CallLoop(asyncio.SelectorEventLoop):
                 *(self._name, seconds),
             )
 
-    def spawn(self, work: Any, context: Context | None = None) -> asyncio.Task[Any]:
-        self._running.add(task := self.create_task(work, context=context))
+    def hold(self, task: asyncio.Task[T]) -> asyncio.Task[T]:
+        self._running.add(task)
         task.add_done_callback(self._running.discard)
         return task
 
@@ -113,47 +113,24 @@ class CallLoop(asyncio.SelectorEventLoop):
 
     def complete(self, action: Callable[[], Awaitable[T]], retries: int = 0) -> T:
         """Run a hook to its end."""
-        task = self.spawn(self.insist(action, retries))
-        task.add_done_callback(lambda _: self.stop())
-        self.run_while(lambda: not task.done())
-        result: T
-        result, error = task.result()
+        outcomes: list[tuple[T, BaseException | None]] = []
+
+        def note(result: T, error: BaseException | None) -> None:
+            outcomes.append((result, error))
+            self.stop()
+
+        Attempts(self, action, retries, note, copy_context())
+        self.run_while(lambda: not outcomes)
+        ((result, error),) = outcomes
         if error is not None:
             raise error
         return result
-
-    async def insist(
-        self, action: Callable[[], Awaitable[Any]], retries: int
-    ) -> tuple[Any, BaseException | None]:
-        """The result of an action, or the error of its last attempt."""
-        timeout, back_off = self.options.timeout, FIRST_BACK_OFF
-        while True:
-            # Not `asyncio.timeout`, which waits for ever for a call that ignores its cancellation.
-            attempt = self.spawn(_outcome(action))
-            try:
-                await asyncio.wait([attempt], timeout=timeout)
-            finally:
-                is_late = attempt.cancel()
-            if is_late or attempt.cancelled():
-                result, error = None, self._overdue() if is_late else asyncio.CancelledError()
-            else:
-                result, error = attempt.result()
-            if error is None or not retries or isinstance(error, InvalidFilter):
-                return result, error
-            await asyncio.sleep(back_off * self._random.uniform(0.5, 1))
-            retries, back_off = retries - 1, min(2 * back_off, LONGEST_BACK_OFF)
-
-    def _overdue(self) -> DeadlineExceeded:
-        return DeadlineExceeded(
-            f"A call of {self._name} took more than timeout = {self.options.timeout:g} s. Check "
-            "the service, or raise timeout= or retries=."
-        )
 
     def cancel(self, tasks: list[asyncio.Task[Any]]) -> None:
         """Cancel tasks, and give them a moment to clean up."""
         until = self.time() + STALL
         for task in tasks:
-            task.cancel()
+            self.hold(task).cancel()
         self.run_while(lambda: self.time() < until and not all(each.done() for each in tasks))
 
     def shut_down(self) -> None:
@@ -164,11 +141,64 @@ class CallLoop(asyncio.SelectorEventLoop):
             self.close()
 
 
-async def _outcome(action: Callable[[], Awaitable[Any]]) -> tuple[Any, BaseException | None]:
-    try:
-        return await action(), None
-    except BaseException as error:  # noqa: BLE001 - even SystemExit must not end a broker
-        return None, error
+class Attempts:
+    """Tries an action, and `then` delivers its result or the error of the last attempt.
+
+    It does not use `asyncio.timeout`, which waits for ever for a call that ignores cancellation.
+    """
+
+    def __init__(
+        self,
+        loop: CallLoop,
+        action: Callable[[], Awaitable[Any]],
+        retries: int,
+        then: Callable[[Any, BaseException | None], None],
+        context: Context,
+    ) -> None:
+        self._loop, self._action, self._then, self._context = loop, action, then, context
+        self._retries, self._back_off = retries, FIRST_BACK_OFF
+        self._begin()
+
+    def give_up(self) -> asyncio.Task[None]:
+        """Ignore the present attempt, and make no other. Returns its task."""
+        self._timer.cancel()
+        return self._task
+
+    def _begin(self) -> None:
+        loop = self._loop
+        self._timer: asyncio.TimerHandle = loop.call_later(
+            loop.options.timeout, self._expire, context=self._context
+        )
+        self._task: asyncio.Task[None] = loop.create_task(
+            self._try(self._timer), context=self._context.copy()
+        )
+
+    async def _try(self, timer: asyncio.TimerHandle) -> None:
+        try:
+            result, error = await self._action(), None
+        except BaseException as raised:  # even SystemExit must not end a broker
+            if asyncio._get_running_loop() is not self._loop:  # the task is garbage
+                raise
+            result, error = None, raised
+        if not timer.cancelled():
+            self._end(result, error)
+
+    def _expire(self) -> None:
+        self._loop.hold(self._task).cancel()
+        overdue = DeadlineExceeded(
+            f"A call took more than timeout = {self._loop.options.timeout:g} s. Check the service, "
+            "or raise timeout= or retries=."
+        )
+        self._end(None, overdue)
+
+    def _end(self, result: object, error: BaseException | None) -> None:
+        self._timer.cancel()
+        if error is None or not self._retries or isinstance(error, InvalidFilter):
+            self._then(result, error)
+            return
+        pause = self._back_off * self._loop.random.uniform(0.5, 1)
+        self._timer = self._loop.call_later(pause, self._begin)
+        self._retries, self._back_off = self._retries - 1, min(2 * self._back_off, LONGEST_BACK_OFF)
 
 
 LOOP: ContextVar[type[CallLoop]] = ContextVar("loop", default=CallLoop)  # the simulator has its own

@@ -8,7 +8,6 @@ call waits for a slower one. Otherwise each job ends its calls, since a snapshot
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import logging
 import math
@@ -19,15 +18,15 @@ from contextlib import contextmanager
 from contextvars import copy_context
 from dataclasses import replace
 from functools import cached_property, partial
-from itertools import accumulate, repeat
+from itertools import accumulate
 from typing import Any, Self
 
 from msgspec import structs
 
 from activebroker.core.timeouts import CALL_DRAIN_TIMEOUT
-from activebroker.events import Batch, sketch
+from activebroker.events import Batch, Event, sketch
 from activebroker.filters.calls.client import DURING_CALLS, Client, set_transient
-from activebroker.filters.calls.loop import BEAT, CALL, LOOP, Call, CallLoop
+from activebroker.filters.calls.loop import BEAT, CALL, LOOP, Attempts, Call, CallLoop
 from activebroker.filters.calls.options import Offer, Uptake
 from activebroker.filters.filter import CURRENT, FIFOFilter, FunctionFilter
 from activebroker.filters.partitioned.key_group import RowGroup
@@ -45,15 +44,14 @@ log = logging.getLogger(__name__)
 AHEAD = 16  # times the concurrency: how far calls may run ahead of the slowest
 JOB_SECONDS = 0.1  # after which finished output is returned
 ROUND_SECONDS = 0.5  # for which a job of a filter with state begins calls
-Header = tuple[str, int, int]  # several events may have the same
 
 
 class AsyncRunner(FilterRunner):
     def __init__(self, payload: Payload, **settings: Any) -> None:
         super().__init__(self._adapted(payload), **settings)
-        self._calls: dict[Header, deque[Call]] = {}  # of the events of the last job
+        self._calls: dict[str, list[Call]] = defaultdict(list)  # by supplier: offered, not returned
         self._queue: deque[Call] = deque()  # that may begin now
-        self._tasks: dict[Call, asyncio.Task[None]] = {}
+        self._under_way: dict[Call, Attempts] = {}
         self._context = copy_context()  # of the job at hand
         self._began_at = -math.inf  # the latest call
         self._drain_ends = math.inf
@@ -86,9 +84,11 @@ class AsyncRunner(FilterRunner):
             if not (result := self.run(items[:after])).stopped:
                 result.extend(self.run(items[after:]))
             return result
-        if self._tasks:
+        if self._under_way:
             self._loop.resume()
         result, offer = RunResult(), context.offer
+        if offer is None:  # dead letters may have the numbers of other events
+            self._admit([])
         by_item = self._admit([self._batches_in(each, context) for each in items])
         calls = [call for some in by_item for call in some]
         starts = [*accumulate(map(len, by_item), initial=0)]
@@ -139,9 +139,9 @@ class AsyncRunner(FilterRunner):
         loop, since = self._loop, self._loop.time()
 
         def continues() -> bool:
-            now, has_room = loop.time(), len(self._tasks) < self._options.concurrency
+            now, has_room = loop.time(), len(self._under_way) < self._options.concurrency
             patience = max(BEAT / 2, (now - self._began_at) / 10) if polls and has_room else seconds
-            return bool(self._tasks) and now - since < min(seconds, patience)
+            return bool(self._under_way) and now - since < min(seconds, patience)
 
         self._queue.extend(call for call in calls if not (call.begun or call.done))
         self._context = copy_context()
@@ -156,17 +156,19 @@ class AsyncRunner(FilterRunner):
 
     def _admit(self, items: list[list[Batch]]) -> list[list[Call]]:
         """Of each item, a call for each event: that of the last job, or a new one."""
-        known, self._calls = self._calls, defaultdict(deque)
+        known, self._calls = self._calls, defaultdict(list)
         by_item: list[list[Call]] = []
         for batches in items:
             by_item.append(calls := [])
             for batch in batches:
-                new: Iterator[Call] | None = None
-                for row, header in enumerate(_headers(batch)):
-                    if new is None and not known.get(header):
-                        new = iter(self._decoded(batch.slice(row, len(batch) - row)))
-                    calls.append(call := known[header].popleft() if new is None else next(new))
-                    self._calls[header].append(call)
+                some = known[batch.supplier][: len(batch)]
+                if [call.seq for call in some] != batch.seqs[: len(some)].tolist():
+                    some = []
+                del known[batch.supplier][: len(some)]
+                if new := len(batch) - len(some):
+                    some += self._decoded(batch.slice(len(some), new))
+                self._calls[batch.supplier] += some
+                calls += some
         self._abandon([call for left in known.values() for call in left])
         return by_item
 
@@ -177,9 +179,9 @@ class AsyncRunner(FilterRunner):
             self._fail(read, each.error, batch.supplier, each.seq, each.content)
         events = [] if misfits else self._read(payload.own(held), read)[1]
         if not read.failures:
-            return [Call(event, supplier=batch.supplier) for event in events]
+            return [Call(batch.supplier, event.seq, event) for event in events]
         if len(batch) == 1:
-            return [Call(None, read.failures, done=True)]
+            return [Call(batch.supplier, batch.first_seq, None, read.failures, done=True)]
         return [call for row in range(len(batch)) for call in self._decoded(batch.slice(row, 1))]
 
     def _prepare(self, calls: list[Call], result: RunResult) -> None:
@@ -208,50 +210,59 @@ class AsyncRunner(FilterRunner):
                 attributes.update({"_forwarded": [], CURRENT: current})
 
     def _begin(self) -> None:
-        while self._queue and len(self._tasks) < self._options.concurrency:
+        while self._queue and len(self._under_way) < self._options.concurrency:
             call, watch = self._queue.popleft(), self._context.run(WATCH.get)
             call.begun, self._began_at = True, self._loop.time()
             if (barred := watch.event(call.position)) is not None:
                 self._settle(call, barred)
                 continue
+            assert call.event is not None
             context = self._context.copy()
             context.run(CALL.set, call)
-            self._tasks[call] = self._loop.spawn(self._call(call), context)
+            context.run(CURRENT_EVENT.set, call.event)
+            instance = self._instances[self._name_of(call.supplier)]
+            action = partial(self._client.call, instance, call.event)
+            then = partial(self._ended, call)
+            self._under_way[call] = Attempts(
+                self._loop, action, self._options.retries, then, context
+            )
 
-    async def _call(self, call: Call) -> None:
-        assert call.event is not None
-        instance = self._instances[self._name_of(call.supplier)]
-        CURRENT_EVENT.set(call.event)
-        attempt = partial(self._client.call, instance, call.event)
-        forwarded, error = await self._loop.insist(attempt, self._options.retries)
-        call.forwarded = forwarded or []
+    def _ended(
+        self, call: Call, forwarded: list[Event] | None, error: BaseException | None
+    ) -> None:
+        call.forwarded = forwarded or ()
         self._settle(call, error)
-        del self._tasks[call]
+        del self._under_way[call]
         self._begin()
-        if not self._tasks:
+        if not self._under_way:
             self._loop.stop()
 
     def _settle(self, call: Call, error: BaseException | None) -> None:
         call.done = True
         if error is not None and (event := call.event) is not None:
-            failed = RunResult(failures=call.failures)
+            failed = RunResult()
             self._fail(failed, error, call.supplier, event.seq, sketch(event.content))
+            call.failures = failed.failures
             while failed.stopped and self._queue:  # their output would come after the end
                 self._queue.pop().done = True
 
     def _abandon(self, calls: list[Call]) -> None:
-        if tasks := [self._tasks.pop(call) for call in calls if call in self._tasks]:
+        if tasks := [
+            self._under_way.pop(call).give_up() for call in calls if call in self._under_way
+        ]:
             with self._calling():
                 self._loop.cancel(tasks)
 
     def _run_held(self, batch: Batch, result: RunResult) -> None:
         """Collect the outcomes of a batch's calls, which have ended."""
-        calls: list[Call] = []
-        for header in _headers(batch):
-            calls.append(call := self._calls[header].popleft())
+        known = self._calls[batch.supplier]
+        while len(batch) and known[0].seq != batch.first_seq:  # a worker has left that row out
+            del known[0]
+        calls, known[: len(batch)] = known[: len(batch)], []
+        for row, call in enumerate(calls):
             result.failures += call.failures
             if call.failures and self._stop_on_error:
-                result.stopped = True
+                result.stopped, calls = True, calls[:row]
                 break
         if self._payload.cls is not FunctionFilter:
             self._append([event for call in calls for event in call.forwarded], result)
@@ -325,7 +336,3 @@ class AsyncRowGroup(AsyncRunner, RowGroup):
             return super()._batches_in(item, context)
         types = self._payload.types
         return [batch for _, parcel in parcels_in(item) for batch in batches_of(parcel, types)]
-
-
-def _headers(batch: Batch) -> Iterator[Header]:
-    return zip(repeat(batch.supplier), batch.seqs.tolist(), batch.times.tolist())

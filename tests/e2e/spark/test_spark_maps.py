@@ -1,5 +1,6 @@
 """Maps, key functions and local days on a DataFrame."""
 
+import asyncio
 from dataclasses import dataclass
 
 import pytest
@@ -25,6 +26,10 @@ def parity(row) -> int:
     return row.id % 2
 
 
+async def ask(row) -> Double | None:
+    return await asyncio.sleep(0.01, Double(2 * row.id)) if row.id else None
+
+
 def days(key):
     return Aggregate(Tumbling(86400, zone="Europe/Berlin"), key=key, time="id", n=Count())
 
@@ -35,6 +40,8 @@ def days(key):
         (ab.Map(lambda row: Double(2 * row.id) if row.id else None), [(2,), (4,)]),
         (ab.FlatMap(lambda row: [row, row] if row.id == 1 else []), [(1, [(1,)])] * 2),
         (ab.FlatMap(lambda row: row.parts), [(0,), (1,), (2,)]),
+        (ab.Async(ab.Map(ask), concurrency=2), [(2,), (4,)]),
+        (ask, [(1, [(1,)]), (2, [(2,)])]),
         (days(parity), [(0, -3600, 82800, 2), (1, -3600, 82800, 1)]),
         (days(lambda row: 'a"b'), [('a"b', -3600, 82800, 3)]),
     ],

@@ -16,6 +16,15 @@ typed_parts = ab.FlatMap(lambda o: o.parts)
 odd = Aggregate(Tumbling(10), key=lambda o: o["cents"] % 2, time="at", n=Count())
 typed_odd = Aggregate(Tumbling(10), key=lambda o: o.cents % 2, time="at", n=Count())
 
+async def large(o):
+    return o.cents > 100
+
+class Asks:
+    async def __call__(self, o):
+        return {"euros": o["cents"] / 100} if o["cents"] > 100 else None
+
+asked = ab.Async(ab.Map(Asks), concurrency=2)
+
 @ab.Map
 def marked(order):
     order["seen"] = True
@@ -31,6 +40,8 @@ ORDERS = [{"at": 1, "cents": 50, "parts": []}, {"at": 2, "cents": 250, "parts": 
         *((name, [{"euros": 2.5}]) for name in ("by_item", "by_attribute")),
         *((name, [{"n": 1}] * 2) for name in ("parts", "typed_parts")),
         *((name, [{"key": 0, "start": 0, "end": 10, "n": 2}]) for name in ("odd", "typed_odd")),
+        ("large", ORDERS[1:]),
+        ("asked", [{"euros": 2.5}]),
         ("marked", [each | {"seen": True} for each in ORDERS]),
     ],
 )

@@ -1,11 +1,14 @@
 """Async filters in a fabric, with a service on loopback that the test controls."""
 
 import asyncio
+import os
+import signal
 import socketserver
 import threading
 from dataclasses import dataclass
 from itertools import count, islice
 
+import pyarrow as pa
 import pytest
 from brokers_for_tests import until
 
@@ -189,3 +192,37 @@ def test_from_asyncio_the_client_is_closed_with_the_fabric(service):
 
     service.answers.set()
     assert (asyncio.run(main()), service.asked) == (Order(1), ["open", "1", "close"])
+
+
+def test_each_call_looks_up_as_of_its_own_event(fabric, orders):
+    rates = fabric.table(
+        pa.table({"id": [1, 1], "n": [0, 2], "rate": [10, 20]}), key="id", time="n"
+    )
+
+    async def convert(order: Order) -> Order:
+        await asyncio.sleep(0.15 / (1 + order.n))
+        return Order(rates[1].rate)
+
+    with orders.map(convert, at="atlanta").subscribe() as events, orders.supplier() as supplier:
+        publish(supplier, range(4))
+        assert take(events, 4) == [10, 10, 20, 20]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("filter", [Ask, Numbers])
+def test_a_killed_broker_repeats_calls_but_no_output(brokers, joined, service, filter):
+    orders = joined.channel(f"orders of calls {next(NAMES)}", Order)
+    asked = orders.derive(filter(service.port), at="dallas", timeout=60)
+    with asked.subscribe() as events, orders.supplier() as supplier:
+        service.answers.set()
+        publish(supplier, range(50))
+        assert take(events, 50) == list(range(50))
+        service.answers.clear()
+        publish(supplier, range(50, 100))
+        until(lambda: 50 in service.calls, "calls are under way")
+        os.kill(pid := brokers.pid("dallas"), signal.SIGKILL)
+        service.answers.set()
+        assert take(events, 50) == list(range(50, 100))
+        orders.close()
+        assert list(events) == [] and service.calls[:52] == [*range(51), 50]
+    until(lambda: brokers.pid("dallas") != pid, "dallas is back")

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from functools import partial
 
 import pytest
-from activebroker.errors import InvalidFilter
 
 import activebroker as ab
+from activebroker.core.errors import InvalidFilter
 from activebroker.events import EventType, encode
 from activebroker.filters import FilterSpec, analyse, make_runner, pack, unpack
 from activebroker.filters.calls.loop import LOOP, CallLoop
@@ -164,8 +164,8 @@ async def cancels_itself():
     await asyncio.sleep(0)
 
 
-async def cancels_itself_last():
-    asyncio.current_task().cancel()
+async def is_interrupted():
+    raise KeyboardInterrupt
 
 
 async def exits():
@@ -179,7 +179,7 @@ async def exits_in_a_task():
 @pytest.mark.parametrize("on_error", ["skip", "stop"])
 @pytest.mark.parametrize(
     "harm",
-    [hangs, ignores_cancellation, cancels_itself, cancels_itself_last, exits, exits_in_a_task],
+    [hangs, ignores_cancellation, cancels_itself, is_interrupted, exits, exits_in_a_task],
 )
 def test_a_bad_call_costs_its_event(harm, on_error):
     async def call(job: Job) -> Job:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import atexit
 import hashlib
 import logging
@@ -683,3 +684,26 @@ def test_a_member_s_filter_within_its_limits_is_within_their_sum(bench, monkeypa
     monkeypatch.setattr(job_limits, "LEAST", ab.Needs())
     stage = bench.load(Unhurried, author="alice")
     assert stage.run(*range(10)) == list(range(10)) and not stage.lost
+
+
+async def awaits(tick):
+    async def child():
+        await asyncio.sleep(0.01)
+        harm(tick.n)
+        time.sleep(60 * (tick.text == "blocks"))
+
+    await asyncio.gather(child(), asyncio.to_thread(time.sleep, 1.3 * (tick.text == "waits")))
+    return True
+
+
+@pytest.mark.parametrize("author", ["", pytest.param("alice", marks=confined)])
+def test_of_concurrent_calls_only_the_deadly_one_is_lost(bench, author):
+    stage = bench.load(awaits, author=author)
+    assert stage.run(1, 2, DEADLY, 3, 4) == [1, 2, 3, 4]
+    assert stage.lost == [(2, "FilterCrashed")]
+
+
+def test_event_seconds_limit_what_blocks_and_not_what_is_awaited(bench):
+    stage = bench.load(ab.Async(awaits, needs=ab.Needs(event_seconds=1)))
+    assert stage.run(Tick(1, "waits"), Tick(2, "blocks"), 3) == [1, 3]
+    assert stage.lost == [(1, "LimitExceeded")]
