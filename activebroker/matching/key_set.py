@@ -24,6 +24,7 @@ PROBES = 10  # with two bytes a key, one other key in 2,000 passes; with three, 
 _PRIME = 10_872_568_911_037  # below 2**44, so that no sum of weighted bytes overflows
 _LONGEST = 256  # bytes of a key that count
 _WEIGHTS = np.array([pow(256, place, _PRIME) for place in range(_LONGEST)], np.uint64)
+_FEW = 64  # values, which are quicker one by one
 _WORD = 2**64 - 1
 
 Reader = tuple[str, int]  # a channel, and what tells it from earlier ones of its name
@@ -70,20 +71,23 @@ class KeySet(msgspec.Struct, frozen=True, dict=True):
     def may_have(self, key: object) -> bool:
         if key is None:
             return False
-        sorts = tuple([SORTS.get(type(part)) for part in parts_of(key)])
+        sorts = _SORTS.get(type(key)) or tuple([SORTS.get(type(part)) for part in parts_of(key)])
         if sorts != self.sorts:
             if not (self.text and sorts == (NUMBER,) and self.sorts == (STRING,)):
                 return bool(self.sorts) or None in sorts
             key = str(_whole(key))
         if not self.is_bloom:
             return fingerprint(key) in self._listed
-        return all(self.data[at >> 3] >> (at & 7) & 1 for at in self._probes(fingerprint(key)))
+        for at in self._probes(fingerprint(key)):  # noqa: SIM110 - `all` is slower
+            if not self.data[at >> 3] >> (at & 7) & 1:
+                return False
+        return True
 
     def mask(self, column: pa.Array) -> Bools:
         """`may_have` for each value of a column."""
         if self.text and pa.types.is_integer(column.type):
             column = column.cast(pa.string())
-        if (_COLUMN_SORTS.get(column.type),) != self.sorts:
+        if len(column) <= _FEW or (_COLUMN_SORTS.get(column.type),) != self.sorts:
             return np.array(list(map(self.may_have, column.to_pylist())), np.bool_)
         found = self.has(_of_column(column))
         if column.null_count:
@@ -126,6 +130,7 @@ class Grant(NamedTuple):
 
 Grants = Mapping[str, Grant]  # by table
 Uses = tuple[tuple[str, Reader], ...]  # tables, each with a reader
+_SORTS = {cls: (sort,) for cls, sort in SORTS.items()}
 _COLUMN_SORTS = {pa.string(): STRING, pa.large_string(): STRING, pa.int64(): NUMBER}
 
 

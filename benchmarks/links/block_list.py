@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import argparse
 import operator
-import secrets
 import time
 from collections import Counter
 from dataclasses import dataclass
@@ -84,7 +83,7 @@ def supply(pipe: Connection, address: str, key: str, cards: int) -> None:
 
 def measure(events: int, cards: int, pushed: bool) -> tuple[int, int, float, float]:
     """The supplier's bytes sent and received, its CPU seconds, and the wall seconds."""
-    key = secrets.token_hex(16)
+    key = ab.generate_key()
     with workers() as start:
         address = start("broker", broker, key).hear()
         with ab.connect(address, key) as fabric:

@@ -19,8 +19,9 @@ from activebroker.events import Batch
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.matching.chunk import rows_in
 from activebroker.matching.interest import common_keys
-from activebroker.matching.key_set import Grants, KeySet, granted
+from activebroker.matching.key_set import KeySet, granted
 from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.flow.subscribers import Subscribers
 from activebroker.node.inputs import Input, RecordsRead
 from activebroker.protocol.sources import Cursor
 from predicate_extract import FALSE
@@ -65,7 +66,7 @@ class Partition:
         self._offer: Offer | None = None
         self._reached = 0  # the sequence number after the last part of an offer
         self._version = -1
-        self._grants: Grants = {}
+        self._subscribers = Subscribers()  # the outlet's; the reader takes only their `grants`
         self._wanted: Demand = frozenset()
         # A first subscriber is pushed upstream before it is connected: what is read until the
         # directory says that it is would pass that subscriber by.
@@ -84,7 +85,7 @@ class Partition:
 
     def keys_for(self, demand: Demand) -> dict[str, KeySet]:
         """The key sets by which records may be left out."""
-        return granted(self._grants, common_keys(demand))
+        return granted(self._subscribers.grants, common_keys(demand))
 
     def offer(
         self, batch: Batch | None, seq: int, demand: Demand, keys: dict[str, KeySet] | None = None
@@ -101,7 +102,7 @@ class Partition:
 
     def see(self, outlet: Outlet, connected: bool = False) -> None:
         """Learn what the subscribers want. `connected`: no change of them is under way."""
-        self._grants = outlet.subscribers.grants
+        self._subscribers = outlet.subscribers
         is_released = connected and self._held_until is not None
         if outlet.subscribers.version == self._version and not is_released:
             return
