@@ -53,7 +53,7 @@ class Transforms(Wrapper[blocking.Channel[T]]):
             self,
             function: Mapper[T, object],
             *,
-            output: type | None = ...,
+            output: object = ...,
             **kw: Unpack[MapOptions],
         ) -> Channel: ...
         async def map(self, function: object, **options: Any) -> Channel: ...
@@ -70,7 +70,7 @@ class Transforms(Wrapper[blocking.Channel[T]]):
             self,
             function: Mapper[T, object],
             *,
-            output: type | None = ...,
+            output: object = ...,
             **kw: Unpack[MapOptions],
         ) -> Channel: ...
         async def flat_map(self, function: object, **options: Any) -> Channel: ...
@@ -100,7 +100,7 @@ class Transforms(Wrapper[blocking.Channel[T]]):
             self,
             function: BatchFunction,
             *,
-            output: type | None,
+            output: object,
             where: Where[T] = ...,
             **kw: Unpack[BatchOptions],
         ) -> Channel: ...

@@ -38,11 +38,9 @@ class Transforms(Generic[T]):
     ) -> Channel[Record]: ...
     @overload
     def map(
-        self, function: Mapper[T, object], *, output: type | None = ..., **kw: Unpack[MapOptions]
+        self, function: Mapper[T, object], *, output: object = ..., **kw: Unpack[MapOptions]
     ) -> Channel: ...
-    def map(
-        self, function: Mapper[T, object], *, output: type | None = None, **options: Any
-    ) -> Channel:
+    def map(self, function: Mapper[T, object], *, output: object = None, **options: Any) -> Channel:
         """Create a channel of what a function returns for each content; None drops the event.
 
         Each result keeps the header of its event. Events for which the function would only return
@@ -64,10 +62,10 @@ class Transforms(Generic[T]):
     ) -> Channel[Record]: ...
     @overload
     def flat_map(
-        self, function: Mapper[T, object], *, output: type | None = ..., **kw: Unpack[MapOptions]
+        self, function: Mapper[T, object], *, output: object = ..., **kw: Unpack[MapOptions]
     ) -> Channel: ...
     def flat_map(
-        self, function: Mapper[T, object], *, output: type | None = None, **options: Any
+        self, function: Mapper[T, object], *, output: object = None, **options: Any
     ) -> Channel:
         """Create a channel of the items that a function returns or yields for each content.
 
@@ -98,7 +96,7 @@ class Transforms(Generic[T]):
         self,
         function: BatchFunction,
         *,
-        output: type | None,
+        output: object,
         where: Where[T] = ...,
         **kw: Unpack[BatchOptions],
     ) -> Channel: ...

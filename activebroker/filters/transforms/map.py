@@ -36,7 +36,7 @@ class Map(Transform):
         self,
         function: Callable[..., object],
         *,
-        output: type | None = None,
+        output: Any = None,  # a class; `Json` is none to a type checker
         stateless: bool = False,
         deterministic: bool | None = None,
         on_error: Literal["skip", "stop"] = "skip",
