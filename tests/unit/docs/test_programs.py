@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import re
+import threading
+import time
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
@@ -22,6 +26,23 @@ PROGRAMS = [
 ]
 
 
+class SlowRisks(BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        time.sleep(0.05 * len(self.path))
+        self.wfile.write(b"HTTP/1.0 200 OK\r\n\r\n%d" % len(self.path))
+
+
+@pytest.fixture
+def risk_service(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    with ThreadingHTTPServer(("127.0.0.1", 0), SlowRisks) as server:
+        threading.Thread(target=server.serve_forever, args=[0.05]).start()
+        monkeypatch.setenv("RISK_SERVICE", f"http://127.0.0.1:{server.server_port}")
+        monkeypatch.setenv("no_proxy", "127.0.0.1")
+        yield
+        server.shutdown()
+
+
+@pytest.mark.usefixtures("risk_service")
 @pytest.mark.parametrize(("program", "printed"), PROGRAMS)
 def test_a_program_prints_what_its_page_says(
     program: str, printed: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
