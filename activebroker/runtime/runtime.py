@@ -49,7 +49,7 @@ from activebroker.runtime.consume.queue import EventQueue
 from activebroker.runtime.data_directory import load
 from activebroker.runtime.effect_dispatcher import EffectDispatcher
 from activebroker.runtime.publish.buffer import PublishBuffer
-from activebroker.runtime.publish.drain import drained, progress
+from activebroker.runtime.publish.drain import drain, progress
 from activebroker.runtime.publish.supplies import PartitionBuffer
 from activebroker.runtime.requests import Requests
 from activebroker.runtime.threads.pool import POOL
@@ -303,7 +303,7 @@ class Runtime:
         while True:
             if self._at_work.acquire(timeout=LOOK):
                 try:
-                    if not self._inbox and drained(self._node, self._supplies):
+                    if not self._inbox and drain(self._node, self._supplies):
                         return True
                 finally:
                     self._at_work.release()

@@ -101,7 +101,7 @@ class Partitioner(Splitter):
                 StreamCut(source, int(counts[0]), int(counts[0]) + 1), [], counts[:0], result
             )
             return
-        start, most = 0, PARCEL_EVENTS * self.part.groups
+        start, most = 0, max(PARCEL_EVENTS, self.batch_size) * self.part.groups
         while start < len(batch):
             own = counts[start : start + most]
             own = own[: np.searchsorted(own, own[0] + WIDEST)]

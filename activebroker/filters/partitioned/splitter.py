@@ -35,6 +35,7 @@ from activebroker.filters.runners.results import RunResult
 from activebroker.filters.shipping.partitioning import needs_ticks
 from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
+from activebroker.filters.transforms.transform import BatchTransform
 
 PARCEL_EVENTS = 512  # on average at most: a key group takes a parcel whole
 REMEMBERED_KEYS = 100_000
@@ -134,10 +135,17 @@ def key_columns(batch: Batch, fields: Sequence[str]) -> list[list[Any]] | None:
 class Splitter(PartRunner):
     """Makes the parcels of a keyed or a stateless filter."""
 
+    @property
+    def batch_size(self) -> int:
+        """The events that the filter takes in one call, and that one key group should get."""
+        given = self._payload.spec and self._payload.spec.instance
+        return given._limits.size if isinstance(given, BatchTransform) else 1
+
     def assign(self, batch: Batch, result: RunResult) -> Assigned:
         """Events without a key or a time are lost here."""
         if not issubclass(self._payload.cls, KeyedFilter):
-            runs = min(self.part.groups, size := len(batch))
+            size = len(batch)
+            runs = min(self.part.groups, -(-size // self.batch_size))
             turn = batch.first_seq * 0x9E3779B1 >> 16 & 0xFFFF  # small batches go to all groups
             return Assigned(batch, (np.arange(size) * runs // size + turn) % self.part.groups, [])
         if len(self._groups) > REMEMBERED_KEYS:

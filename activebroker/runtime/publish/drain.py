@@ -17,6 +17,19 @@ def progress(node: Node, supplies: Supplies) -> int:
     )
 
 
+def drain(node: Node, supplies: Supplies) -> bool:
+    """Returns whether it is `drained`. If not, the node's next turn ends the waits for batches to
+    fill, here and at its subscribers. The node has to rest."""
+    if drained(node, supplies):
+        return True
+    for id, outlet in node.plane.outlets.items():
+        stage = node.plane.stages.get(id)
+        if (stage and stage.batcher and stage.batcher.hurry()) or outlet.unacknowledged:
+            outlet.hurry()
+            node.plane.touch(id)
+    return False
+
+
 def drained(node: Node, supplies: Supplies) -> bool:
     """Whether no event waits in a buffer, a stage, an outlet or a link. The node has to rest."""
     return (

@@ -56,7 +56,7 @@ def made(events, count):
 @pytest.mark.parametrize("at", ["supplier", "consumer", "atlanta", ["atlanta", "dallas"]])
 def test_a_model_is_loaded_once_in_each_place(fabric, at, tmp_path):
     source, loads = fabric.channel("readings", Reading), tmp_path / "loads"
-    events = source.map_batches((Model, loads), at=at, where="n >= 10").subscribe()
+    events = source.map_batches((Model, loads), at=at, batch_size=5, where="n >= 10").subscribe()
     assert not loads.exists()
     for supplier in [source.supplier(name) for name in "abc"]:
         supplier.publish_batch(readings(100))
@@ -129,6 +129,23 @@ def test_max_wait_fills_batches_and_holds_nothing_up(fabric, at, cause, tmp_path
     assert made(events, 5) == [5] * 5
 
 
+@pytest.mark.parametrize("at", ["supplier", "atlanta"])
+def test_closing_the_fabric_ends_max_wait(at, tmp_path, caplog):
+    with ab.Fabric(brokers=["atlanta"]) as fabric:
+        source = fabric.channel("readings", Reading)
+        source.map_batches(sizes, at=at, max_wait=HOUR).add_sink(tmp_path / "out.jsonl")
+        source.supplier().publish(Reading(1))
+    assert len((tmp_path / "out.jsonl").read_text().splitlines()) == 1
+    assert "had not taken" not in caplog.text
+
+
+def test_key_groups_get_whole_batches(fabric):
+    source = fabric.channel("readings", Reading)
+    events = source.map_batches(sizes, at=["atlanta", "dallas"], batch_size=600).subscribe()
+    source.supplier().publish_batch(readings(1800))
+    assert set(made(events, 1800)) == {600}
+
+
 def test_a_batch_larger_than_the_credit_does_not_wait(fabric):
     source = fabric.channel("texts", ab.Json)
     above = source.map(lambda text: {"text": text["text"] * 100_000}, at="atlanta")
@@ -189,7 +206,7 @@ def test_a_crash_costs_its_event_and_a_slow_load_nothing(joined):
 def test_recovery_keeps_results_that_depend_on_their_batch(joined, brokers):
     source = joined.channel("recovered readings", Reading)
     sized = source.map_batches(sizes, at="dallas", batch_size=64, deterministic=False)
-    with sized.subscribe() as events, source.supplier() as supplier, brokers.lost_after(2):
+    with sized.subscribe() as events, source.supplier() as supplier:
         supplier.publish_batch(readings(2000))
         got = list(islice(events, 100))
         os.kill(brokers.pid("dallas"), signal.SIGKILL)

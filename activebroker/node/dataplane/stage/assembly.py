@@ -84,7 +84,8 @@ class Assembly:
             self.hooks = InterceptHooks(hooks, horizon, outlet, checkpointer) if hooks else None
         if envelope.shares and self.replica is None:
             self.replica = Replica(spec.id, envelope.shares == "by lease")
-        self.batcher = Batcher(operator.batches, self.inbox) if operator.batches else None
+        deals = operator.cuts is not None
+        self.batcher = Batcher(operator.batches, self.inbox, deals) if operator.batches else None
         self._pace.has_fixed_time = operator.has_fixed_time
         self.order.changed(envelope)
         self.tables.read(operator.tables, operator.commits)
@@ -161,6 +162,7 @@ class Assembly:
         if not (self.operator.exact or self._pace.is_known):
             return FIRST_CREDIT_BYTES
         piece = self.outlet.room if self.operator.exact else self._pace.limit(self.outlet.room)
+        piece = piece if self.batcher is None else max(piece, self.batcher.least_bytes)
         return STEPS * piece / max(1, min(len(self.inlet.flows), len(self.inbox)))
 
     def validate(self) -> None:

@@ -14,7 +14,12 @@ from activebroker.node.dataplane.stage.inbox import Inbox
 
 
 class Batcher(Activity):
-    def __init__(self, limits: BatchLimits, inbox: Inbox) -> None:
+    """A piece has less than a batch if the filter is slow, unless the user has asked for full ones
+    by `max_wait`, or the stage `deals` them to key groups, whose pace it cannot measure."""
+
+    def __init__(self, limits: BatchLimits, inbox: Inbox, deals: bool) -> None:
+        self.least_bytes = 0.0  # of a piece, judging by the last one
+        self._least = limits.size if deals or limits.max_wait else 0
         self._limits, self._inbox = limits, inbox
         self._deadline: float | None = None  # since the inbox was last empty
         self._waits = False
@@ -46,15 +51,15 @@ class Batcher(Activity):
         return waited
 
     def events_for(self, nbytes: float) -> int:
-        """The events of the whole batches in the next so many bytes. With `max_wait`, the user has
-        asked for one at least."""
+        """The events of the whole batches in the next so many bytes."""
         events, size = 0.0, self._limits.size
         for _, item in self._inbox.items:
             if nbytes <= 0 or not isinstance(item, Chunk):
                 break
             events += item.batch.num_rows * min(1.0, nbytes / max(1, item.nbytes))
             nbytes -= item.nbytes
-        return size * max(int(events // size), self._limits.max_wait > 0)
+            self.least_bytes = self._least * item.nbytes / max(1, item.batch.num_rows)
+        return max(size * int(events // size), self._least)
 
     def _can_grow(self) -> bool:
         events = 0
