@@ -170,7 +170,7 @@ class Attempts:
             loop.options.timeout, self._expire, context=self._context
         )
         self._task: asyncio.Task[None] = loop.create_task(
-            self._try(self._timer), context=self._context.copy()
+            self._try(self._timer), context=self._context
         )
 
     async def _try(self, timer: asyncio.TimerHandle) -> None:
@@ -196,6 +196,7 @@ class Attempts:
         if error is None or not self._retries or isinstance(error, InvalidFilter):
             self._then(result, error)
             return
+        self._context = self._context.copy()  # the last attempt may still run
         pause = self._back_off * self._loop.random.uniform(0.5, 1)
         self._timer = self._loop.call_later(pause, self._begin)
         self._retries, self._back_off = self._retries - 1, min(2 * self._back_off, LONGEST_BACK_OFF)

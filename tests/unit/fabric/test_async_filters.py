@@ -5,6 +5,7 @@ import os
 import signal
 import socketserver
 import threading
+from contextlib import ExitStack
 from dataclasses import dataclass
 from itertools import count, islice
 
@@ -14,6 +15,9 @@ from brokers_for_tests import until
 
 import activebroker as ab
 from activebroker import aio
+from activebroker.fabric.broker.startup import serve
+from activebroker.runtime.threads.pool import THREADS
+from activebroker.workers import confinement
 
 NAMES = count()
 
@@ -226,3 +230,59 @@ def test_a_killed_broker_repeats_calls_but_no_output(brokers, joined, service, f
         orders.close()
         assert list(events) == [] and service.calls[:52] == [*range(51), 50]
     until(lambda: brokers.pid("dallas") != pid, "dallas is back")
+
+
+class Above(ab.FIFOFilter):
+    parameters, limit = ("limit",), 0
+
+    async def enqueue(self, event):
+        if event.content.n >= self.limit:
+            super().enqueue(await asyncio.sleep(0.01, event))
+
+
+def test_a_filter_becomes_async_is_reconfigured_and_becomes_plain(orders):
+    large = orders.derive(lambda order: order.n > 8, at="atlanta")
+    changes = {
+        0: lambda: large.upgrade(Above),
+        5: lambda: large.reconfigure(limit=5),
+        7: lambda: large.upgrade(lambda order: order.n > 6),
+    }
+    with large.subscribe() as events, orders.supplier() as supplier:
+        for change in changes.values():
+            change()
+            publish(supplier, range(10))
+            supplier.flush()
+        assert take(events, 18) == [n for first in changes for n in range(first, 10)]
+
+
+def test_more_filters_wait_than_the_pool_has_threads(orders):
+    async def thread(order: Order) -> Order:
+        return Order(threading.get_native_id())
+
+    channels = [orders.map(thread) for _ in range(THREADS + 1)]
+    channels.append(orders.map(lambda _: Order(threading.get_native_id())))
+    subscriptions = [each.subscribe() for each in channels]
+    with orders.supplier() as supplier:
+        publish(supplier, [0])
+        assert len({take(each, 1)[0] for each in subscriptions}) == len(channels)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(bool(confinement.unavailable()), reason=confinement.unavailable())
+def test_a_members_filter_connects_only_if_it_needs_the_network(service):
+    service.answers.set()
+    key, network = ab.generate_key(), ab.Needs(network=True)
+    with ExitStack() as stack:
+        hub = serve("hub", "tcp://127.0.0.1:*", key, limits=ab.Policy(members=network))
+        stack.callback(hub.stop)
+        owner = stack.enter_context(ab.connect(hub.transport.address, key))
+        supplier = stack.enter_context(owner.channel("orders", Order).supplier())
+        invitation = owner.invite(role="derive", channels="orders*")
+        member = stack.enter_context(ab.connect(hub.transport.address, invitation))
+        orders = member.channel("orders", Order)
+        denied = orders.map(Ask(service.port), at="hub")
+        granted = orders.map(Ask(service.port), at="hub", needs=network)
+        with denied.subscribe(), granted.subscribe() as events:
+            publish(supplier, range(30))
+            assert take(events, 30) == service.calls == list(range(30))
+            denied.errors.wait(30)
