@@ -98,6 +98,7 @@ class Contents:
         self.index, self._type = index, type
         self._types = TypeRegistry()
         self._types.register(type)
+        self.frozen: list[Any] = []  # by row: those that need no copy and delete nothing, or None
         self._decoded: dict[int, tuple[list[Any], Callable[[Any], Any] | None]] = {}
 
     def get(self, row: int) -> Any:
@@ -119,7 +120,14 @@ class Contents:
             self._decoded[number] = own.contents(), _copier(own.type)
         except Exception:  # noqa: BLE001 - a row that cannot be built fails only its own lookups
             self._decoded[number] = list(range(len(batch))), alone
-        return self._decoded[number]
+        contents, copier = self._decoded[number]
+        if copier is None:
+            for row in self.index.segments[number].deleted:
+                contents[row] = None
+            first, end = self.index.starts[number : number + 2]
+            self.frozen += [None] * (end - len(self.frozen))
+            self.frozen[first:end] = contents
+        return contents, copier
 
 
 def _copier(type: EventType) -> Callable[[Any], Any] | None:

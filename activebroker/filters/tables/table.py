@@ -43,11 +43,9 @@ class Table(Generic[T_co]):
         self._original: Self = self  # of which `as_of` has made it
 
     def __getitem__(self, key: object) -> T_co:
-        view, row = self._find(key, None)
-        if row < 0:
+        if (content := self.get(key)) is None:
             raise KeyError(key)
-        contents = view.contents.get(self.type.cls) or view.contents_as(self.type)
-        return contents.get(row)  # type: ignore[no-any-return]
+        return content
 
     def __contains__(self, key: object) -> bool:
         return self._find(key, None)[1] >= 0
@@ -64,6 +62,13 @@ class Table(Generic[T_co]):
         """
         if at is not None:
             self._require_time()
+        elif (lookups := LOOKUPS.get()) and (view := lookups.views.get(self.name)):
+            # The usual case, without the three calls that would double its cost.
+            contents = view.contents.get(self.type.cls) if key.__class__ in view.classes else None
+            if contents and (row := view.index.newest.get(key, view.end)) < view.end:
+                if row < len(contents.frozen) and (content := contents.frozen[row]) is not None:
+                    return content
+                return default if row in view.index.deleted else contents.get(row)
         view, row = self._find(key, at)
         if row < 0:
             return default

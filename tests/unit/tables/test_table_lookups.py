@@ -122,6 +122,13 @@ def test_kinds_of_keys(key):
         table.get(key)
 
 
+def test_frozen_rows_are_replaced_and_deleted():
+    rows = [Payment("a", 1), Payment("b", 1), Payment("a", 2), Payment("b", 0)]
+    table = ab.load_table(rows, key="card", deleted=lambda row: not row.at)
+    find = ab.Map(lambda p: table.get(p.card), output=Payment)
+    assert run_filter(find, rows).contents == [Payment("a", 2)] * 2
+
+
 def test_a_key_of_another_type_is_an_error_and_a_missing_one_is_not():
     table = ab.load_table([Customer(1)], key="id")
     (failure,) = run_filter(lambda p: p.card in table, [Payment("1")]).errors
