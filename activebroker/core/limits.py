@@ -24,7 +24,7 @@ MAX_KEY_GROUPS = 256  # of one filter; each costs a parcel for each round
 
 # Tables
 MAX_TABLE_BYTES = 256 << 20  # as stored, unless a table gives its own `max_bytes`
-MAX_PUSHED_ROWS = 2_000_000  # of one whose keys go upstream; the directory pauses to hash them
+MAX_PUSHED_ROWS = 2_000_000  # of one whose keys go upstream: its Bloom filter has 6 MB
 
 # Dead letters
 MAX_DEAD_LETTER_EVENT_BYTES = 4 << 20  # of a larger event only the failure is kept

@@ -46,11 +46,10 @@ class KeySet(msgspec.Struct, frozen=True, dict=True):
             raise ValueError("a key set has whole words")
 
     @classmethod
-    def of(cls, prints: Prints, sorts: tuple[str, ...], text: bool) -> KeySet:
-        is_bloom = len(prints) > MOST_LISTED
-        return cls(sorts, text, is_bloom, bytes(is_bloom * (len(prints) // 8 + 1) * 24)).plus(
-            prints
-        )
+    def with_room(cls, count: int, sorts: tuple[str, ...], text: bool) -> KeySet:
+        """An empty one for so many keys."""
+        is_bloom = count > MOST_LISTED
+        return cls(sorts, text, is_bloom, bytes((count // 8 + 1) * 24 if is_bloom else 0))
 
     @property
     def capacity(self) -> int:

@@ -7,6 +7,7 @@ full, or when many of its keys were deleted before the oldest version that a rea
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -16,7 +17,9 @@ from activebroker.core.limits import MAX_PUSHED_ROWS
 from activebroker.filters.tables.keys import as_number, sorts_of
 from activebroker.filters.tables.segment import Segment
 from activebroker.filters.tables.store import TableHead, segments_in
-from activebroker.matching.key_set import KeySet, Prints, fingerprints
+from activebroker.matching.key_set import KeySet, fingerprints
+
+STEP = 32_768  # rows
 
 
 @dataclass(slots=True)
@@ -29,6 +32,7 @@ class KeyFeed:
     added: bytearray = field(default_factory=bytearray)  # fingerprints, since the last build
     blocks: dict[str, bytes] = field(default_factory=dict)  # read for the next update
     is_reading: bool = False
+    steps: Iterator[None] | None = None  # of the update under way
     _generation: int = -1
     _deletions: list[int] = field(default_factory=list)  # their versions
 
@@ -44,28 +48,44 @@ class KeyFeed:
             return None
         return [name for name, last in head.blocks if last > self.version]
 
-    def update(self, head: TableHead, floor: int) -> None:
-        names = self.needs(head, floor) or ()
-        segments = [each for name in names for each in segments_in(self.blocks[name])]
-        is_build = self._is_spent(head, floor)
-        if not is_build:
-            segments = [each for each in segments if each.last > self.version]
-        if sum(len(each.versions()) for each in segments) > MAX_PUSHED_ROWS:
-            return self.refuse(head)
-        if is_build or self.keys is None:
+    def update(self, head: TableHead, floor: int) -> Iterator[None]:
+        """Yields between steps, so that the directory can do other work. The keys change in the
+        last step."""
+        old = None if self._is_spent(head, floor) else self.keys
+        after, floor = (0, floor) if old is None else (self.version, 0)
+        found, deletions, rows = [np.empty(0, np.uint64)], list[int](), 0
+        gone: dict[Any, int] = {}
+        sorts: tuple[str, ...] = ()
+        blocks = (self.blocks[name] for name, last in reversed(head.blocks) if last > after)
+        for segment in (e for block in blocks for e in segments_in(block)[::-1] if e.last > after):
+            versions, sorts = segment.versions(), sorts or sorts_of(segment.keys()[0])
+            if (rows := rows + len(versions)) > MAX_PUSHED_ROWS:
+                self.refuse(head)
+                return
+            keys = _visible(segment, floor, gone)
+            found.append(fingerprints(keys + _respelt(keys) if self.text else keys))
+            deletions += [at for at in versions[list(segment.deleted)].tolist() if at > floor]
+            if rows % STEP < len(versions):
+                yield
+        prints = np.sort(np.concatenate(found))
+        prints = np.append(prints[:1], prints[1:][prints[1:] != prints[:-1]])
+        new, added = old or KeySet.with_room(len(prints), sorts, self.text), bytearray()
+        for first in range(0, len(prints), STEP):
+            some = prints[first : first + STEP]
+            if old is not None:
+                added += (some := some[~old.has(some)]).astype("<u8").tobytes()
+                if self.count + len(added) // 8 > old.capacity:
+                    self._generation = -1  # the next update builds a larger one
+                    return
+            new = new.plus(some)
+            if first + STEP < len(prints):
+                yield
+        if old is None:
             self.refuse(head)
-            prints = self._fingerprints(segments, floor)
-            sorts = sorts_of(segments[0].keys()[0]) if segments else ()
-            self.keys, self.count = KeySet.of(prints, sorts, self.text), len(prints)
-        else:
-            prints = self._fingerprints(segments, 0)
-            prints = prints[~self.keys.has(prints)]
-            self.count += len(prints)
-            if self.count > self.keys.capacity:
-                return None  # it is spent
-            self.keys = self.keys.plus(prints)
-            self.added += prints.astype("<u8").tobytes()
-        self.version, self.blocks = head.version, {}
+        self.count = len(prints) if old is None else self.count + len(added) // 8
+        self.keys, self.version, self.blocks = new, head.version, {}
+        self.added += added
+        self._deletions += sorted(deletions)
 
     def refuse(self, head: TableHead) -> None:
         """Have no keys until the table's next generation."""
@@ -77,27 +97,19 @@ class KeyFeed:
             return head.generation != self._generation
         is_stale = 8 * bisect_right(self._deletions, floor) > self.count
         has_first_rows = not self.keys.sorts and head.version > self.version
-        return is_stale or has_first_rows or self.count > self.keys.capacity
+        return is_stale or has_first_rows
 
-    def _fingerprints(self, segments: list[Segment], floor: int) -> Prints:
-        """Of the keys that some version from `floor` on has, once each."""
-        found = [np.empty(0, np.uint64)]
-        gone: dict[Any, int] = {}  # with the version of the last deletion up to the floor
-        for segment in reversed(segments):
-            keys, versions = segment.keys(), segment.versions().tolist()
-            for row in reversed(segment.deleted):
-                if versions[row] <= floor:
-                    gone.setdefault(keys[row], versions[row])
-                else:
-                    self._deletions.append(versions[row])
-            if gone:
-                keys = [
-                    key for key, at in zip(keys, versions, strict=True) if at > gone.get(key, 0)
-                ]
-            found.append(fingerprints(keys + _respelt(keys) if self.text else keys))
-        self._deletions.sort()
-        prints = np.sort(np.concatenate(found))
-        return np.append(prints[:1], prints[1:][prints[1:] != prints[:-1]])
+
+def _visible(segment: Segment, floor: int, gone: dict[Any, int]) -> list[Any]:
+    """Its keys that a version from `floor` on may have. Segments come newest first; `gone` collects
+    the last deletion of each key up to the floor."""
+    keys, versions = segment.keys(), segment.versions().tolist()
+    for row in reversed(segment.deleted):
+        if versions[row] <= floor:
+            gone.setdefault(keys[row], versions[row])
+    if not gone:
+        return keys
+    return [key for key, at in zip(keys, versions, strict=True) if at > gone.get(key, 0)]
 
 
 def _respelt(keys: list[Any]) -> list[str]:

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from activebroker.directory.tables.key_feed import KeyFeed
+from activebroker.directory.tables.key_feed import STEP, KeyFeed
 from activebroker.matching.key_set import Reader
 from activebroker.protocol.specs import NOWHERE, Member, Offset, Offsets
 from activebroker.protocol.tables import KeysSet, SetKeys
@@ -88,7 +88,12 @@ class Holder:
         if is_same and not old:
             return None
         keys, added = feed.keys if sent else None, b""
-        if sent and self._sent and self._sent[0] == feed.builds:
+        if (
+            sent
+            and self._sent
+            and self._sent[0] == feed.builds
+            and sent[1] - self._sent[1] <= 8 * STEP
+        ):
             keys, added = None, bytes(feed.added[self._sent[1] :])
         self._sent, self._told, self.is_asked = sent, told, True
         return SetKeys(self.id, table, *told, keys, added, old)

@@ -5,6 +5,7 @@ Nothing here is stored: outlets lose their keys with their fabric.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
@@ -26,6 +27,10 @@ from activebroker.protocol.specs import Offset
 from activebroker.protocol.tables import KeysSet, SetKeys, Stretch
 from predicate_extract.algebra.lookups import IN_TABLE
 
+log = logging.getLogger(__name__)
+
+PAUSE = 0.001  # seconds between the steps of a long update
+
 
 @dataclass(slots=True)
 class _Target:
@@ -37,10 +42,8 @@ class _Target:
 
 
 class KeyPushdown:
-    """`changed` has `review` called soon."""
-
-    def __init__(self, context: Context, changed: Callable[[], None]) -> None:
-        self._context, self._graph, self._changed = context, context.graph, changed
+    def __init__(self, context: Context, review_in: Callable[[float], None]) -> None:
+        self._context, self._graph, self._review_in = context, context.graph, review_in
         self._feeds: dict[Keeper, KeyFeed] = {}
         self._targets: dict[Keeper, dict[Channel, _Target]] = {}
 
@@ -50,6 +53,7 @@ class KeyPushdown:
             targets = self._admit(keeper)
             if targets and (spec := keeper.envelope.table) is not None:
                 feed = self._feeds.setdefault(keeper, KeyFeed(spec.text))
+                self._step(keeper, feed)
                 for channel, target in list(targets.items()):
                     self._tend(keeper, feed, channel, target)
                     if not (target.readers or target.holders):
@@ -171,14 +175,15 @@ class KeyPushdown:
         error: ActiveBrokerError | None,
     ) -> None:
         holder.answered(order, version, answer, self._context.now)
-        self._changed()
+        self._review_in(0.0)
 
     def _read(self, keeper: Keeper, feed: KeyFeed) -> None:
         caps = (cap for holder in self._holders(keeper) for cap in holder.caps.values())
         oldest = (cap.points[0].version if cap.points else cap.version for cap in caps)
         keeper.capped = min((each for each in oldest if each is not None), default=None)
         head, floor = keeper.head, stretches.floor(self._graph, keeper)
-        if feed.is_reading or keeper.closed or (names := feed.needs(head, floor)) is None:
+        is_busy = feed.is_reading or feed.steps is not None
+        if is_busy or keeper.closed or (names := feed.needs(head, floor)) is None:
             return
         feed.is_reading = True
         feed.blocks = {name: feed.blocks[name] for name in names if name in feed.blocks}
@@ -191,12 +196,18 @@ class KeyPushdown:
     ) -> None:
         feed.is_reading = False
         if found is not None:
-            try:
-                feed.update(head, floor)
-            except Exception:  # noqa: BLE001 - a member's keeper may have written anything
-                feed.refuse(head)
+            feed.steps = feed.update(head, floor)
         if found is not None or keeper.head != head:
-            self._changed()
+            self._review_in(0.0)
+
+    def _step(self, keeper: Keeper, feed: KeyFeed) -> None:
+        try:
+            for _ in feed.steps or ():
+                return self._review_in(PAUSE)
+        except Exception:  # a member's keeper may have written anything
+            log.exception("the keys of table %r cannot be read, and stay with it", keeper.name)
+            feed.refuse(keeper.head)
+        feed.steps = None
 
 
 def _id(reader: Derived) -> Reader:

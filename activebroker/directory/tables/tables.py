@@ -72,7 +72,7 @@ class Tables:
         # Of each kind, one barrier may have begun; all who come later share the next.
         self._barriers: dict[tuple[Keeper, tuple[Channel, ...]], list[Barrier]] = {}
         self._review_at = math.inf
-        self.keys = KeyPushdown(context, partial(self._review_in, 0.0))
+        self.keys = KeyPushdown(context, self._review_in)
 
     def pin(self, node: str, body: PinTables) -> None:
         if not body.tables:

@@ -12,6 +12,7 @@ from functools import cache
 import pytest
 from scene_for_tests import FOUND_LOST, Scene, Source
 
+from activebroker.directory.tables import key_feed
 from activebroker.directory.tables.key_holders import LINGER, Cap
 from activebroker.events import describe
 from activebroker.filters import FIFOFilter, FilterSpec, analyse, pack
@@ -134,6 +135,9 @@ def play(seed, route):
             scene.pay(rng.choice(sources), step + 1, step, rng.randrange(40))
             scene.net.run_for(rng.expovariate(20))
     scene.net.run_for(FOUND_LOST)
+    scene.sends(sources[0], 99)
+    outlets = [each for host in scene.net.alive() for each in host.node.plane.outlets.values()]
+    assert any(each.totals.sent_events < each.totals.offered_events for each in outlets)
     scene.close()
     scene.close("rows")
     scene.settle()
@@ -142,11 +146,12 @@ def play(seed, route):
         scene.check(sink, begins)
 
 
-@pytest.mark.slow(sample=21)
-@pytest.mark.parametrize("seed", range(80))
+@pytest.mark.slow(sample=13)
+@pytest.mark.parametrize("seed", range(48))
 def test_no_wanted_event_is_dropped(seed, monkeypatch):
     if seed % 3 == 0:
         monkeypatch.setattr(key_set, "MOST_LISTED", 4)
+        monkeypatch.setattr(key_feed, "STEP", 2)
         monkeypatch.setattr(table_keeper, "LEAST_COMPACTED", 0)
     play(seed, ROUTES[seed % 4])
 

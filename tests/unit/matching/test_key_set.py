@@ -27,7 +27,7 @@ from predicate_extract import Predicate
 )
 def test_it_has_its_keys_and_few_others(key: Any, count: int) -> None:
     keys, others = [key(n) for n in range(count)], [key(n) for n in range(count, count + 5_000)]
-    first = KeySet.of(fingerprints(keys[10:]), sorts_of(keys[0]), text=False)
+    first = KeySet.with_room(count, sorts_of(keys[0]), text=False).plus(fingerprints(keys[10:]))
     known = first.plus(fingerprints(keys[:10]))
     assert known.is_bloom == (count > 100)
     assert known.mask(pa.array(keys)).all()
