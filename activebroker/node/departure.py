@@ -175,7 +175,7 @@ class Departure:
     def _complete(self, left: Legacy) -> Legacy:
         for peer in (*self._peers.links, self._context.here):
             self.note_lost(peer)
-        self._note(self._events_under_way())  # these came to a peer, where a move may lose them
+        self._note(self._events_under_way(left))  # a move may lose those that came to a peer
         inlets, stages = self._plane.inlets.values(), self._plane.stages.values()
         return replace(
             left,
@@ -229,10 +229,11 @@ class Departure:
                         if isinstance(item, Chunk):
                             yield outlet.stream, item.batch
 
-    def _events_under_way(self) -> Iterator[tuple[int, Batch]]:
+    def _events_under_way(self, left: Legacy) -> Iterator[tuple[int, Batch]]:
         """The events of suppliers here that are retained for subscribers, or wait for filters here,
         each batch with its stream."""
-        streams = set()
+        # An outlet that retains nothing has gone by now, though a filter may have its events.
+        streams = {(at[0], supplier) for (_, supplier), at in left.streams.items()}
         for outlet in self._plane.outlets.values():
             if outlet.supplier is not None:
                 streams.add((outlet.stream, outlet.supplier))

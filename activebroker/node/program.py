@@ -208,6 +208,9 @@ class Program(Generic[S, P]):
         opened, derived = list(self._opened.values()), list(self._derived.values())
         if durable:
             opened, derived = [], [each for each in derived if each.lease is not None]
+        # An upgrade may have given a filter a table that is younger than the filter.
+        first = {name for e in derived if e.envelope.table for name in self.above(e.name or "")}
+        derived.sort(key=lambda each: (each.channel if each.log else each.name) not in first)
         used = self._used()
         # If the chosen broker is away, the process is given another one.
         if self._router and (error := (yield from _ask(Attach(node.name, self._router))).error):

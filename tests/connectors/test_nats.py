@@ -11,6 +11,7 @@ from brokers_for_tests import until
 from messaging_for_tests import READING, Reading, batch, certificates, payload, reading, writing
 from nats_for_tests import Nats, cluster, replicated
 
+import activebroker as ab
 from activebroker.core.errors import ConnectorFailed, InvalidOption
 from activebroker.io import Context, Url, messages
 from activebroker.io.nats import NatsSink, NatsSource
@@ -56,6 +57,19 @@ def test_records_have_the_sequences_of_the_stream_and_resume_there(server, url):
     send(server, [2, 3])
     with reading(url, positions=reader.positions) as reader:
         assert reader.through(3) == [2, 3] and seqs(reader) == [4, 5]
+
+
+@pytest.mark.slow
+def test_a_table_is_read_to_the_present_end_of_its_stream(server, url):
+    send(server, range(3000))
+    with ab.Fabric() as fabric:
+        readings = fabric.channel("readings", Reading)
+        table = readings.table("n")
+        readings.add_source(url)
+        for last in range(2999, 3004):
+            assert last in table
+            send(server, [last + 1])
+            server.publish([("w.other", b"")])
 
 
 @pytest.mark.slow

@@ -66,7 +66,7 @@ class Flow:
 
 
 def _cuts(made: Derived) -> bool:
-    """Whether a filter has to cut batches where an earlier place has."""
+    """Whether a filter has to cut batches at given offsets."""
     if isinstance(made, Partitioner):
         return not made.aligns
-    return bool(made.envelope.tables) and not made.envelope.commits
+    return bool(made.envelope.tables)

@@ -13,7 +13,8 @@ import math
 import secrets
 import time
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from itertools import islice
 from os import fstat
@@ -72,11 +73,21 @@ class Follower(Feed):
         self._notices: list[Records] = []  # of partitions that begin, end, or pass to another file
         self._memory = Memory()
         self._next_look, self._looked_at = 0.0, -math.inf
+        self._measured: Future[Collection[str]] | None = None
+        self._has_planned_all = False  # by a look since `measure`
+
+    def measure(self) -> Future[Collection[str]]:
+        """Completes when all that the files have now is read. An empty `read` does not show that:
+        it may come between two looks, or before a new file's first commit."""
+        self._measured, self._has_planned_all = Future(), False
+        return self._measured
 
     def partitions(self) -> Sequence[str]:
         """Those that have news."""
         if not (self._due or self._notices) and (began := time.monotonic()) >= self._next_look:
             self._look()
+            settled = (each.is_committed and not each.is_leaving for each in self._tracks.values())
+            self._has_planned_all = all(settled) and not self._notices
             self._next_look = began + max(POLL, 10 * (time.monotonic() - began))
         names = [each.partition for each in self._notices]
         names += [each.partition for each in islice(self._due, MOST_OPEN)]
@@ -99,6 +110,9 @@ class Follower(Feed):
                 if not found:
                     raise
                 break
+        if self._measured is not None and self._has_planned_all and not self._due:
+            self._measured.set_result(())
+            self._measured = None
         return found
 
     def commit(self, saved: Mapping[str, Position]) -> None:
@@ -122,6 +136,7 @@ class Follower(Feed):
                 file.rejected.add(signature(fstat(file.reader.file.fileno())))
             self._due.popleft()
             file.release()
+            self._has_planned_all = False
             file.cursor = replace(file.cursor, size=-1)
             return 0
         first, file.cursor = track.seq, replace(reader.cursor, name=file.cursor.name)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from concurrent.futures import Future
 from pathlib import Path
 
 from activebroker.core.errors import ConnectorFailed
@@ -14,12 +15,12 @@ from activebroker.io.files.pipe import Pipe
 from activebroker.io.files.reader import Demand, Feed, Options
 from activebroker.io.files.rotation import has_rotations
 from activebroker.io.files.sequence import FileSequence, order_of
-from activebroker.io.source import Position, Records, Source
+from activebroker.io.source import MeasurableSource, Position, Records
 from activebroker.io.url import Url
 from predicate_extract import TRUE, Predicate
 
 
-class FileSource(Source):
+class FileSource(MeasurableSource):
     """Reads JSON Lines, JSON, CSV, TSV, Parquet and lines of text; see docs/guide/connectors.md."""
 
     def __init__(self, url: Url) -> None:
@@ -78,6 +79,9 @@ class FileSource(Source):
         self._has_listed = False
         with reading(shown(self.url.path)):
             return self._feed.read(Demand(self._type, self._predicate), timeout)
+
+    def measure(self, partitions: Collection[str]) -> Future[Collection[str]] | None:
+        return self._feed.measure() if isinstance(self._feed, Follower) else None
 
     def commit(self, positions: Mapping[str, Position]) -> None:
         if self._feed is not None:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from concurrent.futures import Future
 from typing import TYPE_CHECKING, Annotated, Literal
 
 import msgspec
@@ -15,7 +16,7 @@ from activebroker.io.messages import Inbox, Loss, Message, block_of
 from activebroker.io.narrowing import MOST_FILTERS, filters_for
 from activebroker.io.nats.connection import Connection, NatsOptions, check_url
 from activebroker.io.nats.stream import MOST_CONSUMERS, Part, StreamReader
-from activebroker.io.source import Position, Records, Source
+from activebroker.io.source import MeasurableSource, Position, Records
 from activebroker.io.topics import NATS, Template
 from activebroker.io.url import Url
 from predicate_extract import FALSE, Predicate
@@ -33,7 +34,7 @@ class NatsSourceOptions(NatsOptions, kw_only=True, frozen=True):
     max_filters: Annotated[int, msgspec.Meta(ge=0, le=1_000)] = MOST_FILTERS
 
 
-class NatsSource(Source):
+class NatsSource(MeasurableSource):
     """With JetStream, records are numbered by the stream's sequences, and the position is one."""
 
     def __init__(self, url: Url) -> None:
@@ -57,6 +58,7 @@ class NatsSource(Source):
         options = self.options
         self._type = context.type
         self._filters: list[str] | None = None
+        self._measured: tuple[int, Future[Collection[str]]] | None = None  # the stream's end
         self._connection = connection = Connection(self.url, options)
         connection.open(context.name)
         if not options.jetstream:
@@ -120,7 +122,16 @@ class NatsSource(Source):
         if self._filters is None:
             return []
         part = connection.run(reader.read(timeout))
+        if self._measured is not None and reader.seq >= self._measured[0]:
+            self._measured[1].set_result(())
+            self._measured = None
         return [] if part is None else self._from_stream(part, reader)
+
+    def measure(self, partitions: Collection[str]) -> Future[Collection[str]] | None:
+        if self._connection is None or self._reader is None or self._filters is None:
+            return None
+        self._measured = self._connection.run(self._reader.present_end()), Future()
+        return self._measured[1]
 
     def _from_stream(self, part: Part, reader: StreamReader) -> list[Records]:
         if not part.deleted:

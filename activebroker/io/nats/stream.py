@@ -126,6 +126,10 @@ class StreamReader:
     def is_unfiltered(self) -> bool:
         return any(">" in each.filters for each in self._consumers)
 
+    async def present_end(self) -> int:
+        await self._inspect()
+        return int(self.last)
+
     async def _inspect(self) -> dict[str, Any]:
         again = "Close the source and add it again, to read the stream from its beginning."
         try:

@@ -4,6 +4,7 @@ ask that."""
 from __future__ import annotations
 
 from activebroker.node.dataplane.acknowledgement_trace import Passage
+from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.node import Node
 from activebroker.runtime.publish.supplies import Supplies
 
@@ -45,11 +46,19 @@ def drained(node: Node, supplies: Supplies) -> bool:
             if buffer.keep and id in node.plane.outlets
         )
         and not any(  # nobody could send again what filters beside suppliers have made
-            stage.outlet.unacknowledged or _was_bypassed(node, id)
+            _awaits_subscriber(stage.outlet) or _was_bypassed(node, id)
             for id, stage in node.plane.stages.items()
             if stage.spec.durable and not stage.checkpointer.recovers
         )
         and all(link.unacknowledged == 0 for link in node.peers.links.values())
+    )
+
+
+def _awaits_subscriber(outlet: Outlet) -> bool:
+    """A filter beside it that is lost with it acknowledges nothing: its own outlet counts."""
+    subscribers = outlet.subscribers.items()
+    return any(
+        e.unacknowledged for name, e in subscribers if e.retains or name not in outlet.beside
     )
 
 

@@ -1,0 +1,34 @@
+"""A table's reader in a supplier's process outlives its fabric."""
+
+from __future__ import annotations
+
+import os
+import signal
+from contextlib import closing
+from itertools import islice
+
+import pytest
+from brokers_for_tests import Plain
+
+import activebroker as ab
+
+
+@pytest.mark.slow
+def test_events_that_wait_for_their_versions_are_filtered_once_after_the_restart(tmp_path):
+    options = "--data", str(tmp_path / "data")
+    with (
+        closing(Plain(tmp_path, "atlanta", keeps_first=True, options=options)) as plain,
+        ab.connect(plain.address, plain.key) as fabric,
+    ):
+        prices, sales = fabric.channel("prices", ab.Json), fabric.channel("sales", ab.Json)
+        table = prices.table("item")
+        prices.supplier().publish({"item": "tea", "cents": 10})
+        parents = sales, sales.map(lambda sale: dict(sale)), sales.flat_map(lambda sale: [sale])
+        readers = [e.map(lambda sale: {"sum": sale["n"] * table["tea"]["cents"]}) for e in parents]
+        subscriptions, till = [each.subscribe(timeout=60) for each in readers], sales.supplier()
+        for n in range(3):
+            if n == 1:
+                os.kill(plain.pid("atlanta"), signal.SIGKILL)
+            till.publish({"n": n})
+            for events in subscriptions:
+                assert [event.content for event in islice(events, 1)] == [{"sum": 10 * n}]
