@@ -60,7 +60,8 @@ class MapperAnalysis(Analysis):
         from predicate_extract.algebra.schema import find
 
         slot = find(self.content.schema, field)
-        return slot is not None and pa.types.is_list(slot.column.type) and not slot.column.metadata
+        column = None if slot is None else slot.column
+        return column is not None and pa.types.is_list(column.type) and not column.metadata
 
 
 class MapperOutputs(Outputs):

@@ -97,7 +97,7 @@ class Partitioner(Splitter):
     def _cut(self, source: Source, batch: Batch | None, counts: Ints, result: RunResult) -> None:
         """Make new rounds."""
         if batch is None:
-            self._emit(
+            self._send(
                 StreamCut(source, int(counts[0]), int(counts[0]) + 1), [], counts[:0], result
             )
             return
@@ -115,7 +115,7 @@ class Partitioner(Splitter):
                 runs += zip(places[firsts].tolist(), groups[firsts].tolist(), strict=True)
             last = assigned.batch.last_seq, int(assigned.batch.times[-1])
             cut = StreamCut(source, int(own[0]), int(own[-1]) + 1, last, tuple(runs))
-            self._emit(cut, [assigned], places, result)
+            self._send(cut, [assigned], places, result)
 
     def _hold(
         self, source: Source, batch: Batch | None, counts: Ints, upto: int, result: RunResult
@@ -138,13 +138,13 @@ class Partitioner(Splitter):
                         groups=groups[firsts.searchsorted(places[-1], "right") - 1]
                     )
                 assigned.append(some)
-        self._emit(cut, assigned, np.concatenate(places), result)
+        self._send(cut, assigned, np.concatenate(places), result)
 
     def _drain(self, source: Source, result: RunResult, whole: bool = True) -> None:
         for run in self._backlog.drain(source, whole):
             self._cut(source, run.batch, run.keys, result)
 
-    def _emit(
+    def _send(
         self, cut: StreamCut, assigned: Sequence[Assigned], places: Ints, result: RunResult
     ) -> None:
         result.output.append(self._round(cut, assigned, places))
