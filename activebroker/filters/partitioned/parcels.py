@@ -145,6 +145,13 @@ def parcels_in(batch: Batch) -> Iterator[tuple[int, Parcel]]:
     return zip(groups, map(_decoder.decode, data), strict=True)
 
 
+def events_in(batch: Batch, types: TypeRegistry) -> list[Batch]:
+    """The events in a key group's input. Replayed dead letters come without a parcel."""
+    if batch.type.fingerprint != PARCEL.fingerprint:
+        return [batch]
+    return [each for _, parcel in parcels_in(batch) for each in batches_of(parcel, types)]
+
+
 def suppliers_in(batch: Batch) -> Iterator[str]:
     """The suppliers that have a part in these rounds of a shared keyed filter."""
     for _, parcel in parcels_in(batch):

@@ -36,7 +36,7 @@ class TableReaders:
         if (error := self._errors.get(stage.spec.id)) is not None:
             if stage.state is StageState.IDLE and stage.tables.lacks_versions:
                 stage.stop(error)
-        elif (question := stage.tables.question(stage.spec)) is not None:
+        elif (question := stage.tables.question(stage.spec, self._context.registry)) is not None:
             self._context.send(self._context.directory, question, ())
 
     def answered(self, body: TablesPinned) -> None:

@@ -12,8 +12,10 @@ from collections.abc import Callable, Iterator, Mapping
 
 from msgspec.structs import replace
 
+from activebroker.events import TypeRegistry
 from activebroker.events.positioned import as_array
 from activebroker.filters.event_time.progress import is_progress
+from activebroker.filters.partitioned.parcels import events_in
 from activebroker.filters.tables.reference import TableRef
 from activebroker.filters.tables.store import Pin, TableStore
 from activebroker.matching import Chunk, split
@@ -22,6 +24,7 @@ from activebroker.node.dataplane.stage.activity import UNREPEATABLE, Activity, T
 from activebroker.node.dataplane.stage.checkpointer import Checkpointer
 from activebroker.node.dataplane.stage.inbox import Inbox, Item
 from activebroker.protocol.flows import Mark
+from activebroker.protocol.roles import PartRole
 from activebroker.protocol.specs import NOWHERE, Offset, of_suppliers
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.tables import PinTables, Stretch, TablesPinned
@@ -82,7 +85,7 @@ class TablePins(Activity):
         self.current = pins or self._newest
         return lambda item: passes(item) or self._pins_of(item) != pins
 
-    def question(self, spec: StageSpec) -> PinTables | None:
+    def question(self, spec: StageSpec, types: TypeRegistry) -> PinTables | None:
         """What to ask the directory now, once. Call it before the stage takes events."""
         recorded, inputs = (
             self._checkpointer.recovers and not self._commits,
@@ -99,6 +102,8 @@ class TablePins(Activity):
             return None
         times: dict[str, float] = {}
         batches = [e.batch for e in items if isinstance(e, Chunk) and not is_progress(e.batch)]
+        if isinstance(spec.role, PartRole) and any(ref.time for ref in self.refs):
+            batches = [each for batch in batches for each in events_in(batch, types)]
         for ref in self.refs:
             for batch in () if ref.time is None else batches:
                 times[ref.name] = max(times.get(ref.name, -math.inf), ref.latest(batch))
