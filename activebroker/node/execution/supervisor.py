@@ -90,6 +90,10 @@ class _NotLoaded(ActiveBrokerError):
     """Its text has the class of the real error."""
 
 
+class _Unsaved(Exception):
+    """A worker has died between a job that cannot be repeated and its snapshot."""
+
+
 class _Saved(Struct):
     """The latest snapshot. `fresh`: no job has come since."""
 
@@ -121,6 +125,7 @@ class Supervisor:
         self._apart = False
         self._saves = True  # False: the last snapshot has failed
         self._forgot = False  # the history has grown too long without a snapshot
+        self._is_tentative = False  # the last job of the history may be done anew
         self._notes: list[Failure] = []  # for the next result
 
     def load(self) -> StageLoaded:
@@ -206,7 +211,7 @@ class Supervisor:
     def _changed(self, envelope: Envelope) -> None:
         self._envelope, self.spec = envelope, replace(self.spec, envelope=envelope, successor=None)
 
-    def _run(self, work: RunStage) -> list[Answer]:
+    def _run(self, work: RunStage, attempts: int = DEATHS // 2) -> list[Answer]:
         commits = self._envelope.commits
         outcome = self._insist(job := Job(work), self._envelope)
         self._history.append((job, outcome if commits else None))
@@ -219,7 +224,15 @@ class Supervisor:
         urgent = commits and self._state_bytes + self._shared_bytes <= SMALL
         urgent |= self._envelope.calls is not None
         if not done.result.stopped and (urgent or job.barred or self._is_long):
-            self._save()
+            self._is_tentative = commits and attempts > 1
+            try:
+                self._save()
+            except _Unsaved:  # nobody has seen its output, so another will do
+                self._is_tentative = False
+                self._history.pop()
+                return self._run(work, attempts - 1)
+            finally:
+                self._is_tentative = False
         return [self._with_notes(done) if self._notes else done]
 
     def _do(self, work: Work, envelope: Envelope) -> list[Answer]:
@@ -340,6 +353,8 @@ class Supervisor:
                 self._leave()
                 deaths += 1
                 self._apart |= not death.idle or deaths > 1
+                if self._is_tentative:
+                    raise _Unsaved from None
                 if job is not None and begun and not death.idle and self._blame(job, death):
                     deaths = 0
                 elif deaths >= DEATHS or (death.certain and not begun and deaths > 2):
