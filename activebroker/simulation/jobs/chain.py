@@ -206,6 +206,8 @@ class Chain:
             return
         around = [Property.SOURCE] * bool(self._world.options.partitions)
         may = combine(Property.MOVE_TO_SUPPLIER, Property.AT_SUPPLIER, *around, *link.properties)
+        if link.fails and self.job.kills:  # below another stage, that may be at the hub
+            may &= link is self.links[0] and not self._world.options.causal
         to, *others = self._place(link, step.place, may and bool(step.choice))
         move = Move(link.kind, to, "", self._world.options.patience, tuple(others))
         before = self._world.counts["origin HANDED_OVER"]

@@ -11,7 +11,15 @@ from activebroker.core.combinations import Feature as Property
 from activebroker.core.combinations import combine
 from activebroker.routing.policies import ROUTERS
 from activebroker.simulation.features import Feature, draw_features
-from activebroker.simulation.model.job import ALIGNED, FUNCTIONS, OPERATORS, Job, Kind, Link
+from activebroker.simulation.model.job import (
+    ALIGNED,
+    FUNCTIONS,
+    OPERATORS,
+    STATELESS,
+    Job,
+    Kind,
+    Link,
+)
 from activebroker.simulation.model.scenario import Do, Fault, FaultKind, Options, Scenario, Step
 from activebroker.simulation.model.systems import FAULTY, NARROWS, SPARSE
 from activebroker.simulation.scenarios.generator import AIMS
@@ -148,7 +156,7 @@ class _Chain:
             self._add(pick(PLAIN))
         self._draw_calls_and_lookups()
         if has(F.UNORDERED):
-            self._give(lambda e: e.kind not in PLAIN[:2], "keyed", groups=2, ordered=False)
+            self._give(lambda e: e.kind not in STATELESS, "keyed", groups=2, ordered=False)
         if has(F.KEY_GROUPS) and (not has(F.UNORDERED) or rng.random() < 0.2):
             self._give(lambda e: True, "keyed", groups=pick((2, 2, 3)))
         if has(F.AT_SUPPLIER):

@@ -238,6 +238,8 @@ class Play:
             yield LOST_AFTER / 2  # a join ends with its first parent, so let the events pass it
 
     def _close(self) -> Script[None]:
+        outlets = (e for host in self._world.alive() for e in host.node.plane.outlets.values())
+        self._programs.took_effect(F.TABLE_KEYS, any(each.subscribers.grants for each in outlets))
         for name in self._publishers.roots:
             root = self._chain.channels[name]
             root.closed = root.lasted = True
@@ -328,7 +330,6 @@ class Play:
             F.ASYNC: any(each.awaits for each in links),
             F.KEY_FUNCTION: any(each.by_function for each in links),
             F.AS_OF: any(each.reads == "as of" for each in links),
-            F.TABLE_KEYS: any(each.reads == "keys" for each in links),
             F.SLOW: world.slow,
             F.LEASE: world.options.lease,
         }

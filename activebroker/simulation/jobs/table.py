@@ -122,7 +122,7 @@ class TableOwner:
 
     def _sync(self) -> Script[bool]:
         """It does not wait for a supplier that has lost the fabric."""
-        history, host = self._history, self._supplier and self._supplier.host
+        history, host = self._history, self._supplier.host if self._supplier else None
         version, was_there = len(history.rows), host is None or is_ready(host)
         for name in self._job.tables:
             if not succeeded((yield from self._programs.attempt(SyncTable(name, SYNC_TIMEOUT)))):

@@ -13,11 +13,14 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 import payment_filters_for_tests as filters
-from payment_filters_for_tests import LATENESS, LIMITS, Payment, limit_of
+from payment_filters_for_tests import LATENESS, LIMITS, Card, Payment, limit_of
 
+from activebroker.simulation.features import F
 from activebroker.windows import Aggregate, Count, IntervalJoin, Max, Min, Sum, Tumbling
 
 PHASE = 1200
+CARDS = 15
+MAPS = (F.MAP, F.FLAT_MAP, F.BATCHES)
 Row = dict[str, Any]
 
 
@@ -33,7 +36,7 @@ class Input:
         for phase in range(phases):
             amounts = neutral if phase in changes else range(1000)
             payments = [
-                Payment(draw.choice(streams), f"c{draw.randrange(15)}", at, draw.choice(amounts))
+                Payment(draw.choice(streams), f"c{draw.randrange(CARDS)}", at, draw.choice(amounts))
                 for at in range(phase * PHASE, (phase + 1) * PHASE, 3)
             ]
             self.phases.append(sorted(payments, key=lambda p: p.at + draw.randrange(LATENESS)))
@@ -222,6 +225,73 @@ class Rules(Job):
     def check(self, rows, input):
         rows = [row | {"names": list(row["names"])} for row in rows]
         assert_same_by(lambda row: row["content"]["stream"], rows, self.expected(input))
+
+
+class Enrichment(Job):
+    """A map of any kind. Its table gets new rows for all cards in the middle of each phase.
+
+    With `time=` they are published ahead, and the result is exact. Otherwise they race with the
+    payments, and are synced at the end of the phase.
+    """
+
+    cards = None  # the trial sets the table
+
+    def __init__(self, kind, features):
+        self.kind, self.features = str(kind), features
+        self.is_timed = F.AS_OF in features
+        self.selects = F.TABLE_KEYS in features and kind != F.BATCHES
+
+    def filter(self, version, suppliers):
+        options = {
+            "awaits": F.ASYNC in self.features,
+            "max_wait": 0.2 * (F.MAX_WAIT in self.features),
+        }
+        return filters.enriching(self.kind, version, self.cards, selects=self.selects, **options)
+
+    def rows_of(self, phase):
+        at, cards = phase and phase * PHASE + PHASE // 2, (f"c{n}" for n in range(CARDS))
+        return [Card(card, at, phase, self._is_closed(card, phase)) for card in cards]
+
+    def _is_closed(self, card, phase):
+        return self.selects and card != "c0" and (int(card[1:]) + phase) % 5 < 2
+
+    def _phases(self, at, input):
+        """Those whose rows a payment may see. The last phase has none."""
+        last = len(input.phases) - 2 if F.TABLE in self.features else 0
+        times = [at - PHASE // 2] if self.is_timed else [at - PHASE, at]
+        return [min(max(0, time // PHASE), last) for time in times]
+
+    def expected(self, input):
+        """Without the payments whose cards open or close meanwhile."""
+        return [
+            asdict(p)
+            for p in filter(input.is_selected, input.payments)
+            if not any(self._is_closed(p.card, phase) for phase in self._phases(p.at, input))
+        ]
+
+    def time(self, row):
+        return row["at"]
+
+    def check(self, rows, input):
+        results, latest = {row["at"]: row for row in rows}, Counter()
+        selected = {p.at: p for p in input.payments if input.is_selected(p)}
+        copies = range(1 + (self.kind == F.FLAT_MAP))
+        due = [results[at] for at in selected if at in results for _ in copies]
+        assert_same_by(lambda row: selected[row["at"]].stream, rows, due)
+        for at, payment in selected.items():
+            row, lane = results.get(at), (payment.stream, payment.card)
+            phases = [
+                phase
+                for phase in self._phases(at, input)
+                if phase >= latest[lane] and self._is_closed(payment.card, phase) == (row is None)
+                if row is None or row["phase"] == phase
+            ]
+            assert phases, f"no row from phase {latest[lane]} on explains {row} for {payment}"
+            assert row is None or row["version"] in input.versions(at), (
+                f"{row} has the wrong version"
+            )
+            if not (self.is_timed or F.KEY_GROUPS in self.features):
+                latest[lane] = phases[0]
 
 
 JOBS = {

@@ -3,10 +3,10 @@
 import random
 
 import pytest
-from jobs_for_tests import JOBS
+from jobs_for_tests import JOBS, MAPS
 from trial_for_tests import Setup, run
 
-from activebroker.simulation.features import F, draw_features
+from activebroker.simulation.features import F, draw_features, with_needs
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -38,6 +38,7 @@ FABRIC = {F.DATA, F.REPLICATION, F.ROUTING, F.WORKERS, F.MEMBERS}
 PATHS = {F.SOURCE, F.RELAY, F.LOG, F.REPLAY, F.SINK}
 FILTERS = {F.KEY_GROUPS, F.JOIN, F.EVENT_TIME, F.WINDOW, F.INTERVAL_JOIN, F.INTERLEAVING, F.RULES}
 PLAYED = FABRIC | PATHS | FILTERS | {F.UPGRADE, F.RECONFIGURE}
+OF_MAPS = {F.MAX_WAIT: 0.5, F.ASYNC: 0.35, F.TABLE: 0.5, F.AS_OF: 0.25, F.TABLE_KEYS: 0.5}
 FORCED = 0.35  # rounds are few, so each feature has this chance on top of the simulator's
 
 
@@ -64,6 +65,11 @@ def draw_setup(seed):
     features = draw_features(draw, forced, barred=set(F) - PLAYED)
     job = draw_job(draw, features)
     steps = ["move", "kill", "kill_any"]
+    if (own := random.Random(f"maps {seed}")).random() < 0.4:
+        job = own.choice(MAPS)
+        features |= with_needs(each for each, chance in OF_MAPS.items() if own.random() < chance)
+        features -= {F.RECONFIGURE, *MAPS}
+        steps += ["move_table", "kill_keeper"] * (F.TABLE in features)
     steps += ["restart"] * (F.DATA in features) + ["upgrade"] * (F.UPGRADE in features)
     steps += ["reconfigure"] * (F.RECONFIGURE in features and JOBS[job].has_parameters)
     draw.shuffle(steps)

@@ -16,9 +16,19 @@ from typing import Any
 
 import pyarrow.parquet as pq
 from brokers_for_tests import PATIENCE, until
-from jobs_for_tests import JOBS, PHASE, Input, Row, Rules, Window, assert_same_by, grouped
+from jobs_for_tests import (
+    JOBS,
+    PHASE,
+    Enrichment,
+    Input,
+    Row,
+    Rules,
+    Window,
+    assert_same_by,
+    grouped,
+)
 from killable_for_tests import NAMES, Cluster
-from payment_filters_for_tests import Payment, limit_of
+from payment_filters_for_tests import Card, Payment, limit_of
 
 import activebroker as ab
 from activebroker.simulation.features import F, Feature
@@ -80,7 +90,8 @@ class Reader:
 class Trial:
     def __init__(self, setup: Setup, folder: Path, stack: ExitStack) -> None:
         self.setup, self.folder, self.stack = setup, folder, stack
-        self.features, self.job = setup.features, JOBS[setup.job]
+        self.features = setup.features
+        self.job = JOBS.get(setup.job) or Enrichment(setup.job, setup.features)
         self.draw = random.Random(setup.seed)
         self.parents = ("sales", "refunds")[: self.job.parents]
         self.streams = [f"{parent}/{side}" for parent in self.parents for side in ("east", "west")]
@@ -107,6 +118,7 @@ class Trial:
         self.open_parents()
         stored = len(first) // 2 if F.REPLAY in self.features else 0
         self.publish(first[:stored])
+        self.open_table()
         self.derive()
         self.offload()
         self.publish(first[stored:])
@@ -115,10 +127,17 @@ class Trial:
             self.publish(payments[:third])
             # Well into the phase, or a change could meet earlier payments that still wait.
             self.await_results(before=phase * PHASE + PHASE // 8)
+            if F.AS_OF in self.features:
+                self.issuer.publish_batch(self.job.rows_of(phase))
             publishing = self.pool.submit(self.publish, payments[third:], pause=0.03)
             time.sleep(self.draw.uniform(0, 0.15))  # where in the traffic the step falls
+            if races := F.TABLE in self.features and F.AS_OF not in self.features:
+                self.issuer.publish_batch(self.job.rows_of(phase))
             getattr(self, step)()
             publishing.result()
+            if races:
+                self.supplying.status(timeout=PATIENCE)  # returns when it has rejoined
+                self.job.cards.sync(PATIENCE)
         self.publish(last)
         self.await_results(before=(len(middle) + 1) * PHASE)
         self.finish()
@@ -160,6 +179,16 @@ class Trial:
             else:
                 self.suppliers[stream] = self.supplying.channel(parent, Payment).supplier(name)
             self.names.append(f"{parent}/{name}" if len(self.parents) > 1 else name)
+
+    def open_table(self) -> None:
+        if F.TABLE in self.features:
+            cards = self.fabric.channel("cards", Card)
+            if F.LOG in self.features:
+                cards.log(self.folder / "cards", at=self.broker())
+            options = {"time": "at" if F.AS_OF in self.features else None, "deleted": "closed"}
+            self.job.cards = cards.table(key="card", at=self.broker(), **options)
+            self.issuer = self.supplying.channel("cards", Card).supplier("issuer")
+            self.issuer.publish_batch(self.job.rows_of(0))
 
     def derive(self) -> None:
         filter, parents = self.job.filter(0, self.names), list(self.channels.values())
@@ -218,6 +247,14 @@ class Trial:
         self.results.move(to=to, timeout=PATIENCE)
         assert self.places() == ([to] if isinstance(to, str) else sorted(to))
 
+    def move_table(self) -> None:
+        self.job.cards.move(
+            self.draw.choice([n for n in NAMES if n != self.keeper()]), timeout=PATIENCE
+        )
+
+    def kill_keeper(self) -> None:
+        self.replace(at if (at := self.keeper()) in self.mortal() else self.mortal()[0])
+
     def upgrade(self) -> None:
         self.version += 1
         log.warning("upgrade to version %d", self.version)
@@ -256,6 +293,10 @@ class Trial:
 
     def mortal(self) -> tuple[str, ...]:
         return NAMES if self.features & {F.DATA, F.REPLICATION} else NAMES[1:]
+
+    def keeper(self) -> str:
+        (table,) = (c for c in self.fabric.status()["channels"] if c["name"] == self.job.cards.name)
+        return next((stage["node"] for stage in table["stages"]), "")
 
     def places(self) -> list[str]:
         """Where the filter's code runs."""
@@ -312,6 +353,8 @@ class Trial:
         outputs = [*map(self.all_of, readers), *self.written()]
         for rows in outputs:
             self.job.check(rows, self.input)
+            if isinstance(self.job, Enrichment):
+                assert_same_by(self.job.time, rows, outputs[0])
         if isinstance(self.job, Window):
             for rows in outputs[1:]:
                 self.job.check_gained(rows, self.input)

@@ -12,6 +12,7 @@ from test_key_group_seeds import PLANTS as IN_KEY_GROUPS
 from test_seeds import check, kept, named
 
 from activebroker.core.combinations import combine
+from activebroker.directory.tables import barrier, key_holders, stretches
 from activebroker.filters.aligned import aligner
 from activebroker.node.dataplane.stage.cut_commit import CutCommit
 from activebroker.node.execution.supervisor import Supervisor
@@ -45,6 +46,21 @@ def _(original):
     return lambda times, *_: (times, None)
 
 
+@PLANTS.add("the versions of a table are not recorded", stretches, "assign")
+def _(original):
+    return lambda context, reader, *others: original(context, None, *others)
+
+
+@PLANTS.add("sync does not wait for the keeper", barrier.Barrier, "_hops")
+def _(original):
+    return lambda *_: iter(())
+
+
+@PLANTS.add("a reader is ahead of its supplier's keys", key_holders.Cap, "steps")
+def _(original):
+    return lambda *_: []
+
+
 # The first seed that finds each, in jobs with these features alone. The search continues from
 # there if the traffic has changed.
 FOUND = {
@@ -58,6 +74,9 @@ FOUND = {
     "saved output is not sent again": (1, F.JOIN, F.DATA, F.RESTART),
     "a sink ignores the mark of its earlier place": (8, F.SINK, F.DATA, F.RESTART),
     "a source begins a new stream at each start": (0, F.SOURCE, F.DATA, F.RESTART),
+    "the versions of a table are not recorded": (9, F.TABLE, F.LARGE_STATE),
+    "sync does not wait for the keeper": (3, F.AS_OF),
+    "a reader is ahead of its supplier's keys": (13, F.TABLE_KEYS),
 }
 
 
