@@ -92,8 +92,8 @@ def interest_of(
 
 def _with_keys(interest: Interest, envelope: Envelope, reader: Reader) -> Interest:
     """The interest of a filter that reads tables. Their keys may select its events only if it looks
-    each up with the version for its offset, and not when a watermark or partitioner releases it."""
-    if envelope.alignment or envelope.lineage.partitioned:
+    each up with the version for its offset, and not later, as an aligned or async filter does."""
+    if envelope.alignment or envelope.calls or envelope.lineage.partitioned:
         return interest
     # The filters below this one read a table at versions of their own.
     own = tables_in(interest.predicate or TRUE) - tables_in(interest.further)

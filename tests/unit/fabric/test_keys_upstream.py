@@ -126,3 +126,36 @@ def test_a_table_with_too_many_rows_sends_no_keys(fabric, monkeypatch):
         till.publish_batch([Payment(0), Payment(cards[0])])
         assert next(taken).content.card == cards[0]
     assert "too many rows" in pushed(fabric, alerts)
+
+
+@pytest.mark.parametrize("kind", ["map", "async", "each", "upgraded", "chain"])
+def test_other_kinds_of_filter(fabric, kind):
+    blocks, payments = fabric.channel("blocks", Payment), fabric.channel("payments", Payment)
+    blocked, bank, till = blocks.table(key="card"), blocks.supplier(), payments.supplier()
+
+    def is_blocked(p):
+        return p.card in blocked
+
+    async def asked(p):
+        return p.card in blocked
+
+    match kind:
+        case "map":
+            alerts = payments.map(lambda p: p if p.card in blocked else None, at="atlanta")
+        case "async":
+            alerts = payments.derive(asked, at="atlanta")
+        case "each":
+            alerts = payments.derive_each({"blocked": is_blocked}, at="atlanta")
+        case "upgraded":
+            alerts = payments.derive(lambda p: p.cents > 5, at="atlanta")
+            alerts.upgrade(is_blocked)
+        case "chain":
+            alerts = payments.derive(is_blocked).derive(is_blocked, at="atlanta")
+    taken = iter(alerts.subscribe())
+    for card in range(3):
+        bank.publish(Payment(card))
+        blocked.sync()
+        till.publish_batch([Payment(card + 1), Payment(card)])
+        assert next(taken).seq == 2 * card + 1
+    expected = "" if kind == "async" else f"{blocked.name}: 3 in a list of 24 bytes, at 1 process"
+    assert pushed(fabric, alerts) == expected

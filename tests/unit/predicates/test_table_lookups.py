@@ -6,14 +6,16 @@ import itertools
 from dataclasses import asdict, dataclass
 from typing import Any
 
+import duckdb
 import numpy as np
 import pyarrow as pa
 import pytest
 
 from activebroker import FIFOFilter
-from predicate_extract import extract
+from predicate_extract import Predicate, extract
 from predicate_extract.algebra.lookups import using_keys
 from predicate_extract.backends.columns import mask
+from predicate_extract.backends.sql import to_sql
 
 
 class Rows(dict[Any, Any]):
@@ -131,3 +133,11 @@ class Limits(FIFOFilter):
 def test_an_attribute_may_hold_the_table(target: tuple[Any, ...]) -> None:
     found = extract(*target, schema=SCHEMA, content=Payment)
     assert (str(found.predicate), found.stateful, found.exact) == (HAS, False, False)
+
+
+def test_sql_keeps_the_other_conditions() -> None:
+    predicate = Predicate.parse(f"{HAS} AND cents = 200")
+    assert Predicate.from_json(predicate.to_json()) == predicate
+    rows = duckdb.from_arrow(pa.Table.from_pylist(list(map(asdict, PAYMENTS)), SCHEMA))
+    found = rows.filter(to_sql(predicate, SCHEMA)[0]).fetchall()
+    assert found == [("a", 200), ("B", 200), (None, 200)]
