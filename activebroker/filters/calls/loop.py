@@ -67,7 +67,7 @@ class CallLoop(asyncio.SelectorEventLoop):
     def time(self) -> float:
         return self.clock() - self._paused
 
-    def call_soon(self, callback: Any, *args: Any, context: Context | None = None) -> Any:
+    def call_soon(self, callback: Any, *args: Any, context: Context | None = None) -> Any:  # type: ignore[override]
         """Every step of a task comes through here, also of the tasks that a call creates."""
         if context is not None and (call := context.get(CALL)) is not None and not call.done:
             callback, args = self._step, (call, callback, *args)

@@ -286,3 +286,23 @@ def test_a_members_filter_connects_only_if_it_needs_the_network(service):
             publish(supplier, range(30))
             assert take(events, 30) == service.calls == list(range(30))
             denied.errors.wait(30)
+
+
+def test_a_changing_table_does_not_limit_concurrency(fabric, orders, service):
+    rows, client = fabric.channel("rows", Order), Client(service.port)
+    known = rows.table(key="n")
+
+    async def ask(order: Order) -> Order:
+        await client.say(order.n)
+        return known[order.n]
+
+    asked = orders.map(ask, at="atlanta", timeout=60)
+    with asked.subscribe() as events, orders.supplier() as supplier, rows.supplier() as editor:
+        for n in range(3):
+            publish(editor, [n])
+            editor.flush()
+            known.sync()
+            publish(supplier, [n])
+            until(lambda: n in service.calls, "the call has begun", 20)  # noqa: B023
+        service.answers.set()
+        assert take(events, 3) == service.calls == [0, 1, 2]
