@@ -10,6 +10,7 @@ import hashlib
 import logging
 import re
 import threading
+from contextlib import suppress
 from dataclasses import replace
 from os import PathLike
 from pathlib import Path
@@ -17,12 +18,13 @@ from typing import Any, overload
 
 from msgspec import structs
 
-from activebroker.core.errors import EventRefused, InvalidArgument, LimitExceeded
+from activebroker.core.errors import EventRefused, InvalidArgument, LimitExceeded, UnknownConnector
 from activebroker.core.generics import T_co
 from activebroker.core.names import fitted
 from activebroker.core.timeouts import CLOSE_TIMEOUT, REQUEST_TIMEOUT
 from activebroker.events import JSON, Batch, TypeRegistry, describe, dump, type_of
 from activebroker.fabric.channel import Channel
+from activebroker.fabric.connectors import find
 from activebroker.fabric.session.membership import Membership
 from activebroker.fabric.shutdown import Closeable, time_left
 from activebroker.fabric.table_handle import Key, TableHandle, name_of, spec_of
@@ -141,6 +143,9 @@ class _StreamedTable(_SourcedTable[T_co]):
 
     def _fill(self) -> None:
         name = fitted(f"{self.name}.source")
+        if self._is_new:  # the source of a table that has expired would skip what it has read
+            with suppress(UnknownConnector):
+                find(self._membership, name).close()
         self._channel.add_source(self._url, at=self._at, name=name, **self._options)
 
 

@@ -63,7 +63,7 @@ class TableHandle(Table[T_co]):
             lease,
             since=starts({parent: since}),
         )
-        membership.derive_channel(deriving)
+        self._is_new = membership.derive_channel(deriving).later is None
         self._joined = membership
 
     @property

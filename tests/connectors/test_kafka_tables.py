@@ -141,7 +141,9 @@ def test_a_record_without_a_value_deletes_its_key(kafka, fabric):
     topic = kafka.topic()
     for id in (1, 2):
         kafka.send(topic, [json.dumps({"id": id})], key=str(id))
-    table = fabric.table(f"kafka://{kafka.plain}/{topic}?key=id", key="id")
+    table = fabric.table(url := f"kafka://{kafka.plain}/{topic}?key=id", key="id")
     assert 1 in table
     kafka.send(topic, [None], key="1")
     assert (table.get(1), table.get(2)) == (None, {"id": 2})
+    fabric.channel(table.name).close()  # as when its lease ends, the source stays
+    assert 2 in fabric.table(url, key="id")

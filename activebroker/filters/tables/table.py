@@ -36,11 +36,13 @@ class Table(Generic[T_co]):
     A lookup raises InvalidFilter for a key that no row could have, such as a number among strings.
     """
 
+    _original: Self  # of which `as_of` has made it
+
     def __init__(self, name: str, spec: TableSpec, type: EventType) -> None:
         self.name, self.spec, self.type = name, spec, type
         self.ref = TableRef(name, spec.time, spec.unit)
         self._own: View | None = None  # the program's
-        self._original: Self = self  # of which `as_of` has made it
+        self._original = self
 
     def __getitem__(self, key: object) -> T_co:
         if (content := self.get(key)) is None:

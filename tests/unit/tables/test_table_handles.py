@@ -50,6 +50,26 @@ def test_a_table_follows_a_file_that_is_rewritten(fabric, tmp_path, caplog):
         assert len(seen()) == 2
 
 
+def test_a_loaded_table_joins_with_an_upgrade_or_a_parameter(fabric):
+    one, two, three = (ab.load_table([{"id": id}], key="id") for id in (1, 2, 3))
+
+    class Known(ab.FIFOFilter):
+        parameters, table = ("table",), two
+
+        def enqueue(self, event):
+            if event.content["id"] in self.table:
+                super().enqueue(event)
+
+    rows = fabric.channel("rows", ab.Json)
+    known = rows.derive(lambda row: row["id"] in one)
+    changes = (lambda: None, lambda: known.upgrade(Known), lambda: known.reconfigure(table=three))
+    with known.subscribe(timeout=30) as events, rows.supplier() as supplier:
+        for expected, change in enumerate(changes, 1):
+            change()
+            supplier.publish_batch([{"id": id} for id in (1, 2, 3)])
+            assert next(iter(events)).content == {"id": expected}
+
+
 def test_asyncio():
     async def main():
         async with aio.open(ab.Fabric) as fabric:
