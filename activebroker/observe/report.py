@@ -117,6 +117,7 @@ class Derivation(msgspec.Struct, frozen=True):
     usage: Usage | None = None
     state_bytes: int | None = None
     stall: str = ""  # for whom its events have waited long, and what helps
+    tables: str = ""  # for which it waits; `stall` says why
 
 
 class Part(msgspec.Struct, frozen=True):

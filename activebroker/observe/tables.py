@@ -55,6 +55,9 @@ def tables(report: Report) -> RenderableType:
         marks = ((e.channel, e.watermark, e.waits_for, _count(e.waiting_events)) for e in timed)
         headings = "channel", "watermark", "waits for supplier", ">waiting"
         parts.append(_table("Event time", headings, marks))
+    if readers := [each for each in report.derivations if each.tables]:
+        why = ((e.channel, e.stall or f"It fetches the rows of {e.tables}.") for e in readers)
+        parts.append(_table("Waiting for tables", ("channel", "reason"), why))
     if report.connectors:
         parts.append(_connectors(report.connectors))
     if failing := [(each.name, each.error) for each in report.connectors if each.error]:

@@ -62,6 +62,7 @@ class StageStatus(msgspec.Struct, frozen=True):
     stall: str = ""  # for whom they have waited long, and what helps
     usage: Usage | None = None  # None: it has no worker process
     state_bytes: int | None = None  # in its last snapshot; None if it has taken none
+    tables: str = ""  # for which it waits; `stall` says why
 
 
 class PartStatus(msgspec.Struct, frozen=True):

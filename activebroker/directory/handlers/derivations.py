@@ -113,6 +113,8 @@ class Derivations:
                 yield from start_replays(self._context, self._wiring, parent)
             if body.sink is not None and isinstance(known, Sink):
                 yield from self._renew(known, body.sink)
+            if isinstance(known, Keeper) and is_parked(known):
+                yield from self._teardown.retry_with(known, body.envelope)
             return info
         if is_down:
             self._check_place(body, parent)

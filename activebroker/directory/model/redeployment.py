@@ -73,7 +73,7 @@ def found_again(
             return answer(later)
     else:
         later = _later(known, body)
-        if not later and _needs_code(known, body, is_parked):
+        if not (later or isinstance(known, Keeper)) and _needs_code(known, body, is_parked):
             return answer((), needs_code=True)
     if later is None:
         return None

@@ -30,6 +30,7 @@ from activebroker.directory.recovery.checkpoint_store import CheckpointStore
 from activebroker.directory.recovery.drain import drain
 from activebroker.directory.recovery.restart import Stages
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
+from activebroker.filters import Envelope
 from activebroker.protocol.messages import StateRefused
 from activebroker.protocol.orders import (
     AbandonInlet,
@@ -353,6 +354,13 @@ class Teardown:
                 yield from self.recover(channel, f"What ran the filter of channel {name!r} is gone")
             case Relay() as relay:
                 yield from self.lose_relay(relay)
+
+    def retry_with(self, keeper: Derived, envelope: Envelope) -> Change[None]:
+        """No place can run a table's keeper. Its rows are no pickles, so the same definition from
+        another Python reads them without a migration."""
+        keeper.take(envelope)
+        self._scheduler.ask_again(keeper.name)
+        yield from self.go_on(keeper.name)
 
     def lose_relay(self, relay: Relay) -> Change[None]:
         """Recover a relay whose place is gone. If no other place takes it, close its supplier."""

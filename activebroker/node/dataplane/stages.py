@@ -420,8 +420,9 @@ class Stages:
         if isinstance(work, RunStage):
             renew = self._context.registry.renew
             items = [each if isinstance(each, str) else renew(each) for each in work.items]
-            tables = self._plane.stages[work.stage].tables
-            work = replace(work, items=tuple(items), pins=tables.current, floor=tables.floor)
+            stage = self._plane.stages[work.stage]
+            pins = stage.tables.current if stage.replay.in_hand is None else stage.tables.newest
+            work = replace(work, items=tuple(items), pins=pins, floor=stage.tables.floor)
         self._context.effects.append(work)
 
     def _sweep(self, outlet: Outlet) -> None:

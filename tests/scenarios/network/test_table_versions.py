@@ -141,7 +141,7 @@ def test_events_see_the_rows_from_before_their_first_and_from_before_a_sync(at):
 FAULTS = ["reader", "counted", "groups", "both", "moving", "from supplier", "keeper moves"]
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow(sample=9)
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("seed", range(5))
 def test_a_recovered_reader_finds_the_same_rows_again(fault, seed, monkeypatch):

@@ -96,6 +96,20 @@ def test_a_replayed_dead_letter_finds_the_row_that_it_has_lacked(fabric, at):
     assert cents(events) == [9]
 
 
+def test_a_batch_that_has_filled_waits_for_the_versions_of_its_last_event(fabric):
+    table, sales = fabric.table([Line(1)], key="item"), fabric.channel("sales", Line)
+
+    def size(batch):
+        return {"cents": [len(batch) * (1 in table)] * len(batch)}
+
+    sizes = sales.map_batches(size, batch_size=3, max_wait=PATIENCE, output=ab.Json, at="atlanta")
+    events, till = sizes.subscribe(timeout=PATIENCE), sales.supplier()
+    for _ in range(9):
+        till.publish(Line(1))
+        table.sync()
+    assert [event.content["cents"] for event in islice(events, 9)] == [3] * 9
+
+
 def test_a_silent_table_holds_no_window_below_its_reader(fabric):
     prices, sales = fabric.channel("prices", Line), fabric.channel("sales", Line)
     table = prices.table("item", time="at")

@@ -9,6 +9,7 @@ import cuts_for_tests as cuts
 import key_groups_for_tests as key_groups
 import pytest
 import shared_groups_for_tests as shared_groups
+import stretches_for_tests as stretches
 from shop_for_tests import Order, deploy
 
 import activebroker as ab
@@ -87,6 +88,17 @@ def test_key_groups_resume_from_it(tmp_path):
             web.publish(key_groups.Visit("z", 100))
             found = [(each.content.user, each.content.at) for each in islice(events, 6)]
     assert found == [("f", 2), ("e", 2), ("d", 2), ("c", 2), ("b", 3), ("a", 3)]
+
+
+def test_a_reader_repeats_its_stored_versions_of_a_table(tmp_path, monkeypatch):
+    """`stretches_for_tests.py` wrote it. With only the newest version, the total is 400."""
+    shutil.copytree(Path(__file__).parent / "stored" / "stretches_1", tmp_path / "shop")
+    monkeypatch.chdir(tmp_path / "shop")
+    with ab.Fabric(["atlanta"], data="data") as fabric:
+        *_, sales, totals = stretches.deploy(fabric)
+        with totals.subscribe(timeout=30) as events, sales.supplier("till", keep=True) as till:
+            till.publish(stretches.Line("last"))
+            assert next(e.content.cents for e in events if e.content.item == "last") == 211
 
 
 @pytest.mark.slow

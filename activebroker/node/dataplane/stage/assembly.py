@@ -88,7 +88,7 @@ class Assembly:
         self.batcher = Batcher(operator.batches, self.inbox, deals) if operator.batches else None
         self._pace.has_fixed_time = operator.has_fixed_time
         self.order.changed(envelope)
-        self.tables.read(operator.tables, operator.commits)
+        self.tables.read(operator, envelope.predicate)
         if (operator.aligns or operator.merges) and not isinstance(self.order, TimeOrder):
             kind = TimeOrder if operator.aligns else RecordedOrder
             self.order = kind(spec, checkpointer, self.inbox, is_upgrade=self.state in BUSY)

@@ -23,11 +23,13 @@ from activebroker.node.dataplane.flow.inlet import offsets_after, supplier_of
 from activebroker.node.dataplane.stage.activity import UNREPEATABLE, Activity, Task, blocks
 from activebroker.node.dataplane.stage.checkpointer import Checkpointer
 from activebroker.node.dataplane.stage.inbox import Inbox, Item
+from activebroker.node.dataplane.stage.operators import Operator
 from activebroker.protocol.flows import Mark
 from activebroker.protocol.roles import PartRole
 from activebroker.protocol.specs import NOWHERE, Offset, of_suppliers
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.tables import PinTables, Stretch, TablesPinned
+from predicate_extract.algebra.lookups import IN_TABLE
 
 Pins = dict[str, Pin]
 
@@ -43,24 +45,28 @@ class TablePins(Activity):
         self.asked: PinTables | None = None
         self._inbox, self._checkpointer = inbox, checkpointer
         self._stretches: dict[str, deque[tuple[Offset, Pins]]] = {}  # by supplier
-        self._newest: Pins = {}
+        self.newest: Pins = {}
         self._ids: dict[str, int] = {}
         self._commits = self._recorded = False
+        self._is_free = False  # neither a record nor keys upstream keep it from the newest versions
+        self._batch = 0  # events that are run together
         self._is_stale = False  # the next run needs an answer to a question that is yet to be asked
         self.is_void = False  # so the answer that is under way does not count
         self._is_loaded = False
 
-    def read(self, refs: tuple[TableRef, ...], commits: bool) -> None:
-        """The filter, or its next version, reads these tables."""
-        self._commits = commits
-        if refs != self.refs:
-            self.refs, self.current, self._newest, self._ids = refs, {}, {}, {}
+    def read(self, operator: Operator, predicate: str) -> None:
+        """The stage has its filter, or the next version of that."""
+        self._commits = operator.commits
+        self._batch = 0 if operator.batches is None else operator.batches.size
+        self._is_free = operator.commits and IN_TABLE not in predicate
+        if (refs := operator.tables) != self.refs:
+            self.refs, self.current, self.newest, self._ids = refs, {}, {}, {}
             self._is_loaded = False
+            self._stretches.clear()
             self.refresh()
 
     def refresh(self) -> None:
-        """Forget all answers, so that the next run sees the tables as they are now."""
-        self._stretches.clear()
+        """Let the next run wait until `newest` has the tables as they are now."""
         self._is_stale, self.is_void = bool(self.refs), True
 
     @blocks(Task.RUN, *UNREPEATABLE, Task.REST, Task.SLEEP)
@@ -68,30 +74,28 @@ class TablePins(Activity):
         """The versions of tables for the next run are not known, or not here."""
         if not self.refs:
             return False
-        first = next(self._items(), None)
-        return self._is_stale or (first is not None and self._pins_of(first) is None)
+        return self._is_stale or any(self._pins_of(item) is None for item in self._next_items())
 
     @property
     def awaited(self) -> str:
         """For users: the tables that hold the filter up."""
         is_long = self.lacks_versions and (self.waits or not self._is_loaded)
-        return ", ".join({f"table {ref.name}": None for ref in self.refs}) if is_long else ""
+        return ", ".join({ref.name: None for ref in self.refs}) if is_long else ""
 
     def begin_piece(self, passes: Callable[[Item], bool]) -> Callable[[Item], bool]:
         """Returns a test for the item before which the piece ends."""
         if not self.refs or (first := next(self._items(), None)) is None:
             return passes
         pins = self._pins_of(first)
-        self.current = pins or self._newest
+        self.current = pins or self.newest
         return lambda item: passes(item) or self._pins_of(item) != pins
 
     def question(self, spec: StageSpec, types: TypeRegistry) -> PinTables | None:
         """What to ask the directory now, once. Call it before the stage takes events."""
-        recorded, inputs = (
-            self._checkpointer.recovers and not self._commits,
-            self._checkpointer.inputs,
-        )
-        if recorded and not self._recorded:
+        inputs = self._checkpointer.inputs
+        recorded = self._checkpointer.recovers and not self._commits
+        if recorded and not self._recorded:  # it is about to leave its suppliers
+            self._stretches.clear()
             self.refresh()
         self._recorded = recorded
         if self.asked is not None:
@@ -126,19 +130,33 @@ class TablePins(Activity):
             return
         self._is_stale = False
         self._is_loaded |= bool(answer.stretches)
-        self._newest = {name: store.pin() for name, store in stores.items()}
+        self.newest = {name: store.pin() for name, store in stores.items()}
         if not self._stretches:
-            self.current = self._newest
+            self.current = self.newest
         for stretch in answer.stretches:
             known = self._stretches.setdefault(stretch.supplier, deque())
             if not known or known[-1][0] < stretch.upto:
                 # Only a version that is not on record can have fallen below the floor.
                 pins = {n: e.pin(max(stretch.versions[n], e.floor)) for n, e in stores.items()}
                 known.append((stretch.upto, pins))
+        if self._is_free:  # then no change of a table ends a piece, which async calls would feel
+            self._stretches = {
+                n: deque([(e[-1][0], self.newest)]) for n, e in self._stretches.items()
+            }
         self._cut()
 
     def _items(self) -> Iterator[Item]:
         return (item for _, item in self._inbox.items if not isinstance(item, Mark))
+
+    def _next_items(self) -> list[Item]:
+        """Those of a whole batch, if that is here; else the first."""
+        items, events = [], 0
+        for item in self._items():
+            items.append(item)
+            events += item.batch.num_rows if isinstance(item, Chunk) else 0
+            if events >= self._batch:
+                return items
+        return items[:1]
 
     def _pins_of(self, item: Item) -> Pins | None:
         known = self._stretches.get(supplier_of(item), ())
