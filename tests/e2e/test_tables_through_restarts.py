@@ -14,6 +14,29 @@ import activebroker as ab
 
 
 @pytest.mark.slow
+def test_without_data_a_table_is_made_again_before_its_older_reader_and_is_reported(
+    tmp_path, caplog
+):
+    with (
+        closing(Plain(tmp_path, "atlanta")) as plain,
+        ab.connect(plain.address, plain.key) as fabric,
+    ):
+        prices, sales = fabric.channel("prices", ab.Json), fabric.channel("sales", ab.Json)
+        reader = sales.map(lambda sale: {"known": None})
+        table = prices.table("item")
+        prices.supplier().publish({"item": "tea"})
+        reader.upgrade(ab.Map(lambda sale: {"known": "tea" in table}))
+        events, till = iter(reader.subscribe(timeout=60)), sales.supplier()
+        till.publish({})
+        assert next(events).content == {"known": True}
+        os.kill(plain.pid("atlanta"), signal.SIGKILL)
+        till.publish({})
+        plain.start_first_again()
+        assert next(events).content == {"known": False}
+        assert "has lost its earlier rows" in caplog.text
+
+
+@pytest.mark.slow
 def test_events_that_wait_for_their_versions_are_filtered_once_after_the_restart(tmp_path):
     options = "--data", str(tmp_path / "data")
     with (
