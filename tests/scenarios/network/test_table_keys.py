@@ -81,12 +81,15 @@ class BlockList(Scene):
         source.publish(*groups)
 
     def sends(self, source, key):
-        """Whether an event with this key leaves its supplier."""
-        totals = source.host.node.plane.outlets[source.outlet].totals
-        dropped = totals.offered_events - totals.sent_events
+        """Whether no outlet drops an event with this key."""
+        before = self.dropped()
         self.pay(source, key)
         self.net.run_for(2.0)
-        return totals.offered_events - totals.sent_events == dropped
+        return self.dropped() == before
+
+    def dropped(self):
+        outlets = (each for host in self.net.alive() for each in host.node.plane.outlets.values())
+        return sum(each.totals.offered_events - each.totals.sent_events for each in outlets)
 
     def check(self, sink, begins=None):
         for name, events in self.events.items():
@@ -114,7 +117,7 @@ def play(seed, route):
     if route == "relays":
         scene.offload(sources[0], "dallas")
     scene.sends(sources[0], 0)
-    assert route in ("log", "filter") or not scene.sends(sources[0], 99)
+    assert not scene.sends(sources[0], 99)
     second, crash = rng.randrange(50), rng.randrange(60)
     for step in range(30):
         scene.toggle(step + 1 if rng.random() < 0.6 else rng.randrange(step + 1))
@@ -135,9 +138,8 @@ def play(seed, route):
             scene.pay(rng.choice(sources), step + 1, step, rng.randrange(40))
             scene.net.run_for(rng.expovariate(20))
     scene.net.run_for(FOUND_LOST)
-    scene.sends(sources[0], 99)
-    outlets = [each for host in scene.net.alive() for each in host.node.plane.outlets.values()]
-    assert any(each.totals.sent_events < each.totals.offered_events for each in outlets)
+    scene.sends(sources[0], 0)
+    assert not scene.sends(sources[0], 99)
     scene.close()
     scene.close("rows")
     scene.settle()
