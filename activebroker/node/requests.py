@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 from activebroker.core.errors import (
     ActiveBrokerError,
     Cause,
+    Closed,
     ProtocolError,
     Unreachable,
 )
@@ -27,27 +29,35 @@ from activebroker.node.totals import totals
 from activebroker.protocol.messages import Call
 from activebroker.protocol.orders import Order
 from activebroker.protocol.portions import Help
-from activebroker.protocol.requests import ChangeRequest, Join, Leave, Question
-from activebroker.protocol.tables import ReadTable
+from activebroker.protocol.requests import ChangeRequest, CloseChannel, Join, Leave, Question
+from activebroker.protocol.tables import ReadTable, TableState
 from activebroker.protocol.totals import ReportTotals
 
 log = logging.getLogger(__name__)
 
 
-def make_request(node: Components, request: RequestMade) -> None:
+def make_request(node: Components, request: RequestMade, gone: TableState | None = None) -> None:
+    """`gone`: the state of a table that an earlier attempt could not read."""
+
     def done(result: Any, error: ActiveBrokerError | None) -> None:
         if isinstance(request.body, Join) and error is None:
             node.peers.members = {member.name: member for member in result}
         if isinstance(request.body, Leave) and node.orphaned:
             error = None  # it is in no fabric, as it asked; the last broker hears no more
+        if isinstance(request.body, CloseChannel):
+            node.plane.tables.release(PROGRAM, request.body.name)
+        if gone is not None and result == gone:
+            error = Closed("The table cannot be read any more. Make a new table.")
         if isinstance(request.body, ReadTable) and error is None:
-            node.plane.tables.follow(PROGRAM, {request.body.channel: result}, fetched)
+            node.plane.tables.follow(
+                PROGRAM, {request.body.channel: result}, partial(fetched, result)
+            )
         else:
             node.context.effects.append(Reply(request.id, result, error))
 
-    def fetched(stores: Stores | None) -> None:
+    def fetched(state: TableState, stores: Stores | None) -> None:
         if stores is None:
-            make_request(node, request)
+            make_request(node, request, state)
         else:
             node.context.effects.extend(Reply(request.id, e.pin()) for e in stores.values())
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 
+from activebroker.core.errors import PayloadRefused
 from activebroker.filters.tables.store import TableStore, head_of
 from activebroker.node.context import Context
 from activebroker.node.dataplane.block_cache import AT_ONCE
@@ -48,7 +49,7 @@ class TableReplicas:
         self, user: int, tables: Mapping[str, TableState], done: Callable[[Stores | None], None]
     ) -> None:
         """Bring copies up to these states, or later ones. `done` gets None if a state has been
-        replaced, and its blocks are gone."""
+        replaced, and its blocks are gone; or if they are damaged."""
         copies = {name: self._copy(user, name, table.id) for name, table in tables.items()}
 
         def advance(found: object = ()) -> None:
@@ -58,15 +59,19 @@ class TableReplicas:
                 if head_of(state := tables[name].state).version > copy.store.version:
                     if lacking := [e for e in copy.store.lacks(state) if e not in copy.found]:
                         return self.read(lacking, advance, copy.found)
-                    copy.store.follow(state, copy.found)
+                    try:
+                        copy.store.follow(state, copy.found)
+                    except PayloadRefused:
+                        return done(None)
                     copy.found.clear()
             return done({name: copy.store for name, copy in copies.items()})
 
         advance()
 
-    def release(self, user: int) -> None:
+    def release(self, user: int, table: str | None = None) -> None:
         for key, copy in list(self.copies.items()):
-            copy.users.discard(user)
+            if table in (None, key[0]):
+                copy.users.discard(user)
             if not copy.users:
                 del self.copies[key]
 

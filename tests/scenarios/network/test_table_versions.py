@@ -26,6 +26,7 @@ from activebroker.filters.shipping.system_envelopes import pack_keeper
 from activebroker.filters.tables.reference import TableSpec
 from activebroker.filters.tables.table import Table
 from activebroker.protocol.requests import (
+    CloseChannel,
     CloseSupplier,
     Derive,
     OpenChannel,
@@ -308,6 +309,21 @@ def test_the_versions_of_a_supplier_that_is_lost_with_its_reader_are_given_up(mo
         rows.publish(0)
         shop.net.run_for(2)
         assert stretches.floor(shop.directory.graph, shop.derived("t")) == oldest
+
+
+@pytest.mark.parametrize("block", [None, bytes(9)], ids=["missing", "damaged"])
+def test_a_table_whose_rows_cannot_be_read_is_an_error(block):
+    shop = Shop()
+    shop.table()
+    shop.rows().publish(0)
+    shop.sync()
+    shop.host("hub").workers.store.blocks[shop.derived("t").blocks[0]] = block
+    with pytest.raises(Closed, match="cannot be read"):
+        shop.ask("west", ReadTable("t", 10.0))
+    shop.until(sink := shop.read(), 1)
+    assert "cannot be read" in str(sink.intake.error)
+    shop.ask("west", CloseChannel("t"))
+    assert not shop.host("west").node.plane.tables.copies
 
 
 def test_a_process_has_one_copy_for_all_its_readers():

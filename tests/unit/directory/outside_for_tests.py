@@ -79,6 +79,7 @@ class Fabric:
             incarnation=lambda node: self.incarnations.get(node, 0),
             set_timer=self._set_timer,
             now=lambda: self.time,
+            read_blocks=lambda names, done, found: done(None),
         )
         self.context = Context(self.member("hub"), self.outside)
         self.graph, self.members = self.context.graph, self.context.members
