@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from activebroker.fabric.loaded_table import load_table
     from activebroker.fabric.table_handle import TableHandle
     from activebroker.filters import Failure, FIFOFilter, KeyedFilter, predicate_of
-    from activebroker.filters.calls.options import Async
+    from activebroker.filters.call_options import Async
     from activebroker.filters.event_time.settings import Watermark
     from activebroker.filters.intercepts import Flow, Load, Subscribers
     from activebroker.filters.needs import Needs
@@ -119,7 +119,7 @@ _MODULES = {
     "activebroker.filters.rules.loader": "NotLoaded Rules load_rules",
     "activebroker.filters.shared": "Shared",
     "activebroker.filters.statedict": "StateDict",
-    "activebroker.filters.calls.options": "Async",
+    "activebroker.filters.call_options": "Async",
     "activebroker.filters.transforms.map": "FlatMap Map",
     "activebroker.filters.tables.table": "Table",
     "activebroker.runtime": "Gap",

@@ -14,8 +14,7 @@ from activebroker.aio.dead_letters import DeadLetters
 from activebroker.aio.subscription import Subscription
 from activebroker.aio.supplier import Supplier
 from activebroker.aio.table import TableHandle
-from activebroker.aio.transforms import Transforms, deriving
-from activebroker.aio.wrapper import Opening, awaited, making, opening
+from activebroker.aio.wrapper import Opening, Wrapper, awaited, making, opening
 from activebroker.core import deprecated
 from activebroker.core.generics import T
 from activebroker.events import Event, EventType
@@ -23,8 +22,20 @@ from activebroker.events.match import Match
 from activebroker.fabric.callbacks.signature import check_callback
 from activebroker.fabric.requests.since import Since
 from activebroker.fabric.table_handle import Key, TableOptions
-from activebroker.fabric.type_hints import Placement, Record, Selector, Transformer
-from activebroker.filters.calls.options import Async
+from activebroker.fabric.type_hints import (
+    BatchFunction,
+    BatchOptions,
+    MapOptions,
+    Mapper,
+    Model,
+    Placement,
+    Record,
+    Selector,
+    Several,
+    Transformer,
+    Where,
+)
+from activebroker.filters.call_options import Async
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.transforms.transform import Transform
 from activebroker.node.group_member import EVERY
@@ -33,7 +44,14 @@ from activebroker.runtime import Gap, WhenSlow
 from predicate_extract import Extraction, Predicate
 
 
-class Channel(Transforms[T]):
+def deriving(method: Callable[..., blocking.Channel]) -> Any:
+    """The method that awaits a derived channel, and closes it if the caller is cancelled."""
+    return making(
+        method, lambda made, calls: Channel(made, calls), undo=blocking.Channel._take_back
+    )
+
+
+class Channel(Wrapper[blocking.Channel[T]]):
     """Suppliers put events in, consumers subscribe, filters derive new channels."""
 
     move = awaited(blocking.Channel.move)
@@ -98,8 +116,76 @@ class Channel(Transforms[T]):
             keep_bytes: int | None = ...,
             keep_seconds: float | None = ...,
         ) -> Channel[T]: ...
+        @overload
+        async def map(
+            self, function: Mapper[T, object], *, output: type[Record], **kw: Unpack[MapOptions]
+        ) -> Channel[Record]: ...
+        @overload
+        async def map(
+            self, function: Mapper[T, Record | None], **kw: Unpack[MapOptions]
+        ) -> Channel[Record]: ...
+        @overload
+        async def map(
+            self,
+            function: Mapper[T, object],
+            *,
+            output: object = ...,
+            **kw: Unpack[MapOptions],
+        ) -> Channel: ...
+        async def map(self, function: object, **options: Any) -> Channel: ...
+        @overload
+        async def flat_map(
+            self, function: Mapper[T, object], *, output: type[Record], **kw: Unpack[MapOptions]
+        ) -> Channel[Record]: ...
+        @overload
+        async def flat_map(
+            self, function: Mapper[T, Several[Record]], **kw: Unpack[MapOptions]
+        ) -> Channel[Record]: ...
+        @overload
+        async def flat_map(
+            self,
+            function: Mapper[T, object],
+            *,
+            output: object = ...,
+            **kw: Unpack[MapOptions],
+        ) -> Channel: ...
+        async def flat_map(self, function: object, **options: Any) -> Channel: ...
+        @overload
+        async def map_batches(
+            self,
+            function: BatchFunction,
+            *,
+            output: type[Record],
+            where: Where[T] = ...,
+            **kw: Unpack[BatchOptions],
+        ) -> Channel[Record]: ...
+        @overload
+        async def map_batches(
+            self,
+            function: type[Model[Record]],
+            *,
+            where: Where[T] = ...,
+            **kw: Unpack[BatchOptions],
+        ) -> Channel[Record]: ...
+        @overload
+        async def map_batches(
+            self, function: BatchFunction, *, where: Where[T] = ..., **kw: Unpack[BatchOptions]
+        ) -> Channel[T]: ...
+        @overload
+        async def map_batches(
+            self,
+            function: BatchFunction,
+            *,
+            output: object,
+            where: Where[T] = ...,
+            **kw: Unpack[BatchOptions],
+        ) -> Channel: ...
+        async def map_batches(self, function: object, **options: Any) -> Channel: ...
 
     else:
+        map = deriving(blocking.Channel.map)
+        flat_map = deriving(blocking.Channel.flat_map)
+        map_batches = deriving(blocking.Channel.map_batches)
         table = making(blocking.Channel.table, TableHandle)
         supplier = opening(blocking.Channel.supplier, Supplier)
         derive = deriving(blocking.Channel.derive)

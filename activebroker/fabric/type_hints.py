@@ -11,7 +11,7 @@ from msgspec import Struct
 from activebroker.events import Event
 from activebroker.fabric.requests.since import Since
 from activebroker.filters import FIFOFilter
-from activebroker.filters.calls.options import CallOptions
+from activebroker.filters.call_options import CallOptions
 from activebroker.spark import SparkPlace
 from predicate_extract import Predicate
 

@@ -3,7 +3,8 @@
 from activebroker.filters.filter import FIFOFilter, FunctionFilter
 from activebroker.filters.key_selector import in_utc, key_fields
 from activebroker.filters.keyed import KeyedFilter
-from activebroker.filters.runners.keyed_runner import KeyedRunner, make_runner
+from activebroker.filters.runner_choice import make_runner
+from activebroker.filters.runners.keyed_runner import KeyedRunner
 from activebroker.filters.runners.results import Failure, RunResult
 from activebroker.filters.runners.runner import SHARED, FilterRunner, Runner
 from activebroker.filters.shipping.analysis import analyse, predicate_of

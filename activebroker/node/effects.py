@@ -15,7 +15,7 @@ from activebroker.core.errors import ActiveBrokerError
 from activebroker.events import Batch, in_order
 from activebroker.events.positioned import Positions
 from activebroker.filters import Envelope
-from activebroker.filters.calls.options import Offer
+from activebroker.filters.call_options import Offer
 from activebroker.filters.event_time.alignment import Facts
 from activebroker.filters.intercepts import Interception
 from activebroker.filters.shared import News

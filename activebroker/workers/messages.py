@@ -23,7 +23,7 @@ from activebroker.core.encoding import encoded
 from activebroker.core.errors import ProtocolError
 from activebroker.events import TypeDescription
 from activebroker.filters import Failure
-from activebroker.filters.calls.options import Uptake
+from activebroker.filters.call_options import Uptake
 from activebroker.filters.event_time.alignment import Standing
 from activebroker.workers.policy import Grant
 from derivation.protocol import State

@@ -18,7 +18,7 @@ from types import FunctionType
 from activebroker.core.errors import EventTypeError
 from activebroker.events import EventType
 from activebroker.filters import FIFOFilter, FilterSpec, KeyedFilter
-from activebroker.filters.calls.options import is_async, routine_of
+from activebroker.filters.call_options import is_async, routine_of
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.filter import FunctionFilter
 from activebroker.filters.pickling.origins import is_users_own

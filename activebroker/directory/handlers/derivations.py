@@ -23,6 +23,7 @@ from activebroker.core.limits import MAX_KEY_GROUPS
 from activebroker.directory.engine.changes import AwaitStored, Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.wiring import Wiring
+from activebroker.directory.handlers.table_references import check_name, check_tables, with_defaults
 from activebroker.directory.logs.replays import plan_replays, remind_later, start_replays
 from activebroker.directory.logs.required_logs import log_notices
 from activebroker.directory.model.channels import Channel, Derived, Junction, Root
@@ -52,7 +53,6 @@ from activebroker.directory.placement.leases import Leases
 from activebroker.directory.plans.deployment import deploy
 from activebroker.directory.plans.planner import Input, default_name, plan_for
 from activebroker.directory.recovery.teardown import Teardown
-from activebroker.directory.tables.references import check_name, check_tables, with_defaults
 from activebroker.events import ANY, describe
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.requests import Derive

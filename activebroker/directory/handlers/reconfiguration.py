@@ -27,6 +27,7 @@ from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.pushdown import Pushdown
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.stopped_upgrades import StoppedUpgrades
+from activebroker.directory.handlers.table_references import check_tables, forget_unread
 from activebroker.directory.handlers.upgrades import (
     LATE,
     STAYS,
@@ -43,7 +44,6 @@ from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import JoinBranch, Log, Merger, Sequencer, Sink
-from activebroker.directory.tables.references import check_tables, forget_unread
 from activebroker.filters import Envelope
 from activebroker.filters.shipping.next_version import history, version_of
 from activebroker.matching import EVERYTHING, Interest, union

@@ -16,8 +16,7 @@ from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.derivation import Next, NoCheckpoint
 from activebroker.directory.model.parts import SUPPLIER
 from activebroker.directory.model.roles import Keeper, Log, Partitioner
-from activebroker.directory.recovery import dead_letters
-from activebroker.directory.tables import stretches
+from activebroker.directory.recovery import dead_letters, stretches
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.flows import BEGUN
 from activebroker.protocol.messages import CheckpointStored, CheckpointTaken, CutsMade, CutsStored

@@ -25,13 +25,13 @@ from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.handlers.idleness import Inquiry
 from activebroker.directory.handlers.sources import Sources
+from activebroker.directory.handlers.table_references import may_read, table_named
 from activebroker.directory.model.channels import Channel, Derived, Root
 from activebroker.directory.model.roles import Keeper
 from activebroker.directory.model.streams import announced_to
-from activebroker.directory.tables import stretches
+from activebroker.directory.recovery import stretches
 from activebroker.directory.tables.barrier import Barrier, is_supplied, lineage
 from activebroker.directory.tables.key_pushdown import KeyPushdown
-from activebroker.directory.tables.references import may_read, table_named
 from activebroker.protocol.specs import Member
 from activebroker.protocol.tables import PinTables, SyncTable, TablesPinned, TableState
 from activebroker.protocol.watermarks import Warn

@@ -9,8 +9,8 @@ from contextvars import ContextVar
 from typing import Any
 
 from activebroker.events import Event
+from activebroker.filters.call_options import is_per_place, owner_of
 from activebroker.filters.calls.loop import CallLoop
-from activebroker.filters.calls.options import is_per_place, owner_of
 from activebroker.filters.filter import CURRENT, FIFOFilter, FunctionFilter, refuse_unrun, truth
 from activebroker.filters.transforms.map import Map
 

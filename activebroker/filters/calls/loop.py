@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 
 from activebroker.core.errors import DeadlineExceeded, InvalidFilter
 from activebroker.events import Event
-from activebroker.filters.calls.options import Calls
+from activebroker.filters.call_options import Calls
 from activebroker.filters.runners.results import Failure
 from activebroker.filters.runners.watch import WATCH
 

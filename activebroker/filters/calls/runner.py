@@ -21,16 +21,12 @@ from functools import cached_property, partial
 from itertools import accumulate
 from typing import Any, Self
 
-from msgspec import structs
-
 from activebroker.core.timeouts import CALL_DRAIN_TIMEOUT
 from activebroker.events import Batch, Event, sketch
+from activebroker.filters.call_options import Offer, Uptake
 from activebroker.filters.calls.client import DURING_CALLS, Client, set_transient
 from activebroker.filters.calls.loop import BEAT, CALL, LOOP, Attempts, Call, CallLoop
-from activebroker.filters.calls.options import Offer, Uptake
 from activebroker.filters.filter import CURRENT, FIFOFilter, FunctionFilter
-from activebroker.filters.partitioned.key_group import RowGroup
-from activebroker.filters.partitioned.parcels import batches_of, parcels_in
 from activebroker.filters.runners.join_runner import JoinRunner
 from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
 from activebroker.filters.runners.runner import FilterRunner
@@ -321,18 +317,3 @@ class AsyncRunner(FilterRunner):
 
 class AsyncJoinRunner(AsyncRunner, JoinRunner):
     """Runs an async filter with several parents."""
-
-
-class AsyncRowGroup(AsyncRunner, RowGroup):
-    """Runs one key group of an async filter. Its calls run ahead into the next parcels."""
-
-    def run(self, items: Sequence[Batch | str], context: RunContext = NO_CONTEXT) -> RunResult:
-        if (offer := context.offer) is not None:  # the rows of its items are parcels
-            context = structs.replace(context, offer=Offer((False,) * len(items), offer.drains))
-        return super().run(items, context)
-
-    def _batches_in(self, item: Batch | str, context: RunContext) -> list[Batch]:
-        if isinstance(item, str) or not context.spans:
-            return super()._batches_in(item, context)
-        types = self._payload.types
-        return [batch for _, parcel in parcels_in(item) for batch in batches_of(parcel, types)]

@@ -30,8 +30,8 @@ def part_runner(payload: Payload, envelope: Envelope, part: Part) -> FilterRunne
         runner = (KeyedPartitioner if keyed else OperatorPartitioner)(*given)
     elif part.role == PARTITIONER:
         runner = (SharedPartitioner if envelope.shared else Partitioner).of(*given)
-    elif envelope.calls is not None:
-        from activebroker.filters.calls.runner import AsyncRowGroup  # asyncio takes a while
+    elif envelope.calls is not None:  # imported here, since asyncio takes a while
+        from activebroker.filters.partitioned.async_group import AsyncRowGroup
 
         runner = AsyncRowGroup.of(*given)
     elif keyed:

@@ -294,14 +294,3 @@ class KeyedJoinRunner(JoinRunner, KeyedRunner):
 
 def keyed_runner(payload: Payload, envelope: Envelope, channel: str) -> KeyedRunner:
     return (KeyedJoinRunner if payload.parents else KeyedRunner).of(payload, envelope, channel)
-
-
-def make_runner(payload: Payload, envelope: Envelope, channel: str) -> FilterRunner:
-    """What runs a filter in this process, with its events in the order in which they come."""
-    if issubclass(payload.cls, KeyedFilter):
-        return keyed_runner(payload, envelope, channel)
-    if envelope.calls is not None:  # imported here, since asyncio takes a while
-        from activebroker.filters.calls.runner import AsyncJoinRunner, AsyncRunner
-
-        return (AsyncJoinRunner if payload.parents else AsyncRunner).of(payload, envelope, channel)
-    return (JoinRunner if payload.parents else FilterRunner).of(payload, envelope, channel)

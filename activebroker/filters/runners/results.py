@@ -11,7 +11,7 @@ import msgspec
 
 from activebroker.core.errors import TEXT, error_line, shortened
 from activebroker.events import Batch
-from activebroker.filters.calls.options import Offer, Uptake
+from activebroker.filters.call_options import Offer, Uptake
 from activebroker.filters.event_time.alignment import Facts, Standing
 from activebroker.filters.shared import Update
 

@@ -18,7 +18,7 @@ from activebroker.events import (
     ANY,
     EventType,
 )
-from activebroker.filters.calls.options import Async, declared_options, is_async
+from activebroker.filters.call_options import Async, declared_options, is_async
 from activebroker.filters.declarations import UNSET, declared, parameters
 from activebroker.filters.event_time.operator import Inputs, Operator
 from activebroker.filters.filter import FIFOFilter, FunctionFilter
@@ -32,11 +32,12 @@ from activebroker.filters.shipping.validation import (
     check_async,
     check_class,
     check_function,
+    check_mapper,
     warn_of_contents,
 )
 from activebroker.filters.transforms.map import FlatMap, Map
 from activebroker.filters.transforms.output_type import name_of
-from activebroker.filters.transforms.transform import Transform
+from activebroker.filters.transforms.transform import BatchTransform, Transform
 from predicate_extract import Extraction
 
 
@@ -193,8 +194,10 @@ class FilterSpec:
         elif self.cls is FunctionFilter:
             check_function(self.name, self.args[0])
             warn_of_contents(self.name, self.args[0])
-        elif self.transform is not None:
-            self.transform._check(self.name)
+        elif issubclass(self.cls, Map):
+            check_mapper(self.cls, self.name, self.written, self.cls._many)
+        elif isinstance(self.instance, BatchTransform):
+            self.instance._check(self.name)
         elif self.operator is None:
             check_class(self.cls, self.args, self.instance, found)
 

@@ -18,7 +18,7 @@ from activebroker.events import (
     EventType,
     describe,
 )
-from activebroker.filters.calls.options import Calls, is_per_place
+from activebroker.filters.call_options import Calls, is_per_place
 from activebroker.filters.declarations import (
     UNSET,
     declared,

@@ -25,7 +25,7 @@ from activebroker.events import (
     TypeDescription,
 )
 from activebroker.filters.batch_limits import BatchLimits
-from activebroker.filters.calls.options import Calls
+from activebroker.filters.call_options import Calls
 from activebroker.filters.event_time.alignment import Alignment
 from activebroker.filters.event_time.progress import Tracking
 from activebroker.filters.needs import Needs

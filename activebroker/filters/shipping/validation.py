@@ -15,7 +15,7 @@ from activebroker.core import annotated
 from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import FilterWarning, InvalidFilter
 from activebroker.events import sketch
-from activebroker.filters.calls.options import routine_of
+from activebroker.filters.call_options import routine_of
 from activebroker.filters.declarations import (
     SETTINGS,
     UNSET,

@@ -8,10 +8,9 @@ from typing import Any, ClassVar, Literal
 
 from activebroker.core.errors import InvalidFilter
 from activebroker.events import Event, EventType
-from activebroker.filters.calls.options import is_async
+from activebroker.filters.call_options import is_async
 from activebroker.filters.filter import refuse_unrun
 from activebroker.filters.needs import Needs
-from activebroker.filters.shipping.validation import check_mapper
 from activebroker.filters.transforms.output_type import (
     Path,
     class_at,
@@ -60,9 +59,6 @@ class Map(Transform):
 
     def _output_for(self, events: EventType) -> type | None:
         return class_at(events, self._part) if self._part else self._output
-
-    def _check(self, name: str) -> None:
-        check_mapper(type(self), name, self.function, self._many)
 
     def enqueue(self, event: Event[Any]) -> None:
         self._forwarded += map(event.replace, self._contents(self.function(event.content)))

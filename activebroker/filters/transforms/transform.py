@@ -49,9 +49,6 @@ class Transform(FIFOFilter[Any]):
         """`_output`, where that depends on the type of the input."""
         return self._output
 
-    def _check(self, name: str) -> None:
-        """Raise InvalidFilter if it is evident that the function cannot work."""
-
     def _extraction(self, extract: Extract, events: EventType, header: bool) -> Extraction:
         """Which events it needs, and what else is known of it."""
         raise NotImplementedError
@@ -78,6 +75,9 @@ class BatchTransform(Transform):
     @property
     def _limits(self) -> BatchLimits:
         raise NotImplementedError
+
+    def _check(self, name: str) -> None:
+        """Raise InvalidFilter if it is evident that the function cannot work."""
 
     def _mapper(
         self, input: EventType, output: EventType, channel: str, scope: Hashable

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from msgspec.structs import replace
 
 from activebroker.core.errors import Cause, Closed, flatten
-from activebroker.directory.engine.context import Done
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.stage.activity import Task
 from activebroker.node.dataplane.stage.filter_change import FilterChange
@@ -14,6 +15,8 @@ from activebroker.node.dataplane.stage.states import BUSY, StageState
 from activebroker.node.dataplane.table_replicas import Stores
 from activebroker.protocol.tables import AwaitInput, TablesPinned, TableState
 from derivation.protocol import Error
+
+Done = Callable[[bool | None, None], None]  # answers an order: whether the barrier has passed
 
 
 def _closed(table: str, what: str) -> Error:

@@ -12,9 +12,9 @@ from itertools import islice
 
 from activebroker.core.errors import PayloadRefused
 from activebroker.filters.tables.store import TableStore, head_of
+from activebroker.node.block_compression import unpack
 from activebroker.node.context import Context
 from activebroker.node.dataplane.block_cache import AT_ONCE
-from activebroker.node.execution.block_store import unpack
 from activebroker.protocol.blocks import FetchBlock
 from activebroker.protocol.frame import Buffers
 from activebroker.protocol.tables import TableState

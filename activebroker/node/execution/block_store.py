@@ -11,16 +11,13 @@ from collections import Counter
 from collections.abc import Callable, Iterable, MutableMapping
 from contextlib import AbstractContextManager, nullcontext
 
-import pyarrow as pa
-
 from activebroker.filters import Envelope, Payload
 from activebroker.filters.state.blocks import BLOCK_BYTES, Ahead
+from activebroker.node.block_compression import HEAD, pack, unpack
 from activebroker.node.effects import DropBlocks, ReadAhead, ReadBlock, StoreBlock
 from activebroker.node.inputs import BlockRead, BlockStored, StateRead
 
 log = logging.getLogger(__name__)
-HEAD = 8  # bytes before a packed block: its length if it is compressed, otherwise 0
-SAMPLE = 4096  # bytes of a block that tell whether it is worth compressing
 
 StoreWork = StoreBlock | ReadBlock | DropBlocks
 
@@ -97,19 +94,3 @@ class Store:
         except BaseException as error:  # noqa: BLE001 - user code; the move will meet it, and tell
             log.info("the state of channel %r was not read ahead: %r", work.channel, error)
         return [StateRead(work.channel)]
-
-
-def pack(block: bytes) -> bytes:
-    """A block for the wire and the disk: compressed, if that saves an eighth of it."""
-    sample = memoryview(block)[len(block) // 2 :][:SAMPLE]
-    if 8 * len(pa.compress(sample, "zstd")) <= 7 * len(sample):
-        compressed: bytes = pa.compress(block, "zstd", asbytes=True)
-        return len(block).to_bytes(HEAD) + compressed
-    return bytes(HEAD) + block
-
-
-def unpack(packed: bytes) -> bytes:
-    if length := int.from_bytes(packed[:HEAD]):
-        block: bytes = pa.decompress(memoryview(packed)[HEAD:], length, "zstd", asbytes=True)
-        return block
-    return packed[HEAD:]

@@ -10,7 +10,7 @@ from activebroker.batches.map_batches import MapBatches
 from activebroker.events import EventType
 from activebroker.events.match import match_type
 from activebroker.filters import Envelope, FilterSpec, analyse, pack
-from activebroker.filters.calls.options import Async
+from activebroker.filters.call_options import Async
 from activebroker.filters.event_time.settings import Watermark
 from activebroker.filters.shared import Shared
 from activebroker.filters.shipping.each import pack_each

@@ -5,8 +5,8 @@ from __future__ import annotations
 import selectors
 from typing import Any
 
+from activebroker.filters.call_options import Calls
 from activebroker.filters.calls.loop import CallLoop
-from activebroker.filters.calls.options import Calls
 
 
 class _Clock(selectors.SelectSelector):

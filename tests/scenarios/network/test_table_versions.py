@@ -18,7 +18,7 @@ from activebroker.core.errors import (
     UnknownChannel,
 )
 from activebroker.core.timeouts import PARENT_TIMEOUT
-from activebroker.directory.tables import stretches
+from activebroker.directory.recovery import stretches
 from activebroker.events import describe
 from activebroker.filters import FIFOFilter, FilterSpec, KeyedFilter, analyse, pack
 from activebroker.filters.runners import table_keeper

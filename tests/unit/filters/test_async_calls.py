@@ -14,8 +14,8 @@ import activebroker as ab
 from activebroker.core.errors import InvalidFilter
 from activebroker.events import EventType, encode
 from activebroker.filters import FilterSpec, analyse, make_runner, pack, unpack
+from activebroker.filters.call_options import Offer
 from activebroker.filters.calls.loop import LOOP, CallLoop
-from activebroker.filters.calls.options import Offer
 from activebroker.filters.runners.results import RunContext
 from activebroker.simulation.world.call_loop import VirtualLoop
 from activebroker.testing import End, Publish, check_snapshots, run_filter

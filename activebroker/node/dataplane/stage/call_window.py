@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import islice
 
-from activebroker.filters.calls.options import Offer, Uptake
+from activebroker.filters.call_options import Offer, Uptake
 from activebroker.matching import Chunk, split
 from activebroker.node.dataplane.flow.inlet import InFlow
 from activebroker.node.dataplane.stage.activity import Activity, Task, blocks

@@ -1,0 +1,259 @@
+"""Where events enter and leave a channel: suppliers, sources, subscriptions and sinks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from os import PathLike
+from typing import Any, Generic
+
+from msgspec import structs
+
+from activebroker.core.combinations import Feature, check
+from activebroker.core.errors import InvalidOption, InvalidSubscription
+from activebroker.core.generics import T
+from activebroker.core.timeouts import PUBLISH_TIMEOUT, REQUEST_TIMEOUT
+from activebroker.events import Event, EventType
+from activebroker.fabric.callbacks.signature import check_callback
+from activebroker.fabric.connectors import SinkHandle, SourceHandle, add_sink, add_source
+from activebroker.fabric.requests import consumer_groups
+from activebroker.fabric.requests.publish_once import NumberedBatch
+from activebroker.fabric.requests.since import Since, place, wanted
+from activebroker.fabric.session.membership import Membership
+from activebroker.fabric.subscription import NamedSubscription, Subscription
+from activebroker.fabric.supplier import Supplier, check_keep
+from activebroker.io import Sink, Source
+from activebroker.matching import EVERYTHING
+from activebroker.node.group_member import EVERY, Options
+from activebroker.protocol.requests import (
+    OpenSupplier,
+    Subscribe,
+    Unsubscribe,
+)
+from activebroker.protocol.specs import CAUSAL, Ordering
+from activebroker.runtime import EventQueue, Gap, PublishBuffer, SlowPolicy, WhenSlow
+from predicate_extract import Predicate
+
+
+class Endpoints(Generic[T]):
+    """A base class of `Channel`."""
+
+    name: str
+    type: EventType
+    order: Ordering
+    _membership: Membership
+
+    def supplier(self, name: str | None = None, *, keep: bool = False) -> Supplier[T]:
+        """Open a supplier, to publish events to this channel.
+
+        With `keep`, closing the supplier does not end its stream, not even at the end of a `with`
+        block or of the process: filters at brokers keep their state for the next supplier with this
+        `name`.
+
+        Raises NameTaken, Closed, InvalidOption, or, on a derived channel, InvalidFilter.
+        """
+        check_keep(keep)
+        if keep and not name:
+            raise InvalidOption("A supplier that is kept needs a name: supplier(name, keep=True).")
+        buffer = PublishBuffer(self.name, name or self._membership.new_name(), self.type)
+        buffer.keep = keep
+        return self._supply(buffer)
+
+    def _supply(self, buffer: PublishBuffer) -> Supplier:
+        membership, name = self._membership, buffer.supplier
+
+        def open_supplier() -> Supplier:
+            opening = OpenSupplier(self.name, name, membership.node, buffer.stream)
+            membership.publish_to(membership.request(opening), buffer)
+            return membership.objects.remember(Supplier(membership, self.name, name, buffer))
+
+        return membership.steadily(open_supplier)
+
+    def add_source(
+        self,
+        source: str | PathLike[str] | Source,
+        /,
+        *,
+        at: str | None = None,
+        name: str | None = None,
+        paused: bool = False,
+        keep: bool = False,
+        **options: Any,
+    ) -> SourceHandle:
+        """Read a file, a topic or another system into this channel.
+
+        `source` is a path, a URL such as "kafka://host:9092/orders", or an `io.Source`.
+        `options` join those of the URL. It reads only what the channel's subscribers want, and
+        nothing while there are none, or while it is `paused`. Bad records go to `errors`.
+
+        It runs at the broker `at`, until it is closed; or, by default, in this process. The same
+        call, or one with its `name`, finds it again, with its positions. Another `at` does not move
+        it, and logs a warning. With `keep`, its streams stay open when it has ended, as for
+        `supplier`.
+
+        Raises InvalidOption, UnknownPlace, NameTaken, Closed, and ConnectorFailed if it cannot
+        begin. A server that is away is retried, and shown in its `status`.
+        """
+        given = source, at, name, paused, keep, options
+        return add_source(self._membership, self.name, self.type, *given)
+
+    def add_sink(
+        self,
+        sink: str | PathLike[str] | Sink,
+        /,
+        *,
+        at: str | None = None,
+        name: str | None = None,
+        **options: Any,
+    ) -> SinkHandle:
+        """Write this channel's events to a file, a topic or another system.
+
+        `sink` is a path, a URL, or an `activebroker.io.Sink`. While it is slow or away, suppliers
+        wait. The other arguments and the errors are those of `add_source`.
+        """
+        return add_sink(self._membership, self.name, self.type, sink, at, name, options)
+
+    def publish_once(
+        self,
+        rows: object,
+        *,
+        supplier: str,
+        number: int,
+        keep: bool = False,
+        timeout: float = PUBLISH_TIMEOUT,
+    ) -> int:
+        """Publish a numbered batch, unless it, or a later one of `supplier`, is acknowledged.
+
+        For programs that repeat their work after a failure, with the same rows. Every log and
+        every filter at a broker gets the batch once, whichever process dies. The channel needs a
+        log, or a kept filter at a broker. Returns when the batch is acknowledged: the number of its
+        events, or 0 if it was acknowledged before, or the channel's log had it.
+
+        `rows` are as for `Supplier.publish_batch`, 1 GiB at most. `number` grows from batch to
+        batch. The sequence numbers of a batch begin at `(number + 1) << 32`. Its stream ends with
+        it, so a filter that is not `shared` begins the next with a new instance; with `keep`, it
+        continues with its state.
+
+        Raises InvalidName, EventRefused, NameTaken, InvalidOption on a channel with causal order,
+        and as `positions` and `Supplier.flush` do; after an error, it is safe to call this again.
+        """
+        if self.order == CAUSAL:  # its log is below its sequencer, which acknowledges earlier
+            check(f"Channel {self.name!r} has a sequencer", Feature.PUBLISH_ONCE, Feature.CAUSAL)
+        batch = NumberedBatch(self._membership, self.name, self.type, supplier, number)
+        return batch.publish(rows, keep, timeout, self._supply)
+
+    def subscribe(
+        self,
+        callback: Callable[[Event[T]], object] | None = None,
+        *,
+        timeout: float | None = None,
+        when_slow: WhenSlow = "block",
+        keep: int = 10_000,
+        patience: float = 10.0,
+        on_gap: Callable[[Gap], object] | None = None,
+        since: Since | None = None,
+        until: int | None = None,
+        follow: bool = True,
+        where: Predicate | str | None = None,
+        name: str | None = None,
+        key: str | Sequence[str] | None = None,
+        commit_every: float | None = EVERY,
+    ) -> Subscription[T]:
+        """Subscribe to the events that are published after this call returns.
+
+        With `since`, the subscription starts with earlier events from the channel's log (see
+        `log`).
+
+        `since` is a position in the log (0: all that is left), a datetime (from the first event
+        that was published then or later), or the first sequence number that is wanted of each
+        supplier, `{"NYSE": 41}`; of suppliers that are not named, all events come. What is in the
+        log comes first, and then, without a gap or a repetition, what is published. With `until`,
+        a position, or without `follow`, which stands for the position that the log has now,
+        iteration ends there; from one position until another, all events have to be left.
+
+        With `where`, a predicate or a string, events for which it is false stay at their supplier,
+        or at the log's broker. Those for which it raises, as `price > 100` does for None, come.
+        It does not hold for a channel to which the subscription switches.
+
+        With a `name`, the subscription reads the channel's log from where that name has committed;
+        `since` counts only the first time. Subscriptions with one name are a consumer group: they
+        share the events by supplier, or by the fields in `key`. What the consumer has finished with
+        is committed every `commit_every` seconds and on closing; with None, by `commit()` alone.
+
+        With a callback, a thread calls it for each event; otherwise iterate over the subscription.
+        `timeout`: see Subscription.
+
+        `when_slow` says what happens when this consumer does not keep up:
+
+        - "block": its suppliers wait, and with them all their consumers.
+        - "drop_oldest", "drop_newest": at most `keep` events wait, and the oldest or the newest of
+          them are dropped. `subscription.dropped` counts these, and the iterating thread calls
+          `on_gap` with a Gap at the point where they are missing.
+        - "disconnect": as "block", but the subscription is cut off when an event has waited for
+          `patience` seconds. Iteration then raises SlowConsumer, after the events that have come.
+
+        Raises InvalidSubscription, UnknownField, Closed; iteration raises NotInLog if the events
+        that come next are no longer kept, and InvalidSubscription if a sequence number fits several
+        runs of its supplier.
+        """
+        if name is None and since is None and (until is not None or not follow):
+            raise InvalidSubscription("until and follow are about a log: give since, too.")
+        if name is None and (key is not None or commit_every != EVERY):
+            raise InvalidSubscription("key and commit_every are for a group: give its name, too.")
+        start = None if since is None else place(since, until)
+        if until is None and not follow:
+            until = self.positions().stop
+            start = None if start is None else structs.replace(start, until=until)
+        interest = EVERYTHING if where is None else wanted(where, self.type)
+        policy = SlowPolicy(when_slow, keep, patience, on_gap)
+        if callback is not None:
+            check_callback(callback)
+        membership = self._membership
+        if name is not None:
+            options = Options(interest, until, commit_every, patience)
+            shared = consumer_groups.join(self, name, key, since, options, policy)
+            return membership.objects.remember(
+                NamedSubscription(membership, self, shared, callback, timeout)
+            )
+        inlet = membership.new_inlet()
+        events = EventQueue(self.name, self.type, policy, start, interest)
+
+        def subscribe() -> Subscription:
+            membership.open_inlet(inlet, events)
+            try:
+                events.channel = membership.request(
+                    Subscribe(self.name, membership.node, inlet, start, interest)
+                )
+            except BaseException:  # Ctrl-C, too: nobody would take what comes
+                membership.close_inlet(inlet)
+                membership.tell(Unsubscribe(self.name, inlet))  # it may still be carried out
+                raise
+            subscription = Subscription(membership, self, events, callback, timeout)
+            return membership.objects.remember(subscription)
+
+        return membership.steadily(subscribe)
+
+    def positions(self, timeout: float = REQUEST_TIMEOUT) -> range:
+        """Return the range of positions in the channel's log.
+
+        Raises InvalidSubscription if it has no log, and LogUnavailable if the log's broker is still
+        away, or cannot read it, after `timeout` seconds.
+        """
+        found = self._membership.find_log(self.name, timeout)
+        return range(found.first, found.next)
+
+    def reset_group(self, name: str, *, since: Since | None) -> None:
+        """Move a named subscription or consumer group to another position in the log.
+
+        `since` is a position (0: the oldest retained event), a datetime, or None for the end of the
+        log. Running members follow.
+
+        Raises InvalidSubscription if there is no such group, NotInLog, and as `positions` does.
+        """
+        consumer_groups.reset(self, name, since)
+
+    def delete_group(self, name: str) -> None:
+        """Forget the positions of a named subscription, or of a consumer group.
+
+        Raises InvalidSubscription if there is no such group, or if it has members.
+        """
+        consumer_groups.delete(self, name)
