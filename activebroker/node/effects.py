@@ -213,6 +213,7 @@ class RunStage(Struct, frozen=True):
     offer: Offer | None = None  # for an async filter
     pins: dict[str, Pin] = {}  # the versions of the tables that it reads, by name
     floor: int = 0  # for a table's keeper: the oldest version that a reader may need
+    replays: bool = False  # dead letters: any failure without an event would count against them
 
 
 class DriveSource(Struct, frozen=True):

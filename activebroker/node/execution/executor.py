@@ -143,6 +143,7 @@ class Executor:
         self._engines = engines
         self._runner: Runner | LogWriter | SinkWriter | None = None
         self._replicas: Replicas | None = None
+        self._late: list[Failure] = []  # rows of tables, not yet reported
         self._lookups = Lookups()
         self._payload: Payload | None = None
         self._stands_in = False  # the payload is that of its successor
@@ -250,12 +251,10 @@ class Executor:
         return [*told, StageChanged(stage, taken.state, None, taken.blocks)]
 
     def _run(self, runner: Runner, work: RunStage) -> RunResult:
-        late: list[Failure] = []
-
         def run() -> RunResult:
             if work.pins:  # like on_start, indexing a large table may take longer than an event
                 missed = WATCH.get().hook("on_start", self._lookups.advance, work.pins)
-                late.extend(map(self._failure, missed))
+                self._late += map(self._failure, missed)
             if work.news is not None:
                 return RunResult()
             if work.interception is not None:
@@ -274,7 +273,9 @@ class Executor:
         result = result or RunResult(failures=failed, stopped=work.facts is not None)
         if self._replicas is not None:
             self._share(self._replicas, work.news, result)
-        result.failures += late
+        if self._late and not work.replays:
+            result.failures += self._late
+            self._late = []
         given, result.given = result.given or work.items, []
         if lost := [*result.failures, *result.late_samples]:
             result.rows = self._attempt(lambda: failed_rows(lost, given))[0] or []

@@ -233,7 +233,7 @@ class Supervisor:
                 return self._run(work, attempts - 1)
             finally:
                 self._is_tentative = False
-        return [self._with_notes(done) if self._notes else done]
+        return [self._with_notes(done) if self._notes and not work.replays else done]
 
     def _do(self, work: Work, envelope: Envelope) -> list[Answer]:
         if isinstance(work, ChangeFilter):
