@@ -31,7 +31,7 @@ class Frame:
     def __init__(
         self, batches: Sequence[Batch], type: EventType, fields: Sequence[str], format: Format
     ) -> None:
-        self.format = format
+        self.format, self._has_fields = format, bool(fields)
         self.type, self.rows, self._batches = type, sum(map(len, batches)), batches
         self._kinds = type.codec.fields if isinstance(type.codec, Record) else {}
         self._records = [_record(c) for batch in batches if type.untyped for c in batch.contents()]
@@ -50,6 +50,16 @@ class Frame:
             return _inferred([record.get(name) for record in self._records])
         chunks = [batch.columns.column(name) for batch in self._batches]
         return pa.concat_arrays(chunks) if chunks[1:] else chunks[0]
+
+    def originals(self, name: str, absent: object) -> list[Any]:
+        """The values of untyped events. Those of `fields` are None where an event lacks them."""
+        return [record.get(name, None if self._has_fields else absent) for record in self._records]
+
+    def given(self, name: str) -> Any:
+        """A column with the values that the function has got."""
+        if self.format in ("arrow", "polars"):
+            return pa.array(self.columns[name])
+        return self._for_numpy(name) if self.format == "numpy" else self._for_pandas(name)
 
     def in_format(self) -> Any:
         if (format := self.format) == "numpy":

@@ -14,7 +14,7 @@ from weakref import WeakValueDictionary
 import numpy as np
 
 from activebroker.batches.frames import Format, Frame
-from activebroker.batches.results import Result, result_of
+from activebroker.batches.results import Result, RowMismatch, result_of
 from activebroker.core.errors import error_line
 from activebroker.events import Batch, EventType
 from activebroker.filters.runners.watch import WATCH
@@ -134,8 +134,9 @@ class Mapper:
         result = self._call([batch for _, batch in given])
         if not isinstance(result, BaseException):
             yield from self._with_headers(given, result)
-        elif len(rows) == 1:
-            yield *given[0], result
+        elif len(rows) == 1 or isinstance(result, RowMismatch):
+            for row in rows:
+                yield *parts(range(row, row + 1))[0], result
         else:
             why, is_explained, half = error_line(result), False, len(rows) // 2
             del result  # its traceback holds the memory that the call may have run out of

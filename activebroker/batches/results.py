@@ -13,7 +13,7 @@ import pyarrow as pa
 from activebroker.batches.frames import Frame
 from activebroker.core.errors import EventRefused, InvalidFilter, suggestion
 from activebroker.core.limits import MAX_BATCH_BYTES
-from activebroker.events import EventType, from_table
+from activebroker.events import JSON, EventType, from_table
 from activebroker.events.batch import Batch, Mask, concat
 from activebroker.events.builder import encode, with_header
 from activebroker.events.columns.kinds import Misfit, Origin
@@ -23,6 +23,11 @@ from activebroker.filters.filter import refuse_unrun
 
 Result = Mask | list[pa.Array]  # the latter: the columns of the output type
 _EXPECTED = "Return a boolean mask, or a table with a row for each event"
+_ABSENT = object()
+
+
+class RowMismatch(InvalidFilter):
+    """The rows cannot be matched to the events. Bisection would hide it: one row always matches."""
 
 
 def result_of(returned: Any, frame: Frame, output: EventType, channel: str) -> Result:
@@ -34,7 +39,7 @@ def result_of(returned: Any, frame: Frame, output: EventType, channel: str) -> R
         returned = returned.to_dict()
     elif not (isinstance(returned, Mapping) or _is(returned, "pandas", "DataFrame")):
         return _mask(returned, frame, output)
-    columns = {str(name): _column(values, frame.rows) for name, values in returned.items()}
+    columns = {str(name): _column(values, frame) for name, values in returned.items()}
     if isinstance(record := output.codec, Record):
         try:
             arrays = _fields(columns, frame, record)
@@ -44,8 +49,12 @@ def result_of(returned: Any, frame: Frame, output: EventType, channel: str) -> R
         made = record.fitting(table) or _content(from_table(output, table, channel, "", 0, 0))
         columns |= {name: arrays[name] for name in columns if name in arrays}
     else:
-        rows = zip(*map(_values, columns.values()), strict=True) if columns else [()] * frame.rows
-        contents = [output.check(dict(zip(columns, row, strict=True)), channel) for row in rows]
+        rows: list[dict[str, Any]] = [{} for _ in range(frame.rows)]
+        for name, column in columns.items():
+            for row, value in zip(rows, _restored(name, _values(column), frame), strict=True):
+                if value is not _ABSENT:
+                    row[name] = value
+        contents = [output.check(row, channel) for row in rows]
         made = _content([encode(output, contents, "", 0, 0)])
     for name in columns.keys() & frame.columns.keys():
         _check_order(name, frame.columns[name], columns[name])
@@ -59,7 +68,7 @@ def _content(batches: list[Batch]) -> list[pa.Array]:
 
 
 def _mask(returned: Any, frame: Frame, output: EventType) -> Mask:
-    if not isinstance(mask := _column(returned, frame.rows), pa.Array):
+    if not isinstance(mask := _column(returned, frame), pa.Array):
         with suppress(pa.ArrowException):
             mask = pa.array(mask, from_pandas=True)
     if not isinstance(mask, pa.Array) or mask.type not in (pa.bool_(), pa.null()):
@@ -75,21 +84,18 @@ def _mask(returned: Any, frame: Frame, output: EventType) -> Mask:
     return np.asarray(mask.cast(pa.bool_()).fill_null(False) if mask.null_count else mask)
 
 
-def _column(values: Any, rows: int) -> Any:
+def _column(values: Any, frame: Frame) -> Any:
     """One value for each event, in their order: an array of Arrow or of numpy, or a list. Arrays
     of numpy and pandas are copied, since a model may use its buffers again."""
     if isinstance(values, str | bytes) or not hasattr(values, "__len__"):
         raise InvalidFilter(f"The function returned a single {type(values).__name__}. {_EXPECTED}.")
-    if len(values) != rows:
-        raise InvalidFilter(
-            f"The function returned {len(values)} rows for {rows} of its events. {_EXPECTED}; "
+    if len(values) != frame.rows:
+        raise RowMismatch(
+            f"The function returned {len(values)} rows for {frame.rows} events. {_EXPECTED}; "
             "only a mask drops events."
         )
     if _is(values, "pandas", "Series"):
-        index = values.index
-        is_sorted = index.name is None and not index.is_monotonic_increasing
-        if is_sorted and index.dtype.kind == "i" and (np.sort(index) == np.arange(rows)).all():
-            values = values.sort_index()
+        values = _in_order(values, frame)
         values = values.to_numpy() if isinstance(values.dtype, np.dtype) else values.array
     elif _is(values, "polars", "Series"):
         values = values.to_arrow()
@@ -103,6 +109,43 @@ def _column(values: Any, rows: int) -> Any:
         values = np.asarray(values).copy()
         return values.tolist() if values.dtype.kind in "OU" else values
     return list(values)
+
+
+def _in_order(series: Any, frame: Frame) -> Any:
+    """By its index. A `groupby` puts its keys before the rows' numbers, or in their place."""
+    index = series.index
+    if index.nlevels == 1 and index.name is None and index.is_monotonic_increasing:
+        return series
+    levels = [index.get_level_values(level) for level in range(index.nlevels)]
+    last, numbers = levels[-1], np.arange(frame.rows)
+    if last.name is None and last.dtype.kind == "i" and (np.sort(last) == numbers).all():
+        return series.iloc[last.argsort()]
+    for level in levels:
+        if level.name in frame.columns:
+            matches = level.astype(object).equals(
+                sys.modules["pandas"].Index(frame.given(level.name)).astype(object)
+            )
+        else:  # one level may be the index of a frame in which the function has looked rows up
+            matches = len(levels) == 1
+        if not matches:
+            raise RowMismatch(
+                f"The result's index {list(index.names)} does not show which event each row is "
+                "for. Keep the batch's index, as groupby(...).transform does. If the rows are in "
+                "the events' order, use reset_index(drop=True)."
+            )
+    return series
+
+
+def _restored(name: str, values: list[Any], frame: Frame) -> list[Any]:
+    """The events' own JSON values, if the function has left their column as it was. A column has
+    one type, so it makes 1 a float beside 1.5, and gives dicts the keys of their neighbours."""
+    if frame.type != JSON or name not in frame.columns:
+        return values
+    own = frame.originals(name, _ABSENT)
+    if set(map(type, own)) in ({str}, {int}, {float}, {bool}):
+        return values
+    given = _values(_column(frame.given(name), frame))
+    return own if repr(values) == repr(given) else values  # since True == 1
 
 
 def _fields(columns: dict[str, Any], frame: Frame, record: Record) -> dict[str, pa.Array]:

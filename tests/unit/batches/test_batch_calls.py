@@ -232,7 +232,11 @@ def test_a_call_that_fails_only_for_large_batches_loses_nothing(caplog):
 @pytest.mark.parametrize(
     ("function", "lost", "said"),
     [
-        (lambda b: b[b.cents != 3], 1, "only a mask drops"),
+        (lambda b: b[b.cents != 3], 2, "only a mask drops"),
+        (lambda b: b.head(1), 2, "1 rows for 2 events"),
+        (lambda b: b.loc[[*b.index, *b.index[1:]]], 2, "3 rows for 2 events"),
+        (lambda b: b.set_index("card").cents[::-1] > 2, 2, "which event"),
+        (lambda b: b.groupby([-b.cents, "card"]).size() > 0, 2, "which event"),
         (lambda b: b.cents * 2, 2, "no mask"),
         (lambda b: b.cents.sum(), 2, "a single int64"),
         (lambda b: b.assign(score=1), 2, "Give output="),
@@ -285,3 +289,32 @@ def test_what_cannot_work_is_refused_at_once(options):
 def test_it_is_no_rule():
     with pytest.raises(errors.InvalidFilter, match="channel of its own"):
         run_filter({"rule": ab.MapBatches(lambda batch: batch)}, PAYMENTS)
+
+
+@pytest.mark.parametrize(
+    "same",
+    [
+        lambda b: b.groupby("card").cents.apply(lambda cents: cents),
+        lambda b: b.groupby("card").cents.rolling(1).sum(),
+        lambda b: b.groupby(["card", b.cents % 2]).cents.expanding().max(),
+        lambda b: b.set_index("card").cents,
+        lambda b: b.set_index(["card", "cents"], drop=False).cents,
+    ],
+)
+def test_grouped_rows_stay_with_their_events(same, caplog):
+    given = [Payment("b", 900), Payment("a", 1), Payment("a", 2)]
+    assert contents(lambda b: same(b) > 100, given, format="pandas") == given[:1]
+    for function in (lambda b: {"score": same(b)}, lambda b: same(b).to_frame("score")):
+        scored = contents(function, given, format="pandas", output=Scored)
+        assert scored == [Scored(each.card, each.cents) for each in given]
+    assert not caplog.records
+
+
+@formats
+def test_json_that_the_function_leaves_alone_does_not_depend_on_its_batch(format):
+    values = [1, 1.5, True, None, "a", {"a": 1}, {"b": 2}, [1], [1.5], 2**60 + 1]
+    rows = [{"n": 0}, *({"n": 0, "v": value} for value in values)]
+    given = [row for one in rows for other in rows for row in (one, other)]
+    assert repr(contents(lambda b: b, given, ab.Json, format=format, batch_size=2)) == repr(given)
+    changed = contents(lambda b: {"v": [True, None]}, [{"v": 1}, {}], ab.Json, format=format)
+    assert repr(changed) == repr([{"v": True}, {"v": None}])
