@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 
 from activebroker.core.limits import MAX_PUSHED_ROWS
-from activebroker.filters.tables.keys import as_number, sorts_of
+from activebroker.filters.tables.keys import as_number, date_forms, sorts_of
 from activebroker.filters.tables.segment import Segment
 from activebroker.filters.tables.store import TableHead, segments_in
 from activebroker.matching.key_set import KeySet, fingerprints
@@ -58,8 +58,10 @@ class KeyFeed:
         sorts: tuple[str, ...] = ()
         blocks = (self.blocks[name] for name, last in reversed(head.blocks) if last > after)
         for segment in (e for block in blocks for e in segments_in(block)[::-1] if e.last > after):
-            versions, sorts = segment.versions(), sorts or sorts_of(segment.keys()[0])
-            if (rows := rows + len(versions)) > MAX_PUSHED_ROWS:
+            key = segment.keys()[0]
+            versions, sorts = segment.versions(), sorts or sorts_of(key)
+            # A date in another form has to reach the filter, which reports it.
+            if (rows := rows + len(versions)) > MAX_PUSHED_ROWS or any(date_forms(key)):
                 self.refuse(head)
                 return
             keys = _visible(segment, floor, gone)

@@ -270,12 +270,14 @@ class Tables:
         return ""
 
     def _has_passed(self, keeper: Keeper, time: float | None) -> bool:
-        """Whether all suppliers of a table have given it a row that is later than a time."""
+        """Whether all suppliers of a table have given it a row that is later than a time, and
+        have so far kept their rows in order."""
         if time is None:
             return True
         if keeper.root.left or self._away(keeper):
             return False
-        times = (keeper.head.times.get(supplier, -math.inf) for supplier in announced_to(keeper))
+        passed = keeper.head.times | dict.fromkeys(keeper.head.unordered, -math.inf)
+        times = (passed.get(supplier, -math.inf) for supplier in announced_to(keeper))
         return min(times, default=-math.inf) > time
 
     def _report(self, question: _Question, table: str, why: str) -> None:

@@ -5,8 +5,10 @@ Its state is the segments of the present generation. A checkpoint writes only th
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Sequence
+from difflib import get_close_matches
 from itertools import compress, takewhile
 from typing import Any, NamedTuple, Self
 
@@ -32,7 +34,7 @@ from activebroker.filters.tables.keys import (
     sorts_of,
 )
 from activebroker.filters.tables.reference import SECOND, TableSpec, nanoseconds
-from activebroker.filters.tables.segment import Segment
+from activebroker.filters.tables.segment import GuessedTime, Segment
 from activebroker.filters.tables.store import (
     FORMAT,
     Generation,
@@ -41,7 +43,9 @@ from activebroker.filters.tables.store import (
     segments_in,
 )
 
+log = logging.getLogger(__name__)
 LEAST_COMPACTED = 1 << 20  # bytes
+MOST_FIELDS = 1000  # that are compared with the name in `deleted`
 
 
 class _Block(NamedTuple):
@@ -68,6 +72,8 @@ class KeeperRunner(FilterRunner):
         self.generation = Generation()
         self._sorts: tuple[str, ...] = ()  # of all keys: the first row decides
         self._times: dict[str, float] = {}  # the newest of each supplier, in seconds
+        self._unordered: set[str] = set()  # suppliers
+        self._fields: set[str] = set()  # of untyped rows, until one has the field `deleted`
         self._blocks: list[_Block] = []
         self._checked = 0  # its bytes after the last attempt to compact
 
@@ -85,6 +91,8 @@ class KeeperRunner(FilterRunner):
             marks = [event.content for event in events]
         else:
             marks = field_values(batch, self._deleted) if self._deleted else []
+            if marks and batch.type.untyped:
+                self._check_spelling(batch)
         columns = [field_values(batch, field) for field in spec.key]
         keys = columns[0] if len(columns) == 1 else list(zip(*columns, strict=True))
         times = field_values(batch, spec.time) if spec.time else []
@@ -93,6 +101,20 @@ class KeeperRunner(FilterRunner):
         generation = self.generation
         versions = generation.version + 1 + np.arange(len(batch))
         generation.extend(segments_of(batch, keys, versions, times))
+
+    def _check_spelling(self, batch: Batch) -> None:
+        """Only deletions need have the field, so its absence alone is no mistake."""
+        field = self._deleted.partition(".")[0]
+        if field in self._fields or len(self._fields) > MOST_FIELDS:
+            return
+        rows = (row for row in batch.contents() if isinstance(row, dict))
+        new = {str(name) for row in rows for name in row} - self._fields
+        self._fields |= new
+        if field not in new and (alike := get_close_matches(field, new, 1, 0.7)):
+            log.warning(
+                "Table %r has deleted=%r, and no row has had that field so far. Did you mean %r?",
+                *(self._channel, self._deleted, alike[0]),
+            )
 
     def _are_plain(self, keys: list[Any], batch: Batch) -> bool:
         classes = set(map(type, keys))
@@ -104,7 +126,7 @@ class KeeperRunner(FilterRunner):
     ) -> tuple[Batch, list[Any], list[int]]:
         """The rows that have a key and a time, with deletions as tombstones. Others are lost."""
         deletes = [False] * len(batch) if batch.tombstones is None else batch.tombstones.tolist()
-        good = np.ones(len(batch), np.bool_)
+        good, published = np.ones(len(batch), np.bool_), batch.times.tolist()
         for row, is_tombstone in enumerate(deletes):
             try:
                 keys[row] = self._key(keys[row], is_tombstone)
@@ -114,7 +136,7 @@ class KeeperRunner(FilterRunner):
                     good[row] = False
                     continue
                 if times:
-                    times[row] = self._time(times[row], is_tombstone, batch)
+                    times[row] = self._time(times[row], is_tombstone, batch, published[row])
                 self._sorts = self._sorts or sorts_of(keys[row])
             except BaseException as error:  # noqa: BLE001 - user code
                 good[row] = False
@@ -150,16 +172,21 @@ class KeeperRunner(FilterRunner):
         exactly(key)  # a number may be too large
         return key
 
-    def _time(self, given: Any, is_tombstone: bool, batch: Batch) -> int:
+    def _time(self, given: Any, is_tombstone: bool, batch: Batch, published: int) -> int:
         field, unit = self._spec.time or "", self._spec.unit
         time = nanoseconds(given, unit)
         if is_tombstone:
             default = batch.type.defaults.get(field)
             if time is None or (default and time == nanoseconds(default[0].as_py(), unit)):
-                return round(max(self._times.values()) * 10**6 + 1) * 1000  # after all rows
+                # After all rows.
+                return GuessedTime(round(max(self._times.values()) * 10**6 + 1) * 1000)
         if time is None or abs(time) >= SECOND << 63:
             raise EventRefused(f"The row needs a datetime or a number in {field!r}; got {given!r}.")
-        self._times[batch.supplier] = max(time / SECOND, self._times.get(batch.supplier, -math.inf))
+        newest = self._times.get(batch.supplier, -math.inf)
+        is_future = 0 < published < time - SECOND
+        if is_future or time / SECOND < newest:
+            self._unordered.add(batch.supplier)
+        self._times[batch.supplier] = max(time / SECOND, newest)
         return time
 
     def _bound(self, floor: int, result: RunResult) -> None:
@@ -194,7 +221,8 @@ class KeeperRunner(FilterRunner):
         self._blocks = [_Block(name or writing.put(exactly(its)), its) for name, its in blocks]
         writing.blocks[SHARED], writing.uncut = [block.name for block in self._blocks], True
         names = tuple((name, segments[-1].last) for name, segments in self._blocks)
-        head = TableHead(FORMAT, generation.number, generation.floor, names, self._times)
+        unordered = tuple(sorted(self._unordered))
+        head = TableHead(FORMAT, generation.number, generation.floor, names, self._times, unordered)
         return {SHARED: exactly(head)}
 
     def restore(self, states: dict[str, bytes]) -> None:
@@ -203,4 +231,5 @@ class KeeperRunner(FilterRunner):
         self.generation = generation = Generation(head.generation, head.floor)
         generation.extend(segment for block in self._blocks for segment in block.segments)
         self._times, self._checked = head.times, generation.nbytes
+        self._unordered = set(head.unordered)
         self._sorts = sorts_of(generation.segments[0].keys()[0]) if head.blocks else ()

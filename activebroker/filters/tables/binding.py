@@ -5,12 +5,13 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
+from datetime import date
 from typing import Any, TypeVar
 
 from activebroker.core.errors import InvalidFilter, LateEvent
 from activebroker.events import Event, EventType
 from activebroker.filters.tables.index import Contents, Index
-from activebroker.filters.tables.keys import NUMBER, SORTS, plain, sorts_of
+from activebroker.filters.tables.keys import NUMBER, SORTS, date_forms, parts_of, plain, sorts_of
 from activebroker.filters.tables.reference import SECOND
 from activebroker.filters.tables.store import Pin
 
@@ -31,7 +32,8 @@ class View:
         self.pin = pin
         self.index, self.end = Index.of(pin)
         # The classes of keys that need no conversion.
-        self.classes = {cls for cls, sort in SORTS.items() if (sort,) == self.index.sorts}
+        sorts = () if self.index.date_forms else self.index.sorts
+        self.classes = {cls for cls, sort in SORTS.items() if (sort,) == sorts}
         self._numeric: dict[tuple[str, ...], Index] = {}
 
     def advance(self, pin: Pin) -> LateEvent | None:
@@ -58,16 +60,30 @@ class View:
         if (key := plain(given)) is None or not self.end:
             return -1
         if (sorts := sorts_of(key)) == self.index.sorts:
-            return self.index.find(key, self.end, time)
+            return self._find_in(self.index, given, key, time)
         if text and NUMBER in sorts and len(sorts) == len(self.index.sorts):
             if sorts not in self._numeric:
                 self._numeric[sorts], _ = Index.of(self.pin, sorts)
-            return self._numeric[sorts].find(key, self.end, time)
+            return self._find_in(self._numeric[sorts], given, key, time)
         raise InvalidFilter(
             f"The key of table {self.name!r} is {' and '.join(self.index.sorts)}, and {given!r} is "
             f"{' and '.join(sorts)}, so it would never be found. Convert the key, or declare the "
             "table's type."
         )
+
+    def _find_in(self, index: Index, given: Any, key: Any, time: float | None) -> int:
+        if (
+            (row := index.find(key, self.end, time)) < 0
+            and (index.date_forms or any(isinstance(part, date) for part in parts_of(given)))
+            and any(forms := date_forms(key))
+            and index.date_forms.get(forms, self.end) >= self.end
+        ):
+            raise InvalidFilter(
+                f"Table {self.name!r} has keys such as {index.first_key!r}, so {given!r} would "
+                "never be found. A date, a datetime and a datetime with a zone are different keys, "
+                "and each equals only its isoformat(), in UTC. Convert the key."
+            )
+        return row
 
     def contents_as(self, type: EventType) -> Contents:
         shared = self.index.contents.setdefault(type.cls, Contents(self.index, type))

@@ -15,8 +15,8 @@ import pyarrow as pa
 
 from activebroker.events import EventType, TypeRegistry
 from activebroker.events.columns.records import Record
-from activebroker.filters.tables.keys import SORTS, as_sorts, sorts_of
-from activebroker.filters.tables.segment import Segment
+from activebroker.filters.tables.keys import SORTS, as_sorts, date_forms, sorts_of
+from activebroker.filters.tables.segment import GuessedTime, Segment
 from activebroker.filters.tables.store import Pin
 
 _SCALARS = frozenset({*SORTS, type(None)})
@@ -29,11 +29,13 @@ class Index:
     def __init__(self, segments: list[Segment], sorts: tuple[str, ...]) -> None:
         self.segments, self.sorts = segments, sorts
         self.starts = [0]  # the first row of each segment
+        self.first_key: Any = None
         self.deleted: set[int] = set()
         self.newest: dict[Any, int] = {}
         self.previous: dict[int, int] = {}  # the row that a row has replaced
         self.history: dict[Any, list[tuple[int, int]]] = {}  # times and rows, sorted
         self.times: list[int] = []
+        self.date_forms: dict[tuple[str, ...], int] = {}  # if keys have dates: each one's first row
         self.contents: WeakValueDictionary[type, Contents] = WeakValueDictionary()
         self._converts = bool(sorts)
         self._lock = threading.Lock()
@@ -57,6 +59,10 @@ class Index:
         if self._converts:
             keys = [as_sorts(key, self.sorts) for key in keys]
         self.sorts = self.sorts or sorts_of(keys[0])
+        self.first_key = self.first_key if first else keys[0]
+        if any(date_forms(self.first_key)):
+            for row, key in enumerate(keys, first):
+                self.date_forms.setdefault(date_forms(key), row)
         self.deleted.update(first + row for row in segment.deleted)
         if times := segment.times():
             self.times += times
@@ -88,6 +94,11 @@ class Index:
             while place and rows[place - 1][1] >= end:
                 place -= 1
             row = rows[place - 1][1] if place else -1
+            if place and type(rows[place - 1][0]) is GuessedTime:
+                tombstone = row
+                while place and not tombstone < rows[place - 1][1] < end:
+                    place -= 1
+                row = rows[place - 1][1] if place else -1
         return -1 if row in self.deleted else row
 
 

@@ -17,6 +17,9 @@ from activebroker.events.paths import find_path
 STRING, NUMBER = "a string", "a number"
 SORTS: dict[type, str] = {str: STRING, int: NUMBER, float: NUMBER, bool: NUMBER, bytes: "bytes"}
 _DECIMAL = re.compile(r"[-+]?[0-9]{1,100}(\.[0-9]+)?")
+_DATE = re.compile(r"\d{4}-\d\d-\d\d([T ]\d\d:[\d:.]+(Z|[-+][\d:]+)?)?")
+_MICROSECONDS = re.compile(r"\.(?!0{6})\d{6}")  # which `isoformat` writes only if there are any
+_DIGITS = str.maketrans("123456789", "0" * 9)
 
 
 def plain(key: Any) -> Any:
@@ -33,6 +36,8 @@ def plain(key: Any) -> Any:
     if isinstance(key, Decimal):
         return int(key) if key.is_finite() and key == int(key) else plain(float(key))
     if isinstance(key, date):
+        if key != key:  # pandas' NaT
+            return None
         return (
             key.astimezone(UTC) if isinstance(key, datetime) and key.tzinfo else key
         ).isoformat()
@@ -47,6 +52,16 @@ def plain(key: Any) -> Any:
 def sorts_of(key: Any) -> tuple[str, ...]:
     """Of each part of a plain key. Keys of different sorts are never equal."""
     return tuple([SORTS.get(type(part), "a tuple") for part in parts_of(key)])
+
+
+def date_forms(key: Any) -> tuple[str, ...]:
+    """How each part of a plain key spells a date, if it does. Different forms are never equal."""
+    return tuple(
+        _MICROSECONDS.sub("", part).replace("+00:00", "UTC").translate(_DIGITS)
+        if isinstance(part, str) and _DATE.fullmatch(part)
+        else ""
+        for part in parts_of(key)
+    )
 
 
 def parts_of(key: Any) -> tuple[Any, ...]:

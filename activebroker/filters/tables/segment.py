@@ -13,6 +13,10 @@ from activebroker.events import Batch, TypeDescription, TypeRegistry, describe, 
 from activebroker.filters.tables.reference import SECOND
 
 
+class GuessedTime(int):
+    """Of a tombstone that came without a time. It deletes only rows that arrived before it."""
+
+
 class Segment(msgspec.Struct, frozen=True):
     """Rows of one event type. Checkpoints store these fields by name."""
 
@@ -23,6 +27,7 @@ class Segment(msgspec.Struct, frozen=True):
     packed_versions: bytes
     packed_times: bytes = b""  # seconds and nanoseconds
     deleted: tuple[int, ...] = ()  # the rows that remove their keys
+    guessed: tuple[int, ...] = ()  # of those, the ones with a `GuessedTime`
 
     @classmethod
     def of(
@@ -37,6 +42,7 @@ class Segment(msgspec.Struct, frozen=True):
             versions.astype("<i8").tobytes(),
             np.array([divmod(time, SECOND) for time in times], "<i8").tobytes(),
             () if batch.tombstones is None else tuple(np.flatnonzero(batch.tombstones).tolist()),
+            tuple(row for row, time in enumerate(times) if type(time) is GuessedTime),
         )
 
     @property
@@ -55,7 +61,10 @@ class Segment(msgspec.Struct, frozen=True):
     def times(self) -> list[int]:
         """In nanoseconds; none if the table has no time."""
         pairs = np.frombuffer(self.packed_times, "<i8").reshape(-1, 2).tolist()
-        return [seconds * SECOND + rest for seconds, rest in pairs]
+        times = [seconds * SECOND + rest for seconds, rest in pairs]
+        for row in self.guessed:
+            times[row] = GuessedTime(times[row])
+        return times
 
     def batch(self, types: TypeRegistry) -> Batch:
         return load(types.resolve(self.type), "", [self.rows])

@@ -33,6 +33,7 @@ class TableHead(_Versioned, frozen=True):
     floor: int = 0
     blocks: tuple[tuple[str, int], ...] = ()  # names, each with its last version
     times: dict[str, float] = {}  # by supplier, the newest time of its rows in seconds
+    unordered: tuple[str, ...] = ()  # the suppliers whose next row may well be older than that
 
     @property
     def version(self) -> int:

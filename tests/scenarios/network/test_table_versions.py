@@ -233,6 +233,20 @@ def test_an_event_with_a_time_waits_unless_all_suppliers_have_passed_it():
     assert found(sink) == [0, 1, 2, 3, 3]
 
 
+def test_a_supplier_whose_rows_were_out_of_order_passes_no_time():
+    shop = Shop(spec=TableSpec(("group",), "group"))
+    shop.table()
+    rows, sink = shop.rows(), shop.read()
+    rows.publish(5, 0)
+    shop.events.publish(0)
+    shop.until(sink, 1)
+    shop.net.network.cut("north", "dallas", 2.0)
+    rows.publish(0)
+    shop.events.publish(0)
+    shop.until(sink, 2)
+    assert found(sink) == [1, 2]
+
+
 def test_a_reader_of_a_table_of_its_own_parent_does_not_wait_for_what_it_holds_up():
     shop = Shop(spec=TIMED)
     shop.table("x")

@@ -197,3 +197,30 @@ def test_the_time_of_events_is_checked():
 def test_bad_options(options):
     with pytest.raises(errors.InvalidArgument):
         ab.load_table([Customer(1)], **{"key": "id"} | options)
+
+
+def test_a_date_in_another_form_is_an_error():
+    forms = [
+        lambda day: date(2024, 1, day),
+        lambda day: datetime(2024, 1, day, microsecond=day - 1),
+        lambda day: datetime(2024, 1, day, tzinfo=UTC),
+        lambda day: f"2024-01-0{day} 00:00:00",
+        lambda day: f"2024-01-0{day}T00:00:00Z",
+        lambda day: f"2024-01-0{day}T01:00:00+01:00",
+    ]
+    for form in forms:
+        for key, rest in ("id", ()), (("id", "tier"), ("gold",)):
+            table = ab.load_table([Flat(form(1))], key=key, type=object)
+            assert (form(1), *rest) in table and (form(2), *rest) not in table
+            for other in set(forms) - {form}:
+                with pytest.raises(errors.InvalidFilter, match="never be found"):
+                    table.get((other(1), *rest) if rest else other(1))
+    assert date(2024, 1, 1) in ab.load_table([{"id": "2024-01-01"}], key="id")
+    with pytest.raises(errors.InvalidFilter, match="such as '1/1/2024'"):
+        ab.load_table([{"id": "1/1/2024"}], key="id").get(date(2024, 1, 1))
+
+
+@pytest.mark.parametrize("deleted", ["gone", "gnoe", "removed"])
+def test_a_misspelt_mark_of_deletions_is_reported(deleted, caplog):
+    ab.load_table([{"id": 1}, {"id": 1, "gone": True}], key="id", deleted=deleted)
+    assert ("'gone'" in caplog.text) == (deleted == "gnoe")

@@ -37,8 +37,8 @@ class Kept:
         self.runner = table_keeper.KeeperRunner.of(unpack(self.envelope, b"k"), self.envelope, "t")
         self.states.give(self.runner.restore, self.state, self.blocks.__getitem__, Ahead())
 
-    def put(self, *rows, floor=0):
-        events = [Event(row, "json", "s", n, 0, "gone" in row) for n, row in enumerate(rows)]
+    def put(self, *rows, floor=0, now=0):
+        events = [Event(row, "json", "s", n, now, "gone" in row) for n, row in enumerate(rows)]
         result = self.runner.run([build_batch(JSON, events)], RunContext(floor=floor))
         self.state, made, _ = self.states.take(self.runner.snapshot, self.blocks)
         self.blocks = {name: (self.blocks | made)[name] for name in blocks_of(self.state)}
@@ -148,3 +148,25 @@ def test_an_unreadable_state_is_refused(state, cause):
     with pytest.raises(PayloadRefused) as caught:
         head_of(msgspec.msgpack.encode(state))
     assert caught.value.cause == cause
+
+
+@pytest.mark.parametrize("again", [5, 10, 30, 1000, 1001])
+def test_a_tombstone_without_a_time_deletes_no_row_that_follows_it(again, monkeypatch):
+    monkeypatch.setattr(table_keeper, "LEAST_COMPACTED", 0)
+    kept, gone, new = Kept(time="at"), {"id": 1, "gone": 1}, {"id": 1, "at": again, "new": 1}
+    kept.put({"id": 1, "at": 10}, *[{"id": 2, "at": 1000}] * 99, gone, new, floor=101)
+    kept.recover()
+    kept.put(gone)
+    assert kept.copy.floor == 101
+    assert [kept.get(1, version, at=2000) for version in (101, 102, 103)] == [None, new, None]
+
+
+@pytest.mark.parametrize(
+    ("times", "unordered"), [([1, 1, 100], ()), ([2, 1, 3], ("s",)), ([1, 200], ("s",))]
+)
+def test_a_supplier_of_older_or_future_rows_is_marked(times, unordered):
+    kept = Kept(time="at")
+    for at in times:
+        kept.recover()
+        kept.put({"id": at, "at": at}, now=100 * 10**9)
+    assert head_of(kept.state[""]).unordered == unordered
