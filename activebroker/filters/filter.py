@@ -249,7 +249,9 @@ def refuse_unrun(returned: object) -> None:
     if isinstance(returned, Coroutine | Generator | AsyncGenerator):
         if not isinstance(returned, AsyncGenerator):
             returned.close()
+        remedy = "write a plain def that does its work when it is called"
+        if isinstance(returned, Coroutine):
+            remedy = "an await is missing. derive, map and flat_map take an async def"
         raise InvalidFilter(
-            f"This returned a {type(returned).__name__}, which nobody runs: write a plain def that "
-            "does its work when it is called."
+            f"This returned a {type(returned).__name__}, which nobody runs: {remedy}."
         )

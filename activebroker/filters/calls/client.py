@@ -12,7 +12,7 @@ from activebroker.events import Event
 from activebroker.filters.call_options import is_per_place, owner_of
 from activebroker.filters.calls.loop import CallLoop
 from activebroker.filters.filter import CURRENT, FIFOFilter, FunctionFilter, refuse_unrun, truth
-from activebroker.filters.transforms.map import Map
+from activebroker.filters.transforms.map import Map, as_yielded
 
 _ATTEMPT: ContextVar[tuple[Event, list[Event]]] = ContextVar("attempt")
 
@@ -73,7 +73,7 @@ class Client:
             if not isinstance(instance, Map):
                 return [event] * truth(returned)
             if instance._many and isinstance(returned, AsyncIterable):
-                returned = [each async for each in returned]
+                returned = [as_yielded(each) async for each in returned]
             return list(map(event.replace, instance._contents(returned)))
         forwarded: list[Event] = []
         _ATTEMPT.set((event, forwarded))

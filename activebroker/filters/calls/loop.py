@@ -19,7 +19,7 @@ from selectors import BaseSelector
 from typing import Any, TypeVar
 
 from activebroker.core.errors import DeadlineExceeded, InvalidFilter
-from activebroker.events import Event
+from activebroker.events import Batch, Event
 from activebroker.filters.call_options import Calls
 from activebroker.filters.runners.results import Failure
 from activebroker.filters.runners.watch import WATCH
@@ -43,6 +43,8 @@ class Call:
     position: int = 0  # among the events of the job at hand
     begun: bool = False
     done: bool = False
+    origin: tuple[Batch, int] | None = None  # the event's batch and row
+    is_tried: bool = False
 
 
 CALL: ContextVar[Call] = ContextVar("call")

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from copy import copy
+from functools import lru_cache
 from types import GeneratorType
 from typing import Any, ClassVar, Literal
 
 from activebroker.core.errors import InvalidFilter
 from activebroker.events import Event, EventType
+from activebroker.events.columns.libraries import model_of
 from activebroker.filters.call_options import is_async
 from activebroker.filters.filter import refuse_unrun
 from activebroker.filters.needs import Needs
@@ -87,4 +90,19 @@ class FlatMap(Map):
             raise InvalidFilter(not_several(type(returned)))
         if isinstance(returned, set | frozenset):  # a recovery has to repeat the order
             raise InvalidFilter("flat_map needs items in a fixed order: return sorted(the set).")
+        if type(returned) is GeneratorType:
+            returned = map(as_yielded, returned)
         return [content for content in returned if content is not None]
+
+
+def as_yielded(item: Any) -> Any:
+    """A generator may change an item and yield it again. A deep copy would cost too much."""
+    if (cls := item.__class__) in (dict, list):
+        return item.copy()
+    return copy(item) if _is_mutable_record(cls) else item
+
+
+@lru_cache(maxsize=64)
+def _is_mutable_record(cls: type) -> bool:
+    frozen = getattr(getattr(cls, "__dataclass_params__", None), "frozen", issubclass(cls, tuple))
+    return not frozen and (issubclass(cls, dict) or model_of(cls) is not None)

@@ -150,11 +150,21 @@ def _declared(annotation: Any, many: bool) -> Iterator[Any]:
 
 def is_single(cls: type) -> bool:
     """Whether an instance is one content, though Python may be able to iterate over it."""
-    iterates = issubclass(cls, Iterable | AsyncIterable)
+    iterates = issubclass(cls, Iterable | AsyncIterable) and not _is_frame(cls)
     return not iterates or issubclass(cls, str | bytes | bytearray | Mapping) or bool(model_of(cls))
 
 
+def _is_frame(cls: type) -> bool:
+    """Iterating over one gives its columns, or their names."""
+    return hasattr(cls, "columns") and hasattr(cls, "shape")
+
+
 def not_several(cls: type) -> str:
+    if _is_frame(cls):
+        return (
+            f"The function of flat_map returns a {cls.__name__}: return a list of its rows, with "
+            'to_dict("records") in pandas, to_dicts() in Polars, or to_pylist() in Arrow.'
+        )
     return (
         f"The function of flat_map returns one {cls.__name__}: return a list of contents, or use "
         "map."

@@ -270,3 +270,21 @@ def test_a_call_begins_as_soon_as_any_other_has_ended():
 def test_draining_takes_one_timeout_when_the_service_hangs(filter, retries, divisible):
     filter = ab.Async(filter, timeout=3, retries=retries)
     assert offered(filter, [0.01] * 50 + [1e9] * 300, 1, divisible)[1] < 1 + 3.3
+
+
+def test_a_missing_await_is_named():
+    async def forgets(job):
+        return wait(job)
+
+    for filter in forgets, ab.Map(forgets), ab.FlatMap(forgets):
+        assert "await is missing" in run_filter(filter, [Job(0)]).errors[0].error
+
+
+def test_a_call_can_fall_back_on_its_own_timeout():
+    async def ask(job: Job) -> Job | None:
+        try:
+            return await asyncio.wait_for(wait(job), 2)
+        except TimeoutError:
+            return Job(-1)
+
+    assert numbers(run_filter(ab.Map(ask), [Job(0, 99), Job(1)])) == [-1, 1]

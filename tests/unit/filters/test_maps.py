@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice, product
+from pkgutil import resolve_name
 from typing import NamedTuple, Optional
 
 import pytest
@@ -305,3 +306,29 @@ def test_asyncio():
                 return [each.content async for each in events]
 
     assert asyncio.run(main()) == [{"n": 1}, {"n": 2}]
+
+
+def test_a_generator_may_change_an_item_and_yield_it_again():
+    @dataclass
+    class Step:
+        n: int
+
+    def steps(item):
+        for n in range(3):
+            getattr(item, "__dict__", item)["n"] = n
+            yield item
+
+    async def later(item):
+        for step in steps(item):
+            yield step
+
+    for function in steps, later:
+        for make, output in (dict, ab.Json), (Step, Step):
+            result = run_filter(ab.FlatMap(function, output=output), [make(n=9)])
+            assert result.contents == [make(n=n) for n in range(3)]
+
+
+@pytest.mark.parametrize("maker", ["pandas:DataFrame", "polars:DataFrame", "pyarrow:table"])
+def test_flat_map_refuses_a_frame(maker):
+    frames = ab.FlatMap(lambda columns: resolve_name(maker)(columns), output=object)
+    assert "list of its rows" in run_filter(frames, [{"a": [1]}]).errors[0].error
