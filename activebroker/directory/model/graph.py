@@ -115,7 +115,9 @@ class Graph:
 
     def kept_as(self, version: Version) -> list[Derived]:
         """The kept channels without a name whose filters may have been of this version."""
-        found = self.channels.under((_KEPT, version.text))
+        # The text also varies with a global that only shares its name with an attribute.
+        digests = version.text, version.identity
+        found = {each: None for digest in digests for each in self.channels.under((_KEPT, digest))}
         return [each for each in found if isinstance(each, Derived)]
 
     def below(self, *channels: Channel) -> Iterator[Derived]:
@@ -425,9 +427,9 @@ def _ties(channel: Channel) -> list[Hashable]:
     if not isinstance(channel, Derived):
         return []
     lineage = channel.envelope.lineage
-    kept = [(_KEPT, lineage.earlier[0].text if lineage.earlier else lineage.text)] * bool(
-        lineage.place
-    )
+    first = next(iter(lineage.earlier), None)
+    digests = (first.text, first.identity) if first else (lineage.text, channel.envelope.identity)
+    kept = [(_KEPT, digest) for digest in dict.fromkeys(digests) if lineage.place]
     return [channel.parent, *channel.branches, *[_JOINS] * bool(channel.branches), *kept]
 
 

@@ -215,3 +215,12 @@ def test_a_log_is_closed_when_its_fabric_is(tmp_path, monkeypatch):
     with ab.Fabric(["atlanta"]) as fabric:
         fabric.channel("orders", Order).log(tmp_path, at="atlanta")
     assert closed
+
+
+def test_a_global_with_the_name_of_an_attribute_does_not_make_a_new_channel(tmp_path):
+    names = set()
+    for run in range(2):
+        function = eval("lambda content: content.real > 0", {"__name__": "__main__", "real": run})
+        with ab.Fabric(data=tmp_path) as fabric:
+            names.add(fabric.channel("numbers", object).derive(function, keep=True).name)
+    assert len(names) == 1
