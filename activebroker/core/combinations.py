@@ -71,6 +71,7 @@ class Feature(Enum):
     SHARED = "`shared = True`"
     SHARED_OBJECTS = "shared objects"
     UNKEYED_STATE = "state or hooks with no key"
+    TABLE_IN_KEY = "a key function that reads a table"
     OUTPUT = "an `output` of its own"
     ON_IDLE = "`on_idle`"
     INTERCEPTS = "intercept hooks"
@@ -222,6 +223,12 @@ REFUSALS = (
         "there is no one key by which to divide the events",
         "Name one place, use a `KeyedFilter` or `key=`, or declare `stateless = True` if that "
         "holds. The keys of `partial=True` need a typed parent",
+    ),
+    Refusal(
+        (F.KEY_GROUPS,),
+        (F.TABLE_IN_KEY,),
+        "the key could change between the partitioner and its key group",
+        "Look the key up in a `map`, and name that field as the key",
     ),
     Refusal(
         (F.EACH,),

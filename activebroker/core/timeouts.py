@@ -78,9 +78,7 @@ CLOSE_TIMEOUT = 10.0  # that closing takes if no consumer takes anything
 LAST_DEAD_LETTERS_TIMEOUT = 4.0  # of which closing takes half to read dead letters
 CHANNEL_DRAIN_TIMEOUT = 5.0  # that a closing channel waits for the filters above it
 CLOSED_TABLE_TIMEOUT = 10.0  # that a closed table is kept after a closed reader has asked for it
-UNREPEATED_VERSIONS_TIMEOUT = (
-    600.0  # that versions of tables wait for the events of a lost supplier
-)
+UNREPEATED_VERSIONS_TIMEOUT = 600.0  # that versions of tables wait for a lost supplier's events
 DEPARTURE_TIMEOUT = 5.0  # before a node leaves a lost fabric, whatever is under way
 SOURCE_STOP_TIMEOUT = 8.0  # that a stopping source waits for acknowledgements
 WORKER_CLOSE_TIMEOUT = 2.0  # that the end of a node waits for sources, sinks, logs and workers

@@ -16,6 +16,7 @@ from activebroker.events import Event, EventType
 from activebroker.fabric.callbacks.signature import check_callback
 from activebroker.fabric.connectors import SinkHandle, SourceHandle, add_sink, add_source
 from activebroker.fabric.requests import consumer_groups
+from activebroker.fabric.requests.derivation import Wanted
 from activebroker.fabric.requests.publish_once import NumberedBatch
 from activebroker.fabric.requests.since import Since, place, wanted
 from activebroker.fabric.session.membership import Membership
@@ -41,6 +42,10 @@ class Endpoints(Generic[T]):
     type: EventType
     order: Ordering
     _membership: Membership
+
+    def _derive(self, filter: object, wanted: Wanted) -> Endpoints[Any]:
+        """A subscription derives the channel to which it switches."""
+        raise NotImplementedError
 
     def supplier(self, name: str | None = None, *, keep: bool = False) -> Supplier[T]:
         """Open a supplier, to publish events to this channel.

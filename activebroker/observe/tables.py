@@ -56,8 +56,8 @@ def tables(report: Report) -> RenderableType:
         headings = "channel", "watermark", "waits for supplier", ">waiting"
         parts.append(_table("Event time", headings, marks))
     if readers := [each for each in report.derivations if each.tables]:
-        why = ((e.channel, e.stall or f"It fetches the rows of {e.tables}.") for e in readers)
-        parts.append(_table("Waiting for tables", ("channel", "reason"), why))
+        causes = ((e.channel, e.stall or f"It fetches the rows of {e.tables}.") for e in readers)
+        parts.append(_table("Waiting for tables", ("channel", "reason"), causes))
     if report.connectors:
         parts.append(_connectors(report.connectors))
     if failing := [(each.name, each.error) for each in report.connectors if each.error]:

@@ -23,7 +23,7 @@ from activebroker.events.columns.containers import OptionalKey
 from activebroker.events.paths import FieldPath, path_of
 from activebroker.events.small_batch import Ints, SmallBatch
 from activebroker.filters.event_time.key_function import KeyFunction
-from activebroker.filters.event_time.operator import Context, Operator
+from activebroker.filters.event_time.operator import Context, Operator, key_function_of
 from activebroker.filters.event_time.ordered import Ordered
 from activebroker.filters.event_time.timescale import Time
 from activebroker.filters.filter import truth
@@ -75,7 +75,7 @@ class Selector:
         self._key_fields = {parent: pattern.key_fields(parent) for parent in tests}
         self._open_keys = {  # only the values tell whether they can be keys
             parent: any(_is_open(path_of(context.inputs[parent], name)) for name in names)
-            or pattern.key_function(parent) is not None
+            or key_function_of(pattern, parent) is not None
             for parent, names in self._key_fields.items()
         }
         self._results, self._strict = context.results, strict

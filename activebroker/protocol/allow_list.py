@@ -40,9 +40,7 @@ class Rule(Enum):
     OF_FLOW = auto()  # about a flow to the sender, or a subscriber that it may have
     HAND_OVER = auto()  # as the origin of a move
     FAILURES = auto()  # to a process of the same member
-    NO_BLOCKS = (
-        auto()
-    )  # it is answered as if the block were missing, except for a table that it may read
+    NO_BLOCKS = auto()  # as if the block were missing, except of a table that it may read
     REPORT = auto()  # to the directory, about the sender's own stage, outlet or part in a move
     ANSWER = auto()  # to a call to the sender
     CALL = auto()  # to the directory, with one of the following

@@ -14,7 +14,14 @@ from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import ChannelTypeConflict, InvalidFilter, suggestion
 from activebroker.events import ANY, EventType
 from activebroker.filters.event_time.key_function import plain_key
-from activebroker.filters.event_time.operator import Added, Context, Evaluation, Inputs, Operator
+from activebroker.filters.event_time.operator import (
+    Added,
+    Context,
+    Evaluation,
+    Inputs,
+    Operator,
+    key_function_of,
+)
 from activebroker.filters.event_time.settings import Watermark
 from activebroker.filters.event_time.timescale import Time, TimeScale
 from activebroker.filters.pickling.identity import is_equal
@@ -192,12 +199,9 @@ class Aggregate(Operator):
         scale = self.scale(inputs)
         (parent, type_), *others = inputs.items()
         key = self.key_fields(parent)
-        functions = (
-            {getattr(self.key_function(name), "function", None) for name in inputs}
-            if others
-            else ()
-        )
-        if len(functions) > 1 or any(e != type_ or self.key_fields(n) != key for n, e in others):
+        first, *functions = (getattr(key_function_of(self, n), "function", None) for n in inputs)
+        differs = any(function != first for function in functions)
+        if differs or any(each != type_ or self.key_fields(name) != key for name, each in others):
             raise InvalidFilter(
                 "The parents of an Aggregate must have the same event type and key. Derive "
                 "channels that convert them, or use IntervalJoin."
@@ -321,7 +325,7 @@ class FinalAggregate(Half):
         binding, options = whole._bind({"": events}), whole.watermark
         key = tuple(f"k{i}" for i in range(len(binding.keys))) if has_plain_keys(binding) else None
         super().__init__(
-            key=HASH if whole.key_function("") else key,
+            key=HASH if key_function_of(whole, "") else key,
             time="at",
             suppliers=options.suppliers,
             max_waiting=options.max_waiting,

@@ -16,7 +16,14 @@ from activebroker.core.errors import InvalidFilter, TooManyKeys
 from activebroker.events import EventType, Unreadable
 from activebroker.events.paths import FieldPath
 from activebroker.filters.event_time.key_function import plain_key
-from activebroker.filters.event_time.operator import Context, Evaluation, Inputs, Key, Operator
+from activebroker.filters.event_time.operator import (
+    Context,
+    Evaluation,
+    Inputs,
+    Key,
+    Operator,
+    key_function_of,
+)
 from activebroker.filters.event_time.ordered import Ordered
 from activebroker.filters.event_time.settings import Span
 from activebroker.filters.event_time.timescale import Time
@@ -164,6 +171,7 @@ class _Kept:
     key: tuple[Any, ...] | None  # None if it can have no partner
     content: Any
     paired: bool = False  # it matters on an outer side only
+    computed: Sequence[Any] = ()  # what a key function has returned: it may read a changing table
     place: int = 0  # among all that its side has kept
 
 
@@ -184,7 +192,8 @@ class _Side:
         for page in sorted(self.changed):
             rows = self._pages[page]
             self._saved[page] = [
-                (e.time, e.until, e.number, e.key, e.content, e.paired) for e in rows
+                (e.time, e.until, e.number, e.key, e.content, e.paired, *filter(None, [e.computed]))
+                for e in rows
             ]
         self.changed.clear()
         return self._count - len(self.events), self._saved
@@ -253,8 +262,9 @@ class _Joiner:
                 context.inputs.items(), bounds, _OUTER[join.how], strict=True
             )
         ]
+        self._computes = [key_function_of(join, parent) is not None for parent in self._parents]
         self._output = Output(context, join._columns(context.inputs), context.scale)
-        self._made: list[tuple[Any, ...]] = []  # rank, `time`, left, right
+        self._made: list[tuple[Any, ...]] = []  # rank, `time`, left, right, computed key
 
     def process(self, events: Ordered) -> None:
         contents = events.arrange([objects(contents_of(events))]).tolist()
@@ -286,14 +296,16 @@ class _Joiner:
                 "Shorten the interval, or raise max_events."
             )
         event = _Kept(time, time + max(own.high, 0), number, key if waits else None, content)
+        if self._computes[side]:
+            event.computed = values
         for partner in partners if other.high >= 0 else ():
             if partner.time + other.low > time:
                 break
             if other.outer and not partner.paired:
                 other.changed.add(partner.place // PAGE)
             partner.paired = event.paired = True
-            pair = (partner.content, content) if side else (content, partner.content)
-            self._made.append((time, number, time, *pair))
+            left, right = (partner, event) if side else (event, partner)
+            self._made.append((time, number, time, left.content, right.content, left.computed))
         if waits or (own.outer and not event.paired):
             own.keep(event)
 
@@ -303,8 +315,14 @@ class _Joiner:
         rights = right.expire(watermark) if right.events else ()
         if lefts or rights:
             self._made += merge(
-                [(self._due(e.until), e.number, e.until, e.content, None) for e in lefts],
-                [(self._due(e.until), e.number, e.until, None, e.content) for e in rights],
+                [
+                    (self._due(e.until), e.number, e.until, e.content, None, e.computed)
+                    for e in lefts
+                ],
+                [
+                    (self._due(e.until), e.number, e.until, None, e.content, e.computed)
+                    for e in rights
+                ],
             )
 
     def _due(self, until: Time) -> Time:
@@ -313,10 +331,13 @@ class _Joiner:
     def _send(self) -> None:
         if not self._made:
             return
-        (ranks, numbers, times, lefts, rights), self._made = zip(*self._made, strict=True), []
-        scale, pairs = self._scale, list(zip(lefts, rights, strict=True))
+        ranks, numbers, times, lefts, rights, computed = zip(*self._made, strict=True)
+        scale, self._made = self._scale, []
         keys = [
-            objects(other.value(r) if e is None else one.value(e) for e, r in pairs)
+            objects(
+                key[0] if key else other.value(right) if left is None else one.value(left)
+                for left, right, key in zip(lefts, rights, computed, strict=True)
+            )
             for one, other in zip(*(side.key for side in self._sides), strict=True)
         ]
         values = [

@@ -27,7 +27,8 @@ class _Window:
         own: Any = self
         spans = {each.name: getattr(self, each.name) for each in fields(own)}
         spans |= vars(self).get("_timedeltas", {})
-        return type(self)(**{name: options._in_unit(span) for name, span in spans.items()})
+        given = {name: options._in_unit(span) for name, span in spans.items() if span is not None}
+        return type(self)(**given)
 
 
 @dataclass(frozen=True, init=False)

@@ -19,7 +19,7 @@ from activebroker.core.errors import EventTypeError
 from activebroker.events import EventType
 from activebroker.filters import FIFOFilter, FilterSpec, KeyedFilter
 from activebroker.filters.call_options import is_async, routine_of
-from activebroker.filters.event_time.operator import Operator
+from activebroker.filters.event_time.operator import Operator, key_function_of
 from activebroker.filters.filter import FunctionFilter
 from activebroker.filters.pickling.origins import is_users_own
 from activebroker.filters.pickling.stable_names import is_ours
@@ -76,7 +76,7 @@ class Access:
         named = [each.field for each in aggregates]
         for fold in (each for each in aggregates if each.field is None):
             self._follow(getattr(fold, "step", None), 1, None)
-        if key := operator.key_function(""):
+        if key := key_function_of(operator, ""):
             self._follow(key.function, 0, None)
         else:
             named += operator.key_fields("")

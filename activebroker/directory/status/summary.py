@@ -28,9 +28,8 @@ class Summary:
 
     def writing_nodes(self) -> set[str]:
         """The nodes with logs or connectors."""
-        return {e.home for e in self._context.graph.logs} | {
-            e.at for e in self._connectors.rows({})
-        }
+        homes = {log.home for log in self._context.graph.logs}
+        return homes | {connector.at for connector in self._connectors.rows({})}
 
     def totals(self, nodes: Mapping[str, NodeTotals], silent: int) -> FabricTotals:
         members = [each for name, each in self._context.members.items() if name != REGISTRAR]

@@ -21,14 +21,18 @@ from functools import cached_property, partial
 from itertools import accumulate
 from typing import Any, Self
 
+from msgspec import structs
+
 from activebroker.core.timeouts import CALL_DRAIN_TIMEOUT
-from activebroker.events import Batch, Event, sketch
+from activebroker.events import Batch, Event
 from activebroker.filters.call_options import Offer, Uptake
 from activebroker.filters.calls.client import DURING_CALLS, Client, set_transient
 from activebroker.filters.calls.loop import BEAT, CALL, LOOP, Attempts, Call, CallLoop
 from activebroker.filters.filter import CURRENT, FIFOFilter, FunctionFilter
+from activebroker.filters.runners.fast_paths import sketch_of
 from activebroker.filters.runners.join_runner import JoinRunner
 from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
+from activebroker.filters.runners.row_outputs import append_whole
 from activebroker.filters.runners.runner import FilterRunner
 from activebroker.filters.runners.watch import WATCH
 from activebroker.filters.shipping.partitioning import remembers
@@ -237,7 +241,7 @@ class AsyncRunner(FilterRunner):
         call.done = True
         if error is not None and (event := call.event) is not None:
             failed = RunResult()
-            self._fail(failed, error, call.supplier, event.seq, sketch(event.content))
+            self._fail(failed, error, call.supplier, event.seq)
             call.failures = failed.failures
             while failed.stopped and self._queue:  # their output would come after the end
                 self._queue.pop().done = True
@@ -256,12 +260,14 @@ class AsyncRunner(FilterRunner):
             del known[0]
         calls, known[: len(batch)] = known[: len(batch)], []
         for row, call in enumerate(calls):
-            result.failures += call.failures
+            for failure in call.failures:  # the call may have changed its content
+                result.failures.append(structs.replace(failure, content=sketch_of(batch, row)))
             if call.failures and self._stop_on_error:
                 result.stopped, calls = True, calls[:row]
                 break
         if self._payload.cls is not FunctionFilter:
-            self._append([event for call in calls for event in call.forwarded], result)
+            made = dict(enumerate(call.forwarded for call in calls))
+            append_whole(self._append, batch, made, result)
         elif kept := [row for row, call in enumerate(calls) if call.forwarded]:
             result.forward(self._payload.own(batch.take(kept)))
         instance = self._instances.get(self._name_of(batch.supplier))

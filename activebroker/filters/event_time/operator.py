@@ -189,10 +189,6 @@ class Operator(FIFOFilter[Any]):
             )
         return tuple(names)
 
-    def key_function(self, parent: str) -> KeyFunction | None:
-        key = self._of_parent("key", self.key, parent)
-        return key if isinstance(key, KeyFunction) else None
-
     def time_field(self, parent: str) -> str | None:
         time = self._of_parent("time", self.time, parent)
         if time is not None and not isinstance(time, str):
@@ -208,7 +204,7 @@ class Operator(FIFOFilter[Any]):
         if len({len(self.key_fields(parent)) for parent in inputs}) > 1:
             raise InvalidFilter(f"The keys of {name} must have as many fields in each parent.")
         for parent, type_ in inputs.items():
-            for field in () if self.key_function(parent) else self.key_fields(parent):
+            for field in () if key_function_of(self, parent) else self.key_fields(parent):
                 column = path_of(type_, field, name).field
                 if column is not None and pa.types.is_nested(column.type):
                     raise InvalidFilter(
@@ -229,3 +225,9 @@ class Operator(FIFOFilter[Any]):
             remedy = f"add {parent!r}" if parent else "that is for several parents; give one field"
             raise InvalidFilter(f"The {what} of {self.operator_name} is {value!r}: {remedy}.")
         return value[parent]
+
+
+def key_function_of(operator: Operator, parent: str) -> KeyFunction | None:
+    """Not a method, which would take a name from users' subclasses."""
+    key = operator._of_parent("key", operator.key, parent)
+    return key if isinstance(key, KeyFunction) else None

@@ -30,6 +30,7 @@ from activebroker.filters.aligned.operator_runner import (
     check_successor,
 )
 from activebroker.filters.aligned.runner import AlignedRunner, Consumer, Lane
+from activebroker.filters.event_time.operator import key_function_of
 from activebroker.filters.event_time.timescale import Time, values_of
 from activebroker.filters.keyed import KeyedFilter, ttl_of
 from activebroker.filters.partitioned.parcels import (
@@ -192,7 +193,7 @@ class OperatorCutter(RoundCutter):
         if len(self._groups) > REMEMBERED_KEYS:
             self._groups.clear()
         operator = operator_of(self._runner.payload)
-        fields, function = operator.key_fields(parent), operator.key_function(parent)
+        fields, function = operator.key_fields(parent), key_function_of(operator, parent)
         examples, codes = (
             (batch, np.arange(len(batch))) if function else distinct_keys(batch, fields)
         )

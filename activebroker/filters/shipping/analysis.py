@@ -14,6 +14,7 @@ import pyarrow as pa
 import predicate_extract
 from activebroker.core.errors import UnknownField, suggestion
 from activebroker.events import EventType, type_of
+from activebroker.filters.event_time.operator import key_function_of
 from activebroker.filters.filter import FunctionFilter
 from activebroker.filters.pickling.definitions import subtypes
 from activebroker.filters.shipping.filter_spec import FilterSpec
@@ -45,7 +46,7 @@ def extraction_of(
     if spec.cls is Where and spec.instance is None:
         return Where.extraction(*spec.args)
     if spec.operator is not None:
-        if key := spec.operator.key_function(channel or ""):
+        if key := key_function_of(spec.operator, channel or ""):
             check_function("The key", key.function, "key")
             analyse(FilterSpec(FunctionFilter, (key.function,)), input_type)  # for its fields
         found = spec.operator.extraction(channel or "", input_type, header)

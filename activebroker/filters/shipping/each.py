@@ -161,6 +161,7 @@ def pack_each(
         needs=needs,
         shared=any(cls.shared for cls in classes),
         alignment=alignment,
+        commits=envelope.commits or bool(envelope.tables and alignment),  # as in `pack`
         tracking=next(filter(None, trackings), None),
         keys_apart=any(declared(spec.cls, "shared") is UNSET for spec, _ in keyed),
     )

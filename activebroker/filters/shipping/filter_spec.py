@@ -193,13 +193,14 @@ class FilterSpec:
             check_async(self.cls, self.name, self.written, may_yield=issubclass(self.cls, FlatMap))
         elif self.cls is FunctionFilter:
             check_function(self.name, self.args[0])
-            warn_of_contents(self.name, self.args[0])
         elif issubclass(self.cls, Map):
             check_mapper(self.cls, self.name, self.written, self.cls._many)
         elif isinstance(self.instance, BatchTransform):
             self.instance._check(self.name)
         elif self.operator is None:
             check_class(self.cls, self.args, self.instance, found)
+        if self.cls is FunctionFilter:
+            warn_of_contents(self.name, self.args[0])
 
     def reconfigured(self, values: Mapping[str, Any]) -> FilterSpec:
         """The same filter with other values of some attributes.

@@ -6,6 +6,7 @@ import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from operator import attrgetter
 from types import CodeType
 from typing import Any
 
@@ -63,7 +64,8 @@ def history(envelope: Envelope) -> tuple[Version, ...]:
 
 def has_code_of(running: Envelope, new: Envelope, key: bytes) -> bool:
     """Whether two envelopes have the same code and arguments."""
-    if new.calls is not None and (running.calls, running.needs) != (new.calls, new.needs):
+    options = attrgetter("calls", "needs", "commits")  # those of `Async` are no part of the code
+    if new.calls is not None and options(running) != options(new):
         return False
     if running.identity:
         return version_of(running).is_same(version_of(new))

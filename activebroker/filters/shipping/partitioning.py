@@ -11,6 +11,7 @@ from activebroker.filters.filter import FIFOFilter
 from activebroker.filters.keyed import KeyedFilter, watermark_of
 from activebroker.filters.shipping.features import features_of
 from activebroker.filters.shipping.signed_envelope import Envelope
+from activebroker.filters.tables.table import tables_in
 
 _HOOKS = ("on_start", "on_end", "on_idle")
 
@@ -56,6 +57,7 @@ def check_partitioned(cls: type[FIFOFilter], operator: Operator | None, envelope
     has_key = all(_keys_of(operator).values()) if operator else issubclass(cls, KeyedFilter)
     features = {
         Feature.UNKEYED_STATE: not has_key and remembers(cls, envelope),
+        Feature.TABLE_IN_KEY: envelope.tables and operator and tables_in(operator.key),
         Feature.CLOSE_ON_IDLE: declared and declared.close_on_idle,
         Feature.KEYED_MAX_JUMP: declared and declared.max_jump and envelope.alignment is None,
     }

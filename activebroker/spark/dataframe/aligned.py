@@ -20,6 +20,7 @@ from activebroker.core.errors import InvalidArgument, InvalidFilter
 from activebroker.events import EventType
 from activebroker.events.paths import FieldPath, path_of
 from activebroker.filters import FilterSpec, KeyedFilter, key_fields
+from activebroker.filters.event_time.operator import key_function_of
 from activebroker.filters.event_time.settings import Watermark
 from activebroker.filters.event_time.timescale import LAST_YEAR, TimeScale
 from activebroker.filters.keyed import lateness_of, scale_of, watermark_of
@@ -110,7 +111,7 @@ def _readable_key(results: DataFrame, spec: FilterSpec, type: EventType) -> Data
     """A key function without an annotation gives JSON, whose strings would keep their quotes."""
     from pyspark.sql import functions as f
 
-    key = None if spec.operator is None else spec.operator.key_function("")
+    key = None if spec.operator is None else key_function_of(spec.operator, "")
     if key is None or key.path(type).kind is not None or ("key", "string") not in results.dtypes:
         return results
     return results.withColumn("key", f.get_json_object("key", "$"))
@@ -134,7 +135,7 @@ def _timing(spec: FilterSpec, type: EventType) -> _Timing:
             "and put the supplier's column in its key."
         )
     scale = operator.scale({"": type})
-    key = None if operator.key_function("") else operator.key_fields("")
+    key = None if key_function_of(operator, "") else operator.key_fields("")
     return _Timing(field, path_of(type, field), scale, operator.lateness, operator.watermark, key)
 
 

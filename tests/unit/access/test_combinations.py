@@ -44,6 +44,11 @@ async def awaited(*_):
     return True
 
 
+def by_table():
+    known = ab.load_table([{"id": "a"}], "id")
+    return Aggregate(Tumbling(1), key=lambda hit: str(hit) in known, n=Count())
+
+
 def having(cls, **attributes):
     return type("Variant", (cls,), attributes)
 
@@ -135,6 +140,7 @@ ATTEMPTS = {
         having(Keyed, on_error="stop"), at=BROKERS
     ),
     (F.KEY_GROUPS, F.UNKEYED_STATE): lambda s: s.hits.derive(Counts, at=BROKERS),
+    (F.KEY_GROUPS, F.TABLE_IN_KEY): lambda s: s.hits.derive(by_table(), at=BROKERS),
     (F.KEY_GROUPS, F.EACH): lambda s: s.hits.derive_each({"a": Keyed}, at=BROKERS),
     (F.EACH, F.OUTPUT): lambda s: s.hits.derive_each({"a": having(Counts, output=dict)}),
     (F.EACH, F.INTERCEPTS): lambda s: s.hits.derive_each({"a": Hooked}),

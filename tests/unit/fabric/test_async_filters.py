@@ -135,6 +135,7 @@ def test_concurrency_is_reached_before_any_call_has_ended(orders, service, at, b
 
 
 @pytest.mark.parametrize("filter", [Ask, Numbers])
+@pytest.mark.filterwarnings("ignore:.* returns a new content")  # a map serves as a condition
 def test_moves_and_upgrades_repeat_no_call(orders, service, filter):
     service.answers.set()
     asked = orders.derive(filter(service.port), concurrency=3)
@@ -214,6 +215,7 @@ def test_each_call_looks_up_as_of_its_own_event(fabric, orders):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("filter", [Ask, Numbers])
+@pytest.mark.filterwarnings("ignore:.* returns a new content")  # a map serves as a condition
 def test_a_killed_broker_repeats_calls_but_no_output(brokers, joined, service, filter):
     orders = joined.channel(f"orders of calls {next(NAMES)}", Order)
     asked = orders.derive(filter(service.port), at="dallas", timeout=60)

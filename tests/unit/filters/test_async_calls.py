@@ -109,6 +109,7 @@ WITH_CLIENT = [Asks, Asks(), Asks().__call__, ab.Map(Asks), ab.Map(Asks()), Coun
 
 
 @pytest.mark.parametrize("filter", [wait, partial(wait), ab.Map(wait), *WITH_CLIENT])
+@pytest.mark.filterwarnings("ignore:.* returns a new content")  # a map serves as a condition
 def test_every_form_keeps_the_order_and_has_a_predicate(filter):
     result = run_filter(filter, [Job(-1), *(Job(n, 5 - n) for n in range(5))])
     assert (numbers(result), result.errors) == ([0, 1, 2, 3, 4], [])
@@ -267,6 +268,7 @@ def test_a_call_begins_as_soon_as_any_other_has_ended():
 @pytest.mark.parametrize(
     ("filter", "retries", "divisible"), [(wait, 9, True), (wait, 0, False), (Counts, 0, True)]
 )
+@pytest.mark.filterwarnings("ignore:.* returns a new content")  # a map serves as a condition
 def test_draining_takes_one_timeout_when_the_service_hangs(filter, retries, divisible):
     filter = ab.Async(filter, timeout=3, retries=retries)
     assert offered(filter, [0.01] * 50 + [1e9] * 300, 1, divisible)[1] < 1 + 3.3
