@@ -177,9 +177,9 @@ class AsyncRunner(FilterRunner):
         held, misfits = payload.held(batch)
         for each in misfits:
             self._fail(read, each.error, batch.supplier, each.seq, each.content)
-        events = [] if misfits else self._read(payload.own(held), read)[1]
+        own, events = (held, []) if misfits else self._read(payload.own(held), read)
         if not read.failures:
-            return [Call(batch.supplier, event.seq, event) for event in events]
+            return [Call(batch.supplier, e.seq, e, origin=(own, n)) for n, e in enumerate(events)]
         if len(batch) == 1:
             return [Call(batch.supplier, batch.first_seq, None, read.failures, done=True)]
         return [call for row in range(len(batch)) for call in self._decoded(batch.slice(row, 1))]
@@ -216,16 +216,23 @@ class AsyncRunner(FilterRunner):
             if (barred := watch.event(call.position)) is not None:
                 self._settle(call, barred)
                 continue
-            assert call.event is not None
             context = self._context.copy()
             context.run(CALL.set, call)
-            context.run(CURRENT_EVENT.set, call.event)
             instance = self._instances[self._name_of(call.supplier)]
-            action = partial(self._client.call, instance, call.event)
+            action = partial(self._attempt, instance, call)
             then = partial(self._ended, call)
             self._under_way[call] = Attempts(
                 self._loop, action, self._options.retries, then, context
             )
+
+    async def _attempt(self, instance: FIFOFilter, call: Call) -> list[Event]:
+        assert call.event is not None and call.origin is not None
+        if call.is_tried:  # the failed attempt may have changed the content
+            batch, row = call.origin
+            (call.event,) = batch.slice(row, 1).events()
+        call.is_tried = True
+        CURRENT_EVENT.set(call.event)
+        return await self._client.call(instance, call.event)
 
     def _ended(
         self, call: Call, forwarded: list[Event] | None, error: BaseException | None

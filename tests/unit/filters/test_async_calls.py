@@ -290,3 +290,14 @@ def test_a_call_can_fall_back_on_its_own_timeout():
             return Job(-1)
 
     assert numbers(run_filter(ab.Map(ask), [Job(0, 99), Job(1)])) == [-1, 1]
+
+
+def test_each_attempt_gets_a_fresh_content():
+    async def add_fee(payment):
+        payment["fees"].append(30)
+        await asyncio.sleep(0)
+        assert now() > 0.12
+        return payment
+
+    result = run_filter(ab.Async(ab.Map(add_fee), retries=2), [{"fees": [1]}, {"fees": [2]}])
+    assert result.contents == [{"fees": [1, 30]}, {"fees": [2, 30]}]
