@@ -13,7 +13,7 @@ from activebroker.filters import Envelope, FilterSpec, pack
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.shipping.analysis import analyse_next
 from activebroker.filters.shipping.join_branches import Branches, pack_join
-from activebroker.filters.tables.table import tables_in
+from activebroker.filters.tables.table import join_tables
 from activebroker.protocol.requests import Derive
 from activebroker.protocol.specs import Partitioning
 from activebroker.spark import SparkPlace
@@ -86,8 +86,8 @@ def request_channel(
         at = CONSUMER
     for each in filter(None, (half, packed)):
         membership.register(each.output)  # so that events come as instances of this class
-        for table in tables_in(each.filter) if each.envelope.tables else ():
-            table._join(membership)
+        if each.envelope.tables:
+            join_tables(each.filter, membership)
     return membership.at_place(
         at,
         lambda place: membership.derive_channel(

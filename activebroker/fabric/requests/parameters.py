@@ -14,7 +14,7 @@ from activebroker.filters import analyse, pack, unpack
 from activebroker.filters.shared import News, Replicas, shared_objects
 from activebroker.filters.shipping.join_branches import pack_join
 from activebroker.filters.shipping.next_version import branch_steps, without_migration
-from activebroker.filters.tables.table import tables_in
+from activebroker.filters.tables.table import join_tables
 from activebroker.protocol.requests import ReadShared, Reconfigure
 from predicate_extract import Extraction
 
@@ -53,8 +53,8 @@ def _attempt(
     else:
         extraction = analyse(spec, running.input)
         envelope, branches = pack(spec, running.input, extraction, key=key), ()
-    for table in tables_in(values) if envelope.tables else ():
-        table._join(membership)
+    if envelope.tables:
+        join_tables(values, membership)
     envelope = without_migration(envelope, key)  # the state is of this version already
     after, between = branch_steps(info.branches, branches, key)
     replaces = info.envelope.code_hash

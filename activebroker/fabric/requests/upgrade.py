@@ -22,7 +22,7 @@ from activebroker.filters.shipping.next_version import (
     version_of,
     without_migration,
 )
-from activebroker.filters.tables.table import tables_in
+from activebroker.filters.tables.table import join_tables
 from activebroker.protocol.requests import Reconfigure
 from activebroker.protocol.specs import FilterInfo
 
@@ -67,8 +67,8 @@ class Upgrades:
         new = self._successor(info, filter, migrate, input)
         envelope = new.envelope
         membership.register(new.output)
-        for table in tables_in(filter) if envelope.tables else ():
-            table._join(membership)
+        if envelope.tables:
+            join_tables(filter, membership)
         readers = zip(
             [each for _, each in new.branches] or [envelope],
             info.branches or [running],

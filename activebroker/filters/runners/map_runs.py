@@ -28,9 +28,9 @@ def run_map(
     contents: Iterable[Any],
     output: EventType,
     lose: Callable[[int, BaseException], bool],
-) -> Batch | list[Event]:
-    """The results: as events if one is refused, or is of a subtype. `lose` takes a row for which
-    the function raises, and returns whether to stop."""
+) -> Batch | dict[int, list[Event]]:
+    """The results: as events by row if one is refused, or is of a subtype. `lose` takes a row for
+    which the function raises, and returns whether to stop."""
     function, watch = instance.function, WATCH.get()
     usual = None if instance._many else dict if output.is_dict else output.cls
     rows: list[int] = []
@@ -50,12 +50,14 @@ def run_map(
                 break
     watch.rest()
     if not made:
-        return []
+        return {}
     with suppress(Exception, SystemExit):  # it is raised again, for its event
         if not (fit := all(map(output.fits, made))):
             made = list(map(output.accept, made))
         if fit or all(output.concrete(each) is output for each in made):
             return with_contents(batch, rows, output, made)
     headers = list(zip(batch.seqs.tolist(), batch.times.tolist(), *batch._flags(), strict=True))
-    origin, pairs = (batch.type.name, batch.supplier), zip(rows, made, strict=True)
-    return [Event(content, *origin, *headers[row]) for row, content in pairs]
+    events: dict[int, list[Event]] = {row: [] for row in rows}
+    for row, content in zip(rows, made, strict=True):
+        events[row].append(Event(content, batch.type.name, batch.supplier, *headers[row]))
+    return events

@@ -35,6 +35,7 @@ from activebroker.filters.runners.intercept_calls import call_hook, comparable_s
 from activebroker.filters.runners.map_runs import plain_contents, run_map
 from activebroker.filters.runners.migration import Migration, begin
 from activebroker.filters.runners.results import NO_CONTEXT, Failure, RunContext, RunResult
+from activebroker.filters.runners.row_outputs import append_whole
 from activebroker.filters.runners.watch import WATCH, within
 from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
@@ -185,8 +186,8 @@ class FilterRunner:
         made = run_map(instance, batch, contents, self._payload.output, lose)
         if isinstance(made, Batch):
             self._emit([made], result)
-        else:
-            self._append(made, result)
+        elif made:
+            append_whole(self._append, batch, made, result)
 
     def _enqueue(
         self, instance: FIFOFilter, events: Iterable[Event], supplier: str, result: RunResult

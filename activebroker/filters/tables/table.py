@@ -38,7 +38,7 @@ class Table(Generic[T_co]):
 
     _original: Self  # of which `as_of` has made it
 
-    def __init__(self, name: str, spec: TableSpec, type: EventType) -> None:
+    def __init__(self: Self, name: str, spec: TableSpec, type: EventType) -> None:
         self.name, self.spec, self.type = name, spec, type
         self.ref = TableRef(name, spec.time, spec.unit)
         self._own: View | None = None  # the program's
@@ -197,6 +197,12 @@ def tables_in(filter: object) -> list[Table]:
     with pickled_tables() as found:
         dumps(dict(filter) if isinstance(filter, Mapping) else filter)
     return [table._original for table in found.values()]
+
+
+def join_tables(filter: object, membership: object) -> None:
+    """Bring those of `load_table` into the fabric in which a filter is about to run."""
+    for table in tables_in(filter):
+        table._join(membership)
 
 
 def present_pins(filter: object) -> dict[str, Pin]:

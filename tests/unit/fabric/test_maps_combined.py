@@ -47,7 +47,7 @@ def awaited(function):
     return call
 
 
-both_ways = pytest.mark.parametrize("way", [awaited], ids=["async"])
+both_ways = pytest.mark.parametrize("way", [lambda plain: plain, awaited], ids=["plain", "async"])
 
 
 @both_ways
