@@ -11,8 +11,9 @@ from dataclasses import dataclass, field
 
 from activebroker.core.timeouts import ORDER_TIMEOUT, SUPPLIER_RETURN_TIMEOUT
 from activebroker.directory.engine.changes import Attempt, Calls, Change
+from activebroker.directory.engine.move_plan import PlannedMove
 from activebroker.directory.handlers.idleness import Inquiry
-from activebroker.directory.model.channels import Channel, Derived, Made, Root
+from activebroker.directory.model.channels import Channel, Derived, Made, Relay, Root
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.roles import Keeper, Log
 from activebroker.filters.event_time.placeholders import SOURCE, shown
@@ -37,8 +38,17 @@ class Barrier:
     _read: set[tuple[str, str]] = field(default_factory=set)  # roots and suppliers, to their end
 
     def attempt(
-        self, graph: Graph, inquiry: Inquiry, moves: Callable[[str], object]
+        self, graph: Graph, inquiry: Inquiry, moves: Callable[[], list[PlannedMove]]
     ) -> Change[None]:
+        def is_steady(made: Made) -> bool:
+            """A new relay is no hop before its offload has ended."""
+            moving = [each.channel for each in moves()]
+            offloaded = [each.parent for each in moving if isinstance(each, Relay)]
+            is_rerouted = made.parent in offloaded and made.parent not in self.shared
+            return not (
+                made.name in (each.name for each in moving) or is_rerouted or _restarts(made)
+            )
+
         self.supplied = is_supplied(self.keeper)
         for root in lineage(self.keeper, self.shared):
             while isinstance(root, Root) and (names := self._unread(root)):
@@ -51,10 +61,10 @@ class Barrier:
         places = [list(made.stages) for made in hops]
         for made in hops:
             self.obstacle = f"its rows have yet to pass {made.name!r}"
-            if moves(made.name) or _restarts(made) or not (yield from _flush(graph, made)):
+            if not is_steady(made) or not (yield from _flush(graph, made)):
                 return
         is_same = places == [list(made.stages) for made in self._hops(graph)]
-        self.passed = is_same and not any(moves(made.name) or _restarts(made) for made in hops)
+        self.passed = is_same and all(map(is_steady, hops))
 
     def _unread(self, root: Root) -> list[str]:
         names = [name + SOURCE for name, has_input in root.sources.items() if has_input]

@@ -164,7 +164,7 @@ class Tables:
             barrier.obstacle = away
         else:
             barrier.begun = barrier.running = True
-            attempt = barrier.attempt(self._graph, self._inquiry, self._queue.move_of)
+            attempt = barrier.attempt(self._graph, self._inquiry, self._queue.under_way)
             self._queue.run_beside(attempt, ended)
 
     def _away(self, keeper: Keeper) -> str:
