@@ -8,6 +8,7 @@ import traceback
 from functools import partial
 
 from activebroker.directory.recovery.scheduler import LONGEST_WAIT
+from activebroker.matching import key_set
 from activebroker.node.dataplane.block_cache import SWEEP
 from activebroker.node.dataplane.state_transfer import AHEAD
 from activebroker.simulation.actors import dead_letters, event_time
@@ -104,7 +105,12 @@ def _play_job(world: World, scenario: Scenario) -> None:
     users = Users(world, scenario.options)
     world.rejoin = Reconnector(users).departed
     faults, allowance, durability = _by_data(world, users, scenario)
-    Play(users, scenario, allowance).run(faults)
+    most = key_set.MOST_LISTED
+    key_set.MOST_LISTED = 2 if scenario.job and scenario.job.blooms else most
+    try:
+        Play(users, scenario, allowance).run(faults)
+    finally:
+        key_set.MOST_LISTED = most
     world.violations += durability.nothing_left() if durability else ()
 
 

@@ -110,6 +110,7 @@ class Job:
     feed: Literal["supplier", "log", "source"] = "supplier"  # of its tables
     keeper: int = 0  # their place
     compacts: bool = False  # their rows are large
+    blooms: bool = False  # their keys go upstream as a Bloom filter, however few they are
 
     @property
     def tables(self) -> list[str]:
