@@ -14,7 +14,7 @@ from weakref import WeakValueDictionary
 import numpy as np
 
 from activebroker.batches.frames import Format, Frame
-from activebroker.batches.results import Result, RowMismatch, result_of
+from activebroker.batches.results import Result, WrongShape, result_of
 from activebroker.core.errors import error_line
 from activebroker.events import Batch, EventType
 from activebroker.filters.runners.watch import WATCH
@@ -134,7 +134,7 @@ class Mapper:
         result = self._call([batch for _, batch in given])
         if not isinstance(result, BaseException):
             yield from self._with_headers(given, result)
-        elif len(rows) == 1 or isinstance(result, RowMismatch):
+        elif len(rows) == 1 or isinstance(result, WrongShape):
             for row in rows:
                 yield *parts(range(row, row + 1))[0], result
         else:

@@ -11,7 +11,7 @@ import numpy as np
 import pyarrow as pa
 
 from activebroker.batches.frames import Frame
-from activebroker.core.errors import EventRefused, InvalidFilter, suggestion
+from activebroker.core.errors import InvalidFilter, suggestion
 from activebroker.core.limits import MAX_BATCH_BYTES
 from activebroker.events import JSON, EventType, from_table
 from activebroker.events.batch import Batch, Mask, concat
@@ -26,8 +26,8 @@ _EXPECTED = "Return a boolean mask, or a table with a row for each event"
 _ABSENT = object()
 
 
-class RowMismatch(InvalidFilter):
-    """The rows cannot be matched to the events. Bisection would hide it: one row always matches."""
+class WrongShape(InvalidFilter):
+    """A fault of the function, not of an event. Bisection would be in vain, or even hide it."""
 
 
 def result_of(returned: Any, frame: Frame, output: EventType, channel: str) -> Result:
@@ -72,12 +72,13 @@ def _mask(returned: Any, frame: Frame, output: EventType) -> Mask:
         with suppress(pa.ArrowException):
             mask = pa.array(mask, from_pandas=True)
     if not isinstance(mask, pa.Array) or mask.type not in (pa.bool_(), pa.null()):
-        raise InvalidFilter(
+        # Among values of several types, only some may be wrong.
+        raise (WrongShape if isinstance(mask, pa.Array) else InvalidFilter)(
             f"The function returned a {type(returned).__name__} that is no mask. {_EXPECTED}, as "
             'in {"score": scores}.'
         )
     if output != frame.type:
-        raise InvalidFilter(
+        raise WrongShape(
             f"A mask forwards events as they are, and the output is {output.name}: return a table, "
             "or leave out output=."
         )
@@ -88,9 +89,9 @@ def _column(values: Any, frame: Frame) -> Any:
     """One value for each event, in their order: an array of Arrow or of numpy, or a list. Arrays
     of numpy and pandas are copied, since a model may use its buffers again."""
     if isinstance(values, str | bytes) or not hasattr(values, "__len__"):
-        raise InvalidFilter(f"The function returned a single {type(values).__name__}. {_EXPECTED}.")
+        raise WrongShape(f"The function returned a single {type(values).__name__}. {_EXPECTED}.")
     if len(values) != frame.rows:
-        raise RowMismatch(
+        raise WrongShape(
             f"The function returned {len(values)} rows for {frame.rows} events. {_EXPECTED}; "
             "only a mask drops events."
         )
@@ -128,7 +129,7 @@ def _in_order(series: Any, frame: Frame) -> Any:
         else:  # one level may be the index of a frame in which the function has looked rows up
             matches = len(levels) == 1
         if not matches:
-            raise RowMismatch(
+            raise WrongShape(
                 f"The result's index {list(index.names)} does not show which event each row is "
                 "for. Keep the batch's index, as groupby(...).transform does. If the rows are in "
                 "the events' order, use reset_index(drop=True)."
@@ -152,7 +153,7 @@ def _fields(columns: dict[str, Any], frame: Frame, record: Record) -> dict[str, 
     """The output's fields, in its order: those that were returned, or else the events' own."""
     for name in columns:
         if name not in record.names and name not in frame.columns:
-            raise EventRefused(
+            raise WrongShape(
                 f"The function returned a column {name!r}, which {record.cls.__name__} lacks. Give "
                 f"output=, a class with that field or ab.Json.{suggestion(name, record.fields)}"
             )

@@ -39,6 +39,8 @@ def read_rows(
         are_dicts = not given or isinstance(given[0], Mapping)
         type = JSON if are_dicts else EventType.of(given[0].__class__)
     if type is not None and not isinstance(given, Source):
+        if type.untyped and hasattr(given, "__arrow_c_stream__"):
+            given = pa.table(given).to_pylist()
         return Rows(type, from_table(type, given, "table", "", 0, 0))
     found = _read(given, type or JSON) if isinstance(given, Source) else _of_frame(given)
     is_text = any(isinstance(records.block, CsvRows) for records in found)

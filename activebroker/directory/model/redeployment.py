@@ -181,8 +181,15 @@ def remedy(known: Channel, body: Derive, right: str = "") -> str:
             "whether it was derived with since, or on several brokers."
         )
     if _later(known, body) is None:
+        old, new = (sorted({table.name for table in e.envelope.tables}) for e in (known, body))
+        what = "it has another filter."
+        if old and new and old != new:
+            what = (
+                f"its filter reads the tables {old}, and this one reads {new}. A file is another "
+                "table when other types are inferred for its columns; type= prevents that."
+            )
         return (
-            "it has another filter. To give it this one and keep its state, use "
+            f"{what} To give it this one and keep its state, use "
             f"fabric.channel({known.name!r}).upgrade(...); otherwise choose another name."
         )
     if known.definition.lease is None:

@@ -17,6 +17,7 @@ _NO_ITEMS = re.compile(r"'(\w+)' object (is not subscriptable|does not support i
 _EVENTS = ("Event", "ParentsEvent", "PositionedEvent")
 _HEADER = ("content", "replace", "seq", "supplier")
 _OF_DICTS = ("get", "items", "keys", "values")
+_TABLE_ROW = "This table's rows have attributes: write row.FIELD, or give it type=ab.Json."
 
 
 def add_hint(result: RunResult, text: str) -> None:
@@ -41,9 +42,13 @@ def hint(error: BaseException, inputs: Collection[EventType]) -> str:
             return "This is the content, not the event: a function is given only the content."
         if is_dict:
             return f"This is a dict, as a Json event is: write [{name!r}] instead of .{name}."
+        if kind.__name__ == "TableRow" and name in _OF_DICTS:
+            return _TABLE_ROW
         if found and name in _OF_DICTS:
             return _attributes(found)
     elif type(error) is TypeError and len(error.args) == 1 and type(error.args[0]) is str:
+        if "'TableRow'" in error.args[0]:
+            return _TABLE_ROW
         name = match[1] if (match := _NO_ITEMS.fullmatch(error.args[0])) else ""
         if name in _EVENTS:
             access = "[...]" if dicts else ".FIELD"

@@ -81,7 +81,8 @@ class View:
             raise InvalidFilter(
                 f"Table {self.name!r} has keys such as {index.first_key!r}, so {given!r} would "
                 "never be found. A date, a datetime and a datetime with a zone are different keys, "
-                "and each equals only its isoformat(), in UTC. Convert the key."
+                "and each equals only its isoformat(), in UTC. Convert the key, or declare the "
+                "table's type."
             )
         return row
 

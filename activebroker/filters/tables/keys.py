@@ -29,6 +29,8 @@ def plain(key: Any) -> Any:
     if isinstance(key, tuple):
         parts = tuple(map(plain, key))
         return None if None in parts else parts[0] if len(parts) == 1 else parts
+    if type(key).__name__ in ("NAType", "NaTType"):  # of pandas
+        return None
     if isinstance(key, Enum):
         return plain(key.value)
     if isinstance(key, np.generic):
@@ -36,8 +38,6 @@ def plain(key: Any) -> Any:
     if isinstance(key, Decimal):
         return int(key) if key.is_finite() and key == int(key) else plain(float(key))
     if isinstance(key, date):
-        if key != key:  # pandas' NaT
-            return None
         return (
             key.astimezone(UTC) if isinstance(key, datetime) and key.tzinfo else key
         ).isoformat()

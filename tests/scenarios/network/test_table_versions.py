@@ -367,3 +367,12 @@ def test_a_member_reads_only_a_table_of_the_rows_that_its_right_allows(at):
     assert found(sink) == [0] and not scene.leaks
     assert scene.ask(ALICE, ReadTable("own", 10.0)).version == 1
     assert not scene.directory.tables.lends(ALICE, scene.derived("t").blocks[0])
+
+
+def test_a_filter_that_differs_in_its_table_is_told_so():
+    shop = Shop()
+    shop.table()
+    shop.read()
+    shop.ask("west", Derive("rows", "u", keeper(), "dallas", "west"))
+    with pytest.raises(NameTaken, match=r"'t'.*'u'.*type="):
+        shop.ask("west", Derive("x", "y", reader(name="u"), "atlanta", "west"))

@@ -318,3 +318,11 @@ def test_json_that_the_function_leaves_alone_does_not_depend_on_its_batch(format
     assert repr(contents(lambda b: b, given, ab.Json, format=format, batch_size=2)) == repr(given)
     changed = contents(lambda b: {"v": [True, None]}, [{"v": 1}, {}], ab.Json, format=format)
     assert repr(changed) == repr([{"v": True}, {"v": None}])
+
+
+@pytest.mark.parametrize(
+    "wrong", [lambda b: b.assign(typo=1), lambda b: b.cents, lambda b: b.cents > 1, lambda b: None]
+)
+def test_a_wrong_shape_fails_its_batch_at_once(wrong, capsys):
+    result = run(lambda b: print("call") or wrong(b), format="pandas", output=Scored)
+    assert len(result.errors) == len(PAYMENTS) and capsys.readouterr().out == "call\n"

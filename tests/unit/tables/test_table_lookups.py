@@ -169,6 +169,7 @@ def test_frames_and_files_have_rows_with_attributes(tmp_path):
     for source in (frame, frame.set_index("id"), pa.table(frame), *tmp_path.iterdir()):
         table = ab.load_table(source, key="id")
         assert (table[1].tier, table[2].tier) == ("gold", None)
+        assert ab.load_table(source, key="id", type=ab.Json)[1] == {"id": 1, "tier": "gold"}
     assert ab.load_table(frame[:1], key="id", type=Customer)[1] == Customer(1)
 
 
@@ -224,3 +225,17 @@ def test_a_date_in_another_form_is_an_error():
 def test_a_misspelt_mark_of_deletions_is_reported(deleted, caplog):
     ab.load_table([{"id": 1}, {"id": 1, "gone": True}], key="id", deleted=deleted)
     assert ("'gone'" in caplog.text) == (deleted == "gnoe")
+
+
+def test_no_kind_of_null_is_found():
+    table = ab.load_table([Customer(1)], key="id")
+    assert not any(null in table for null in (None, float("nan"), pd.NA, pd.NaT))
+
+
+@pytest.mark.parametrize("text", ['{"k": "a", "v": 1}\n', "k,v\na,1\n"])
+def test_a_row_that_is_taken_for_a_dict_names_the_conversion(text, tmp_path):
+    (path := tmp_path / ("t.jsonl" if "{" in text else "t.csv")).write_text(text)
+    table = ab.load_table(path, key="k")
+    for use in (lambda e: table["a"]["v"], lambda e: e | table["a"], lambda e: table["a"].get("v")):
+        assert "type=ab.Json" in run_filter(ab.Map(use), [{}]).errors[0].error
+    assert ab.load_table(path, key="k", type=ab.Json)["a"] == {"k": "a", "v": 1}
