@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from benchmarks.predicates import extraction
 from benchmarks.predicates.costs import SCHEMA, SHAPES
-
-extraction = pytest.importorskip(
-    "extraction", reason="needs polars and pyspark", exc_type=ImportError
-)
 
 
 @pytest.mark.parametrize("size", [1, 2, 5])
