@@ -354,6 +354,7 @@ class Checker:
     def _lane_of(self, link: Link, depth: int, row: Row) -> Hashable:
         """The same for events that a reader takes in a known order."""
         is_aside = row.group == POISONED or row.n >= WRONG_TIME or self._was_flushed(depth + 1)
+        is_aside |= link.awaits and link.kind in FUNCTIONS  # it looks up after an `await`
         if is_aside or (link.groups and link.kind in STATELESS):
             return row.trace
         return row.supplier, (link.groups or not self._is_ordered(depth)) and row.group + 1
