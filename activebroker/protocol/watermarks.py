@@ -26,6 +26,7 @@ class ReviewWanted(Message, frozen=True):
     stage: int
     suppliers: tuple[str, ...]
     overdue: bool
+    lacking: tuple[str, ...] = ()  # nor while one of these has unread input: see `Standing`
 
 
 class IdlenessAsked(Message, frozen=True):

@@ -7,6 +7,7 @@ from activebroker.core.timeouts import REVIEW_TIMEOUT, SUPPLIER_RETURN_TIMEOUT
 from activebroker.directory.durability.resumption import Resumption
 from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.supplier_notices import upstream
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.idleness import Inquiry, is_partition
 from activebroker.directory.handlers.sources import Sources
@@ -48,7 +49,12 @@ class Watermarks:
         gone = tuple(each for each in body.suppliers if each not in opened)
         if gone and not body.overdue:
             return
-        unread = yield from Inquiry(context, self._sources, 0.0, False, False).busy(channel, gone)
+        inquiry = Inquiry(context, self._sources, 0.0, False, False)
+        # A restarted source reads its events again, which a flush does not wait for.
+        has_sources = any(root.sources for root in upstream(channel))
+        if has_sources and (yield from inquiry.busy(channel, body.lacking)):
+            return
+        unread = yield from inquiry.busy(channel, gone)
         gone = tuple(each for each in gone if each not in unread)
         until = context.now + REVIEW_TIMEOUT
         # After a restart, what a supplier publishes again waits in its buffer.

@@ -125,6 +125,10 @@ class AlignedRunner(FilterRunner):
             if not lane.frozen and not result.stopped:
                 self._release(lane, facts.closing, result)
         result.standing = self._standing(facts, before, repeats=len(result.cuts) < len(cuts))
+        if len(result.cuts) < len(cuts):
+            lane, last = self._lanes[SHARED], decoding.decode(cuts[-1], type=MergeCut)
+            lacking = lane.aligner.counting() if lane.frozen else lane.aligner.lacking(last)
+            result.standing = msgspec.structs.replace(result.standing, lacking=tuple(lacking))
         result.keys = sum(lane.consumer.keys() for lane in self._lanes.values())
         return result
 

@@ -61,6 +61,7 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
     frozen: bool = False
     more: bool = False  # it can release more without input
     undecided: bool = False  # a supplier waits until it may decide
+    lacking: tuple[str, ...] = ()  # suppliers whose events a partitioner needs to repeat its rounds
     suppliers: tuple[str, ...] = ()  # all that count; only while it may not decide
     # The events and ends of streams that it had taken in order before the work, and has now.
     before: int = 0

@@ -58,8 +58,9 @@ class SharedPartitioner(Partitioner):
                     lacking = {
                         e.source[0] for e in cuts if not backlog.has_reached(e.source, e.end)
                     }
+                    names = tuple(sorted(lacking))
                     result.standing = Standing(
-                        holder=name, pending=True, undecided=True, suppliers=tuple(sorted(lacking))
+                        holder=name, pending=True, undecided=True, suppliers=names, lacking=names
                     )
                     return
                 self._given_up[name] = stream, cut.end

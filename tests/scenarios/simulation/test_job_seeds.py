@@ -12,14 +12,15 @@ from test_key_group_seeds import PLANTS as IN_KEY_GROUPS
 from test_seeds import check, kept, named
 
 from activebroker.core.combinations import combine
-from activebroker.directory.tables import barrier, key_holders, stretches
+from activebroker.directory.recovery import stretches
+from activebroker.directory.tables import barrier, key_holders
 from activebroker.filters.aligned import aligner
 from activebroker.node.dataplane.stage.cut_commit import CutCommit
 from activebroker.node.execution.supervisor import Supervisor
 from activebroker.simulation.features import Feature, allowed_pairs, draw_features, pairs_of
 from activebroker.simulation.jobs.generator import draw_job
 from activebroker.simulation.model.job import Job, Link
-from activebroker.simulation.model.scenario import Options, Scenario, Step
+from activebroker.simulation.model.scenario import Fault, Options, Scenario, Step
 from activebroker.simulation.report.pairs import pairs_table, unmet
 from activebroker.simulation.run import run
 
@@ -137,3 +138,11 @@ def test_time_does_not_wait_for_replayed_dead_letters(kind):
     outcome = run(Scenario(0, steps=steps, job=Job((Link("count", fails=True), Link(kind)))))
     assert not outcome.violations and F.DEAD_LETTERS in outcome.met
     assert outcome.history[-1].at < 10.0
+
+
+@pytest.mark.slow(sample=4)
+@pytest.mark.parametrize("kind", ["window", "arrival", "aligned", "keyed"])
+def test_a_partitioner_that_dies_with_its_source_awaits_the_events_of_its_rounds(kind):
+    steps = (Step(0.0, "publish", choice=5, times=6, over=0.1),)
+    faults, job = (Fault(0.5, "crash", seconds=0.5),), Job((Link(kind, groups=2),), suppliers=0)
+    check(Scenario(0, Options(partitions=2, noticed=0.05), steps, faults, job))

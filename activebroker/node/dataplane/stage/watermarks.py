@@ -280,7 +280,8 @@ class TimeOrder(InputOrder):
         if at > now:
             return at
         self._asked, overdue = now, now - self._began >= SUPPLIER_RETURN_TIMEOUT
-        self.outgoing.append(ReviewWanted(self._spec.channel, self._spec.id, names, overdue))
+        about = names, overdue, standing.lacking if self._replays else ()
+        self.outgoing.append(ReviewWanted(self._spec.channel, self._spec.id, *about))
         return now + (RETRY if self._replays else SUPPLIER_RETURN_TIMEOUT)
 
     def _hold(self) -> float:
