@@ -64,8 +64,8 @@ class BoundAggregate:
             size, offset = exact(scale, window.size), window.offset
             hop = exact(scale, window.hop) if isinstance(window, Hopping) else size
         self.grid = Grid(scale, size, hop, exact(scale, offset))
-        if isinstance(window, Tumbling) and window.zone is not None:
-            self.grid = LocalGrid(scale, size, exact(scale, offset), zone_named(window.zone))
+        if isinstance(window, Tumbling) and window._given_zone:
+            self.grid = LocalGrid(scale, size, exact(scale, offset), zone_named(window._given_zone))
 
     def key_columns(self) -> list[Column]:
         return [

@@ -26,6 +26,8 @@ class _Window:
     def _in_unit(self, options: Watermark) -> Self:
         own: Any = self
         spans = {each.name: getattr(self, each.name) for each in fields(own)}
+        if "_given_zone" not in vars(self):
+            spans.pop("zone", None)
         spans |= vars(self).get("_timedeltas", {})
         given = {name: options._in_unit(span) for name, span in spans.items() if span is not None}
         return type(self)(**given)
@@ -46,12 +48,14 @@ class Tumbling(_Window):
     size: float
     offset: float
     zone: str | None = None
+    _given_zone = ""  # a subclass may have a `zone` with a meaning of its own
 
     def __init__(self, size: Span, *, offset: Span = 0, zone: str | ZoneInfo | None = None) -> None:
         vars(self).update(size=length("The size of a window", size), offset=_offset(offset))
         self._note(size=size, offset=offset)
         if zone is not None:  # without one, a filter that is derived again has its former digest
-            vars(self)["zone"] = zone_named(getattr(zone, "key", zone)).key
+            name = zone_named(getattr(zone, "key", zone)).key
+            vars(self).update(zone=name, _given_zone=name)
 
     def __repr__(self) -> str:
         zone = f", zone={self.zone!r}" if self.zone else ""

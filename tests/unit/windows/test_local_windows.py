@@ -129,3 +129,11 @@ def test_what_would_be_a_guess_is_refused():
         run_filter(Aggregate(Tumbling(DAY, zone="Asia/Tokyo"), time="at", n=Count()), [], Naive)
     with pytest.raises(InvalidFilter, match="whole seconds"):
         run_filter(Aggregate(Tumbling(0.5, zone="Asia/Tokyo"), time="at", n=Count()), [], Stamp)
+
+
+def test_the_zone_of_a_subclass_keeps_its_own_meaning():
+    class Shift(Tumbling):
+        zone = "loading bay"
+
+    days = Aggregate(Shift(timedelta(days=1)), time="at", time_unit="s", n=Count())
+    assert [each.start for each in run_filter(days, [Tick(DAY + 1)]).contents] == [DAY]
