@@ -57,10 +57,13 @@ class Losses:
         is_unmarked = reader.has_switched and own.host in self._world.deaths
         return self.allowance.gaps(reader.consumer, own.name) + is_unmarked
 
+    def was_away(self, own: Publisher) -> bool:
+        """Whether its node may have been lost. A source may have run anywhere."""
+        return own.host in self._world.deaths if own.host else bool(self._world.deaths)
+
     def may_follow_replay(self, origin: Origin) -> bool:
         """Whether an event may have met the state of its key with replayed letters, and without."""
-        own, deaths = origin.publisher, self._world.deaths
-        was_away = own.host in deaths if own.host else bool(deaths)
+        own, was_away = origin.publisher, self.was_away(origin.publisher)
         may = self._chain.replayed and was_away and own.rows[origin.number].group == POISONED
         return self.allowance.use(Excuse.EARLY_REPLAY if may else None)
 

@@ -338,6 +338,8 @@ class Checker:
                 continue
             self._world.counts["lookups checked"] += 1
             lane = self._lane_of(link, depth, row)
+            if what == "dropped" and self._losses.was_away(self._origins(row.trace)[0].publisher):
+                lane = row.trace  # the events around it may have seen newer rows than its keys
             if max(versions, default=-1) < (
                 least := max(latest[lane], self._least_version(link, row))
             ):
