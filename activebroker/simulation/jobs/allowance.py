@@ -24,6 +24,8 @@ class Losses:
             return Excuse.STATE_LOST
         if self._chain.revived:
             return Excuse.REVIVED
+        if self._chain.mended_early and not own.host:
+            return Excuse.AWAY_AT_UPGRADE
         if self.is_beside(own) and own.host in self._world.deaths:
             return Excuse.AT_SUPPLIER
         return Excuse.CUT if self.is_cut(own) else None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter, deque
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import dropwhile
 from typing import NamedTuple
@@ -110,8 +111,10 @@ class Readings(Topic):
     def __init__(self, rng: random.Random, kind: int, partitions: int) -> None:
         super().__init__(rng, kind, partitions)
         self.records: dict[tuple[str, int], Reading] = {}
+        self.on_read: Callable[[Reading], None] = lambda reading: None
 
     def content(self, partition: str, n: int) -> Reading:
+        self.on_read(self.records[partition, n])
         return self.records[partition, n]
 
     def append(self, partition: str, reading: Reading) -> None:
@@ -136,6 +139,8 @@ class Publishers:
         self.origins: dict[str, Origin] = {}
         self.flushes: list[tuple[Publisher, Host, Answered]] = []
         self.topic = Readings(self._world.random, options.source, options.partitions)
+        self.topic.on_read = self._note_read
+        self._has_failed: set[str] = set()  # the source's events that a filter may have failed on
         self._batches: deque[Batch] = deque()  # numbered ones that are not acknowledged
         self._number = 0
         # A held event may leave in the stream of replayed letters, which orders equal times anew.
@@ -265,6 +270,13 @@ class Publishers:
         else:
             for reading in readings:
                 self.topic.append(own.name.partition("/")[2], reading)
+
+    def _note_read(self, reading: Reading) -> None:
+        if reading.group == POISONED:
+            if not any(self._chain.confirmed[each.kind] for each in self._job.links if each.fails):
+                self._has_failed.add(reading.trace)
+            elif reading.trace in self._has_failed and self._world.deaths:
+                self._chain.mended_early = True
 
     def _flush(self, own: Publisher, supplier: Supplier) -> Script[bool]:
         host, count = supplier.host, len(own.rows)
