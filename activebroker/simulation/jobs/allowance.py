@@ -57,7 +57,9 @@ class Losses:
         if reader.consumer is None:
             return 0
         is_unmarked = reader.has_switched and own.host in self._world.deaths
-        return self.allowance.gaps(reader.consumer, own.name) + is_unmarked
+        # A numbered batch is acknowledged without the subscriptions of its own channel.
+        is_unsent = own.name == BATCHES and not reader.depth and self.was_away(own)
+        return self.allowance.gaps(reader.consumer, own.name) + is_unmarked + is_unsent
 
     def was_away(self, own: Publisher) -> bool:
         """Whether its node may have been lost. A source may have run anywhere."""
