@@ -148,6 +148,7 @@ class ByFile(LoadGroupScheduling):
 
     WAITING = ("tests/e2e/", "tests/unit/fabric/")
     LONG = (
+        "tests/e2e/test_deployment_page",
         "tests/unit/predicates/test_fields_over_the_wire",
         "tests/scenarios/simulation/test_seeds",
     )

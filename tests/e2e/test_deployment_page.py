@@ -18,7 +18,7 @@ STEPS = re.findall(r"```sh\n(.*?)```(?:\n\n```text\n(.*?)```)?", PAGE, re.DOTALL
 NEXT = "--- next step ---"
 
 
-@pytest.mark.slow
+@pytest.mark.slow(ci=True)
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(shutil.which("uv") is None, reason="no uv on PATH")
 def test_from_nothing_to_a_restore_and_an_upgrade(tmp_path):
