@@ -408,7 +408,7 @@ def _can_go_on(stage: Stage) -> bool:
     if stage.state is not StageState.IDLE or not stage.outlet.ready or stage.checkpointer.holds:
         return False
     if stage.tables.lacks_versions:
-        return stage.tables.asked is None
+        return stage.tables.asked is None and stage.spec.successor is None  # that runs no events
     if stage.replica is not None:
         return False  # it may wait for its home
     if isinstance(stage.output, CutCommit) and stage.output.unsent:
