@@ -90,7 +90,11 @@ class Checker:
 
     def _is_ordered(self, depth: int) -> bool:
         """Whether each supplier's events have one order. Otherwise only those of a key have."""
-        return all(e.ordered and e.kind not in OPERATORS for e in self._chain.links[:depth])
+        above, deaths = self._chain.links[:depth], self._world.deaths
+        may_lack_input = any(deaths.keys() - {own.host} for own in self.lossy)
+        if may_lack_input and any(e.groups and e.kind in ALIGNED for e in above):
+            return False  # a round that is repeated without some events numbers the others anew
+        return all(e.ordered and e.kind not in OPERATORS for e in above)
 
     def _has_known_times(self, depth: int) -> bool:
         """Whether it is known how each supplier's newest time advances."""
