@@ -34,7 +34,8 @@ def take_announcement(node: Components, source: str, body: Announcement) -> None
     match body:
         case OpenCopy() | WriteCopy():
             records_copy.receive(node.plane, body)
-        case MembersChanged(members, ranks):
+        case MembersChanged(members, ranks, durable):
+            node.departure.is_durable |= durable
             node.members_changed(members)
             node.routers.members_changed(ranks)
         case InvitedChanged(invited):

@@ -57,7 +57,7 @@ class Departure:
         self._counting: list[Outlet] = []  # of its filters, which may end before it has gone
         self._done = False
         self._unacknowledged: dict[int, list[Batch]] = {}  # by supplier's stream
-        self.is_durable = False  # a member has had a data directory
+        self.is_durable = False  # its fabric has data directories
         self._had = {} if before is None else before.had
         if before is not None:
             # Let outlets wait until the subscribers of before are back.

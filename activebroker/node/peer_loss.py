@@ -15,7 +15,6 @@ from activebroker.protocol.specs import Member
 def members_changed(node: Components, members: tuple[Member, ...]) -> None:
     """Take the new members. A process that is no longer one is gone for everybody."""
     before, node.peers.members = node.peers.members, {each.name: each for each in members}
-    node.departure.is_durable |= any(each.data for each in (*before.values(), *members))
     gone = [member for name, member in before.items() if name not in node.peers.members]
     if node.directory is not None:
         # It has freed what was for the lost. It keeps its links to those that leave, to answer.

@@ -84,6 +84,7 @@ class MembersChanged(Message, frozen=True):
 
     members: tuple[Member, ...]
     ranks: tuple[str, ...] = ()  # the names of the brokers by their ranks; "" where one has gone
+    durable: bool = False  # the fabric has data directories, even if their brokers have left
 
 
 class Greet(Message, frozen=True):

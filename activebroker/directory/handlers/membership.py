@@ -274,7 +274,8 @@ class Membership:
                 self._copies.lost(name)
 
     def tell_members(self) -> None:
-        changed = MembersChanged(tuple(self._members.values()), tuple(self._ranks))
+        durable = self._context.records.durable
+        changed = MembersChanged(tuple(self._members.values()), tuple(self._ranks), durable)
         for name in self._members:
             self._context.tell(name, changed)
 

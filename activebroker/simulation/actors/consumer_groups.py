@@ -91,14 +91,25 @@ class Groups:
         if hosts := self._hosts():
             for group in lasting:
                 self._join(hosts[0], group, 0)
-            world.run_for(SETTLED)
-            calm()
-            world.asker.request(ReportStatus(), lambda status: self._check(lasting, status))
+            status, before = self._status(), None
+            # A log may still grow, when a window above it stops waiting for a dead supplier.
+            while before is None or (_ends(status) != before and any(e.lag for e in status.groups)):
+                before = _ends(status)
+                world.run_for(SETTLED)
+                calm()
+                status = self._status()
+            self._check(lasting, status)
             calm()
         for member in self._members.values():
             if member.lives and not member.ended:
                 member.close(cleanly=True)
         calm()
+
+    def _status(self) -> Status:
+        answers: list[Status] = []
+        self._world.asker.request(ReportStatus(), answers.append)
+        self._world.run_until(lambda: bool(answers), 10 * SETTLED)
+        return answers[0]
 
     def _check(self, groups: list[Group], status: Status) -> None:
         world, lags = self._world, {(each.log, each.name): each.lag for each in status.groups}
@@ -170,3 +181,7 @@ class Groups:
 
     def _note(self, host: Host, what: str) -> None:
         self._world.note("step", host.name, what)
+
+
+def _ends(status: Status) -> dict[str, int]:
+    return {group.log: group.position + (group.lag or 0) for group in status.groups}
