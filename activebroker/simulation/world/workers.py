@@ -177,6 +177,8 @@ class Workers:
             return 0.0
         batches = [each for each in work.items if not isinstance(each, str)]
         spec = executor.spec
+        if work.offer is not None:  # the same events are offered until their calls have ended
+            return options.cost * (spec.known_as in self._world.slow)
         if isinstance(spec.role, PartRole):
             events = sum(each.nbytes for each in batches) / (options.blob + PARCELLED)
             return options.cost * events if spec.role.part.role == KEY_GROUP else 0.0
