@@ -202,6 +202,8 @@ class Checker:
         origins = self._origins(row.trace)
         if self._losses.gaps(reader, origins[0].publisher) and not any(e.is_last for e in origins):
             return False
+        if reader.consumer and not reader.depth and self._losses.is_cut(origins[0].publisher):
+            return False  # a flush does not wait for the subscriptions of its own channel
         return self._is_owed(reader, row) and not any(map(self._losses.may_lack, origins))
 
     def _gained(self, reader: Reader, content: object, trace: str) -> Iterator[str]:
