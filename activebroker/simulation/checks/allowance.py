@@ -220,6 +220,8 @@ class Allowance:
                 return Excuse.RELAY_LOST
             case Cause.QUARANTINE | Cause.NO_PLACE if deadly:
                 return Excuse.DEADLY
+            case Cause.QUARANTINE if error.details.get("channel") in world.killers:
+                return Excuse.DEADLY
             case Cause.QUARANTINE if error.details.get("channel") in self._unlucky():
                 return Excuse.UNLUCKY
             case Cause.NO_PLACE if self._nowhere(consumer.intake.ended_at):

@@ -259,6 +259,10 @@ class Chain:
         if upgrades and link.groups and not succeeded(answer):
             self._half_upgraded.add(kind)
         self.revived |= upgrades and any(not each.inlet for each in self._world.costly)
+        errors = (
+            each.intake.error for each in self._users.consumers
+        )  # it may have stopped meanwhile
+        self.revived |= upgrades and any(e and e.cause == Cause.QUARANTINE for e in errors)
         self._changing.remove(kind)
         return succeeded(answer)
 
