@@ -181,6 +181,9 @@ class ReplicatedNode(Node):
 
     def _take(self, effects: list[Effect]) -> None:
         for effect in effects:
+            if isinstance(effect, ForgetPeer) and self._has_lost_only_voter(effect.peer):
+                # It is not dialled any more, so its successor cannot say that the fabric is new.
+                self._give_up(self._majority_at)
             if isinstance(effect, ForgetPeer) and self._sees_off(effect.peer):
                 self._leaving[effect.peer] = None
             elif not isinstance(effect, Transmit) or effect.peer != REGISTRAR:
@@ -190,6 +193,10 @@ class ReplicatedNode(Node):
             else:
                 for each in self._asked():
                     self._post(each, ToRegistrar(_parts(effect.frames), self._waits))
+
+    def _has_lost_only_voter(self, peer: str) -> bool:
+        is_only = self.known.voters == (peer,) and REGISTRAR in self.peers.members
+        return is_only and not self.orphaned and self.peers.was_lost(self.known.leader)
 
     @property
     def _waits(self) -> bool:

@@ -29,7 +29,10 @@ def three(tmp_path):
 
 
 @pytest.mark.parametrize("names", [THREE[:1], pytest.param(THREE, marks=pytest.mark.slow)])
-def test_programs_go_on_over_a_restart_with_nothing_lost_or_repeated(tmp_path, names):
+def test_programs_go_on_over_a_restart_with_nothing_lost_or_repeated(tmp_path, names, monkeypatch):
+    # The programs must notice the restart: a silence ends later than the filter waits for them.
+    for module in ("links.peers", "registrar.node") if len(names) == 1 else ():
+        monkeypatch.setattr(f"activebroker.node.{module}.LOST_AFTER", 1000.0)
     with Brokers(tmp_path, *names) as brokers:
         brokers.start()
         with brokers.connect() as fabric, brokers.connect() as other:
