@@ -6,11 +6,30 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
-from activebroker.events import Batch, Event, EventType
-from activebroker.events.builder import with_contents
+from activebroker.events import Batch, Event, EventType, concat
+from activebroker.events.builder import is_bounded, with_contents
+from activebroker.filters.runners.results import RunResult
 from activebroker.filters.runners.watch import WATCH
 from activebroker.filters.tables.binding import LOOKUPS
 from activebroker.filters.transforms.map import Map
+
+PIECE = 512  # rows. With more, their objects grow old, and the collector visits a table's rows too
+
+
+def in_pieces(run: Callable[[Batch, RunResult], None], batch: Batch, result: RunResult) -> None:
+    """Run a large batch piece by piece, and join the output again."""
+    if len(batch) <= 2 * PIECE:
+        run(batch, result)
+        return
+    first = len(result.output)
+    for row in range(0, len(batch), PIECE):
+        if not result.stopped:
+            run(batch.slice(row, min(PIECE, len(batch) - row)), result)
+    made = RunResult(result.output[first:]).batches
+    is_uniform = len({(each.supplier, each.type.fingerprint) for each in made}) == 1
+    if is_uniform and is_bounded(whole := concat(made)):
+        del result.output[first:]
+        result.forward(whole)
 
 
 def plain_contents(batch: Batch) -> list[Any] | None:

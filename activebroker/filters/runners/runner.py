@@ -32,7 +32,7 @@ from activebroker.filters.runners.fast_paths import (
 )
 from activebroker.filters.runners.hints import add_hint, hint, output_hint
 from activebroker.filters.runners.intercept_calls import call_hook, comparable_state
-from activebroker.filters.runners.map_runs import plain_contents, run_map
+from activebroker.filters.runners.map_runs import in_pieces, plain_contents, run_map
 from activebroker.filters.runners.migration import Migration, begin
 from activebroker.filters.runners.results import NO_CONTEXT, Failure, RunContext, RunResult
 from activebroker.filters.runners.row_outputs import append_whole
@@ -160,7 +160,7 @@ class FilterRunner:
             return
         batch = self._payload.own(batch)
         if isinstance(instance, Map) and type(instance).enqueue is Map.enqueue:
-            self._map(instance, batch, result)
+            in_pieces(partial(self._map, instance), batch, result)
             return
         reads = None if self._only_looks else self._reads
         rows = row_reader(batch, self._payload.input.cls.__name__, reads)

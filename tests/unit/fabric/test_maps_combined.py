@@ -182,3 +182,14 @@ def test_subclasses_of_windows_keep_their_names_and_arguments():
 
     totals = Totals(Days(9), key="id", time="at", time_unit="ms", n=Count())
     assert [each.n for each in run_filter(totals, [Item(1)]).contents] == [1]
+
+
+def test_a_large_batch_keeps_its_order_and_loses_only_its_bad_events(fabric):
+    numbers = fabric.channel("numbers", ab.Json)
+    inverted = numbers.map(lambda e: {"x": 1 / (e["n"] % 512)} if e["n"] % 3 else None)
+    with inverted.subscribe() as events, numbers.supplier() as supplier:
+        supplier.publish_batch([{"n": n} for n in range(5000)])
+        numbers.close()
+        got = [(event.seq, event.content["x"]) for event in events]
+    assert got == [(n, 1 / (n % 512)) for n in range(5000) if n % 3 and n % 512]
+    assert [letter.seq for letter in inverted.errors] == [n for n in range(0, 5000, 512) if n % 3]
