@@ -89,7 +89,7 @@ def compare(model: Any, table: pa.Table, size: int, published: int, at: str) -> 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--events", type=int, default=200_000)
+    parser.add_argument("--events", type=int, default=100_000)
     parser.add_argument("--batch-size", type=int, default=1000)
     parser.add_argument("--at", default="broker", choices=["supplier", "broker", "consumer"])
     options = parser.parse_args()

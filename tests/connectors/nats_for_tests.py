@@ -104,6 +104,8 @@ class Nats(Server):
         """The subjects and payloads of a stream's messages."""
 
         async def work(client):
+            # First, so that the other servers of a cluster know the inbox when they are to answer.
+            inbox = await client.subscribe(client.new_inbox())
             context = client.jetstream()
             count = (await context.stream_info(stream)).state.last_seq - after
             if not count:
@@ -112,7 +114,6 @@ class Nats(Server):
                 deliver_policy="by_start_sequence", opt_start_seq=after + 1, ack_policy="none"
             )
             name = (await context.add_consumer(stream, config)).name
-            inbox = await client.subscribe(client.new_inbox())
             request = f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{name}"
             found = []
             while len(found) < count:

@@ -182,7 +182,12 @@ class Drawn:
             values["json"] = self._draw.choice(WANTED)
         if "predicate" in values:
             values["predicate"] = self._draw.choice(WANTED)
-        return of(**values)
+        try:
+            return of(**values)
+        except ValueError:  # its sender need not run the checks that its receiver does
+            config = of.__struct_config__
+            options = {name: getattr(config, name) for name in ("tag", "tag_field", "array_like")}
+            return msgspec.defstruct(of.__name__, list(values), frozen=True, **options)(**values)
 
     def body(self) -> Any:
         kind = self._draw.choice(KINDS)
