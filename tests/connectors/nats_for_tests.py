@@ -104,8 +104,6 @@ class Nats(Server):
         """The subjects and payloads of a stream's messages."""
 
         async def work(client):
-            # First, so that the other servers of a cluster know the inbox when they are to answer.
-            inbox = await client.subscribe(client.new_inbox())
             context = client.jetstream()
             count = (await context.stream_info(stream)).state.last_seq - after
             if not count:
@@ -114,12 +112,18 @@ class Nats(Server):
                 deliver_policy="by_start_sequence", opt_start_seq=after + 1, ack_policy="none"
             )
             name = (await context.add_consumer(stream, config)).name
+            inbox = await client.subscribe(client.new_inbox())
             request = f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{name}"
             found = []
             while len(found) < count:
                 some = min(count - len(found), 1000)
                 await client.publish(request, b"%d" % some, inbox.subject)
-                found += [await inbox.next_msg(30) for _ in range(some)]
+                try:
+                    for _ in range(some):
+                        found.append(await inbox.next_msg(1))
+                except TimeoutError:  # a cluster may lose the first request to a new consumer
+                    if not (await context.consumer_info(stream, name)).num_pending:
+                        found.append(await inbox.next_msg(30))
             await context.delete_consumer(stream, name)
             return [(each.subject, each.data) for each in found]
 
