@@ -118,12 +118,9 @@ class Nats(Server):
             while len(found) < count:
                 some = min(count - len(found), 1000)
                 await client.publish(request, b"%d" % some, inbox.subject)
-                try:
-                    for _ in range(some):
-                        found.append(await inbox.next_msg(1))
-                except TimeoutError:  # a cluster may lose the first request to a new consumer
-                    if not (await context.consumer_info(stream, name)).num_pending:
-                        found.append(await inbox.next_msg(30))
+                # Until a cluster knows a new consumer, it answers with a status, "no responders".
+                if (first := await inbox.next_msg(30)).subject != inbox.subject:
+                    found += [first, *[await inbox.next_msg(30) for _ in range(some - 1)]]
             await context.delete_consumer(stream, name)
             return [(each.subject, each.data) for each in found]
 
