@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import builtins
 import functools
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from os import PathLike
 from typing import TYPE_CHECKING, Any, Unpack, overload
 
@@ -25,6 +25,7 @@ from activebroker.fabric.table_handle import Key, TableOptions
 from activebroker.fabric.type_hints import (
     BatchFunction,
     BatchOptions,
+    Made,
     MapOptions,
     Mapper,
     Model,
@@ -122,14 +123,18 @@ class Channel(Wrapper[blocking.Channel[T]]):
         ) -> Channel[Record]: ...
         @overload
         async def map(
-            self, function: Mapper[T, Record | None], **kw: Unpack[MapOptions]
-        ) -> Channel[Record]: ...
+            self, function: Mapper[T, Awaitable[Made | None]], **kw: Unpack[MapOptions]
+        ) -> Channel[Made]: ...
+        @overload
+        async def map(
+            self, function: Mapper[T, Made | None], **kw: Unpack[MapOptions]
+        ) -> Channel[Made]: ...
         @overload
         async def map(
             self,
             function: Mapper[T, object],
             *,
-            output: object = ...,
+            output: object,
             **kw: Unpack[MapOptions],
         ) -> Channel: ...
         async def map(self, function: object, **options: Any) -> Channel: ...
@@ -139,14 +144,18 @@ class Channel(Wrapper[blocking.Channel[T]]):
         ) -> Channel[Record]: ...
         @overload
         async def flat_map(
-            self, function: Mapper[T, Several[Record]], **kw: Unpack[MapOptions]
-        ) -> Channel[Record]: ...
+            self, function: Mapper[T, Awaitable[Several[Made]]], **kw: Unpack[MapOptions]
+        ) -> Channel[Made]: ...
+        @overload
+        async def flat_map(
+            self, function: Mapper[T, Several[Made]], **kw: Unpack[MapOptions]
+        ) -> Channel[Made]: ...
         @overload
         async def flat_map(
             self,
             function: Mapper[T, object],
             *,
-            output: object = ...,
+            output: object,
             **kw: Unpack[MapOptions],
         ) -> Channel: ...
         async def flat_map(self, function: object, **options: Any) -> Channel: ...

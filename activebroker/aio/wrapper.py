@@ -89,7 +89,7 @@ def making(
     method: Callable[Concatenate[S, P], R],
     wrap: Callable[[R, Calls], W],
     undo: Callable[[R], object] | None = None,
-) -> Callable[Concatenate[Wrapper[S], P], Coroutine[Any, Any, W]]:
+) -> Callable[Concatenate[Wrapper[Any], P], Coroutine[Any, Any, W]]:
     """The method of a wrapper that awaits and wraps what a method of its object returns."""
 
     @functools.wraps(method)
@@ -103,13 +103,13 @@ def making(
 
 def awaited(
     method: Callable[Concatenate[S, P], R],
-) -> Callable[Concatenate[Wrapper[S], P], Coroutine[Any, Any, R]]:
+) -> Callable[Concatenate[Wrapper[Any], P], Coroutine[Any, Any, R]]:
     return making(method, lambda made, calls: made)
 
 
 def opening(
     method: Callable[Concatenate[S, P], C], wrap: Callable[[C, Calls], A]
-) -> Callable[Concatenate[Wrapper[S], P], Opening[A]]:
+) -> Callable[Concatenate[Wrapper[Any], P], Opening[A]]:
     """The method of a wrapper that opens what a method of its object opens."""
     make = making(method, wrap, undo=lambda made: made.close())
 

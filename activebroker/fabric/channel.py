@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from os import PathLike, fspath
 from typing import Any, Unpack, overload
 
@@ -25,6 +25,7 @@ from activebroker.fabric.table_handle import TableMaker
 from activebroker.fabric.type_hints import (
     BatchFunction,
     BatchOptions,
+    Made,
     MapOptions,
     Mapper,
     Model,
@@ -204,11 +205,13 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
     ) -> Channel[Record]: ...
     @overload
     def map(
-        self, function: Mapper[T, Record | None], **kw: Unpack[MapOptions]
-    ) -> Channel[Record]: ...
+        self, function: Mapper[T, Awaitable[Made | None]], **kw: Unpack[MapOptions]
+    ) -> Channel[Made]: ...
+    @overload
+    def map(self, function: Mapper[T, Made | None], **kw: Unpack[MapOptions]) -> Channel[Made]: ...
     @overload
     def map(
-        self, function: Mapper[T, object], *, output: object = ..., **kw: Unpack[MapOptions]
+        self, function: Mapper[T, object], *, output: object, **kw: Unpack[MapOptions]
     ) -> Channel: ...
     def map(self, function: Mapper[T, object], *, output: object = None, **options: Any) -> Channel:
         """Create a channel of what a function returns for each content; None drops the event.
@@ -228,11 +231,15 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
     ) -> Channel[Record]: ...
     @overload
     def flat_map(
-        self, function: Mapper[T, Several[Record]], **kw: Unpack[MapOptions]
-    ) -> Channel[Record]: ...
+        self, function: Mapper[T, Awaitable[Several[Made]]], **kw: Unpack[MapOptions]
+    ) -> Channel[Made]: ...
     @overload
     def flat_map(
-        self, function: Mapper[T, object], *, output: object = ..., **kw: Unpack[MapOptions]
+        self, function: Mapper[T, Several[Made]], **kw: Unpack[MapOptions]
+    ) -> Channel[Made]: ...
+    @overload
+    def flat_map(
+        self, function: Mapper[T, object], *, output: object, **kw: Unpack[MapOptions]
     ) -> Channel: ...
     def flat_map(
         self, function: Mapper[T, object], *, output: object = None, **options: Any

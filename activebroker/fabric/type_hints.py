@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterable, Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any, ClassVar, Literal, Protocol, TypeAlias, TypeVar
 
@@ -17,6 +17,7 @@ from predicate_extract import Predicate
 
 In = TypeVar("In", contravariant=True)
 Out = TypeVar("Out", covariant=True)
+Made = TypeVar("Made")  # by a map
 
 
 class _Dataclass(Protocol):
@@ -46,18 +47,20 @@ class Transformer(Protocol[In, Out]):
     def enqueue(self, event: Event[In], /) -> object: ...
 
 
-# A function of the content, async or not; or a class whose instance is an async one.
-Mapper: TypeAlias = (
-    Callable[[In], Awaitable[Out]]
-    | Callable[[In], Out]
-    | Callable[[], Callable[[In], Awaitable[Out]]]
-    | Callable[[], Callable[[In], Out]]
-)
+class _Function(Protocol[In, Out]):
+    def __call__(self, content: In, /) -> Out: ...
+
+
+# A function of the content, or a class whose instance is one. With a second Callable in the union,
+# mypy would not know the type of a lambda's argument.
+Mapper: TypeAlias = Callable[[In], Out] | type[_Function[In, Out]]
 Several: TypeAlias = Iterable[Out | None] | AsyncIterable[Out | None] | None
 
 # What `derive` accepts beside these. A class is tried before an instance, in overloads of its own:
 # pyright remembers that a class object does not match a protocol, and then rejects the class.
-Selector: TypeAlias = Mapper[In, object] | FIFOFilter[In] | type[FIFOFilter[In]]
+Selector: TypeAlias = (
+    Callable[[In], object] | type[_Function[In, object]] | FIFOFilter[In] | type[FIFOFilter[In]]
+)
 
 
 class Placement(CallOptions, total=False):
