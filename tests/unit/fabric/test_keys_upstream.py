@@ -14,6 +14,7 @@ import pytest
 from brokers_for_tests import until
 
 from activebroker.directory.tables import key_feed
+from activebroker.io.driver.partition import Partition
 
 
 class Level(Enum):
@@ -85,7 +86,7 @@ def test_keys_of_any_type(fabric, tmp_path, keys):
 
 
 @pytest.mark.parametrize("format", ["jsonl", "csv", "parquet"])
-def test_a_parser_builds_only_the_events_with_a_key(fabric, tmp_path, format):
+def test_a_parser_builds_only_the_events_with_a_key(fabric, tmp_path, format, monkeypatch):
     def write(name, cards):
         rows, path = [{"card": card, "cents": 1} for card in cards], tmp_path / "next"
         if format == "parquet":
@@ -108,6 +109,11 @@ def test_a_parser_builds_only_the_events_with_a_key(fabric, tmp_path, format):
     assert [next(each).content.card for each in taken] == [7] * 3
     bank.publish(Payment(499))
     blocked.sync()
+    if format == "parquet":  # a new file is a new supplier, which does not wait for its keys
+        keys_for = Partition.keys_for
+        monkeypatch.setattr(
+            Partition, "keys_for", lambda *args: until(lambda: keys_for(*args), "it has the keys")
+        )
     write("b", range(500))
     assert [next(each).content.card for each in taken * 2] == [7] * 3 + [499] * 3
     until(lambda: source.status()["read"] == 501, "the source has counted")
