@@ -80,6 +80,9 @@ class TableHandle(Table[T_co]):
     def sync(self, timeout: float = REQUEST_TIMEOUT) -> None:
         """Wait until the rows published so far are in effect for all events published afterwards.
 
+        It does not wait for a supplier that has the table's keys and is silent for 10 s. That
+        supplier's events see the earlier rows until it has the new keys.
+
         Raises DeadlineExceeded and Closed.
         """
         self._membership.request(SyncTable(self.name, timeout), timeout + REQUEST_TIMEOUT)
