@@ -12,7 +12,7 @@ COPY predicate_extract predicate_extract
 COPY ray_deploy ray_deploy
 # What your filters import, as in --build-arg PACKAGES="scipy==1.16.2 shapely".
 ARG PACKAGES=""
-ARG EXTRAS="http,kafka,mqtt,nats,confinement"
+ARG EXTRAS="http,kafka,mqtt,nats,postgresql,s3,delta,webhook,protobuf,confinement"
 RUN python -m venv /opt/activebroker \
     && /opt/activebroker/bin/pip install --no-cache-dir ".[${EXTRAS}]" ${PACKAGES}
 
