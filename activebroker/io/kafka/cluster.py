@@ -185,7 +185,7 @@ class Cluster:
         code, last = error.code(), self._reports.last
         text = self.url.scrubbed(f"Cannot {doing} at {self.url}: {error.str().rstrip('.')}.")
         if code in _DENIED:
-            remedy = "Grant the rights that docs/guide/connectors.md lists for Kafka."
+            remedy = "Grant the rights that docs/guide/kafka.md lists."
             return ConnectorFailed(f"{text} {remedy}", cause="access_denied", code=error.name())
         if code in _INVALID:
             return ConnectorFailed(text, cause="invalid", code=error.name())
