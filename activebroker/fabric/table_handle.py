@@ -80,8 +80,7 @@ class TableHandle(Table[T_co]):
     def sync(self, timeout: float = REQUEST_TIMEOUT) -> None:
         """Wait until the rows published so far are in effect for all events published afterwards.
 
-        It does not wait for a supplier that has the table's keys and is silent for 10 s. That
-        supplier's events see the earlier rows until it has the new keys.
+        That excludes suppliers that the fabric has declared dead.
 
         Raises DeadlineExceeded and Closed.
         """

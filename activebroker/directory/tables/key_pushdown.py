@@ -83,11 +83,12 @@ class KeyPushdown:
             found.append(Stretch(stream, upto, dict(versions)))
         return found[::-1]
 
-    def behind(self, keeper: Keeper, version: int) -> str:
-        """A node that is yet to get the keys of a version, unless it has failed to answer."""
+    def behind(self, keeper: Keeper, version: int, strict: bool) -> str:
+        """A node that is yet to get the keys of a version. One that has failed to answer counts
+        only if `strict`."""
         for holder in self._holders(keeper):
             versions = (cap.version for cap in holder.caps.values() if cap.version is not None)
-            if min(versions, default=version) < version and not holder.has_failed:
+            if min(versions, default=version) < version and (strict or not holder.has_failed):
                 return holder.member.name
         return ""
 

@@ -57,6 +57,7 @@ class _Sync:
     since: float
     patience: float
     done: Done
+    strict: bool  # it also waits for nodes that are slow to take the keys
     version: int | None = None  # when the barrier had passed
 
 
@@ -86,14 +87,15 @@ class Tables:
             self._questions[node, body.stage] = question
             self._review_in(0.0)
 
-    def sync(self, caller: str, body: SyncTable, done: Done) -> None:
+    def sync(self, caller: str, body: SyncTable, done: Done, strict: bool = True) -> None:
         try:
             keeper = table_named(self._context, body.channel, member_of(caller))
         except ActiveBrokerError as error:
             done(None, error)
             return
         keeper.awaits_supplier = False
-        self._syncs.append(_Sync(self._barrier(keeper), self._context.now, body.patience, done))
+        barrier = self._barrier(keeper)
+        self._syncs.append(_Sync(barrier, self._context.now, body.patience, done, strict))
         self._review_in(0.0)
 
     def before_closing(self, name: str, close: Callable[[], None]) -> None:
@@ -113,7 +115,8 @@ class Tables:
         if not keepers:
             close()
         for keeper in list(keepers):
-            self.sync("", SyncTable(keeper.name, CHANNEL_DRAIN_TIMEOUT), partial(synced, keeper))
+            request = SyncTable(keeper.name, CHANNEL_DRAIN_TIMEOUT)
+            self.sync("", request, partial(synced, keeper), strict=False)
 
     def lends(self, node: str, block: str) -> bool:
         """Whether the process of an invited member may fetch a block."""
@@ -186,7 +189,7 @@ class Tables:
             return True
         if sync.barrier.passed and sync.version is None:
             sync.version = keeper.head.version
-        behind = self.keys.behind(keeper, sync.version or 0)
+        behind = self.keys.behind(keeper, sync.version or 0, sync.strict)
         if sync.barrier.passed and not behind:
             sync.done(_state_of(keeper), None)
         elif self._context.now >= sync.since + sync.patience:

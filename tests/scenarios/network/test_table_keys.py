@@ -12,7 +12,8 @@ from functools import cache
 import pytest
 from scene_for_tests import FOUND_LOST, Scene, Source
 
-from activebroker.directory.tables import key_feed
+from activebroker.core.errors import DeadlineExceeded
+from activebroker.directory.tables import key_feed, key_pushdown
 from activebroker.directory.tables.key_holders import LINGER, Cap
 from activebroker.events import describe
 from activebroker.filters import FIFOFilter, FilterSpec, analyse, pack
@@ -202,3 +203,15 @@ def test_a_member_gets_keys_only_if_it_may_read_all_rows(reads, where, has_keys)
     assert scene.sends(source, 1) != has_keys
     assert bool(source.host.node.plane.outlets[source.outlet].subscribers.grants) == has_keys
     scene.check(sink)
+
+
+def test_sync_fails_while_a_member_has_not_confirmed_the_keys(monkeypatch):
+    monkeypatch.setattr(key_pushdown, "ORDER_TIMEOUT", 1.0)  # as for many keys on a slow link
+    scene = BlockList()
+    source, _ = scene.supplier("north", "B"), scene.read()
+    assert scene.sends(source, 1) and not scene.sends(source, 1)
+    scene.net.kill("north")
+    scene.toggle(1)
+    with pytest.raises(DeadlineExceeded, match="'north' is yet to get its keys"):
+        scene.ask("west", SyncTable("t", 5.0))
+    scene.sync()  # until it is declared dead
