@@ -45,6 +45,11 @@ controller.listener.names=CONTROLLER
 controller.quorum.voters=1@{controller}
 sasl.enabled.mechanisms=PLAIN
 listener.name.sasl.plain.sasl.jaas.config={login}
+listener.name.sasl.sasl.enabled.mechanisms=PLAIN,OAUTHBEARER
+listener.name.sasl.oauthbearer.sasl.jaas.config=\
+org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required;
+# A session ends when its token does.
+listener.name.sasl.oauthbearer.connections.max.reauth.ms=3600000
 listener.name.both.plain.sasl.jaas.config={login}
 ssl.keystore.type=PEM
 ssl.keystore.location={folder}/server.pem

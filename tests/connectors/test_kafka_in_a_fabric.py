@@ -26,8 +26,8 @@ def orders(*cents):
 
 
 def test_the_manuals_example(kafka, tmp_path, monkeypatch):
-    page = (Path(__file__).parents[2] / "docs" / "guide" / "connectors.md").read_text()
-    program = re.search(r"## Kafka\n\n```py\n(.*?)```", page, re.DOTALL)[1]
+    page = (Path(__file__).parents[2] / "docs" / "guide" / "kafka.md").read_text()
+    program = re.search(r"# Kafka\n\n```py\n(.*?)```", page, re.DOTALL)[1]
     program = program.replace("127.0.0.1:9092/orders", f"{kafka.plain}/{kafka.input}?follow=false")
     program = program.replace("127.0.0.1:9092/large", f"{kafka.plain}/{kafka.output}")
     monkeypatch.chdir(tmp_path)
