@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from os import PathLike
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -39,6 +39,7 @@ from activebroker.fabric.shutdown import Closeable, LateCloseable, time_left
 from activebroker.filters.shipping.system_envelopes import pack_sink
 from activebroker.io import Connector, Sink, Source, Url
 from activebroker.io.schemes import sink_at, source_at
+from activebroker.io.url import VARIABLE
 from activebroker.protocol.requests import CloseChannel, Derive
 from activebroker.protocol.sources import AddSource, ChangeSource, DescribeConnector
 from activebroker.protocol.specs import ConnectorSpec
@@ -48,7 +49,6 @@ from activebroker.runtime.connectors import factory
 log = logging.getLogger(__name__)
 FIRST_LOOK, LAST_LOOK = 0.002, 0.1  # seconds between two looks at its status
 Given = str | PathLike[str] | Connector
-C = TypeVar("C", bound=Connector)
 
 
 class _Handle(Closeable, Bound):
@@ -306,20 +306,26 @@ def add_sink(
 
 
 def _connector(
-    given: Given, options: Mapping[str, Any], at: str | None, kind: Any, make: Callable[[Url], C]
-) -> tuple[C, Url | None]:
+    given: Given,
+    options: Mapping[str, Any],
+    at: str | None,
+    kind: Any,
+    make: Callable[[Url], Connector],
+) -> tuple[Connector, Url | None]:
     """The connector, and the URL of which it is made."""
     if at in FIXED_PLACES:
         raise UnknownPlace(f"at is a broker's name, or None for this process; got {at!r}.")
     if isinstance(given, str | PathLike):
         url = Url.parse(given, **options)
+        if at is not None and url.scheme == VARIABLE:  # only the broker knows its scheme
+            return Connector(url), url
         return make(url.expanded() if at is None else url), url
     if not isinstance(given, kind) or options:
         raise InvalidOption(
             f"Expected a URL or a path with options, or a {kind.__name__} without any; got a "
             f"{type(given).__name__}{' with options' * bool(options)}."
         )
-    instance: C = given
+    instance: Connector = given
     return instance, None
 
 
@@ -335,7 +341,7 @@ def _spec(
     """Without a name, the same call gives the same one."""
     if name is None:
         same = ascii(
-            (str(url or connector.url), connector.__class__.__name__, at or membership.node)
+            ((url or connector.url).identity, connector.__class__.__name__, at or membership.node)
         )
         name = fitted(
             f"{stem}-{connector.url.scheme}-{hashlib.sha256(same.encode()).hexdigest()[:8]}"

@@ -27,6 +27,7 @@ from activebroker.core.errors import (
 from activebroker.fabric import Fabric
 from activebroker.io import Url
 from activebroker.io.schemes import sink_at, source_at
+from activebroker.io.url import VARIABLE, WEB
 
 log = logging.getLogger(__name__)
 KINDS = ("sink", "source")  # in this order, so that a sink misses nothing of a source beside it
@@ -87,12 +88,12 @@ def take_declared(path: Path, document: dict[str, Any]) -> list[Declared]:
 def has_secrets(declared: Declared) -> bool:
     """Whether the file spells out a password, instead of naming a variable."""
     url = Url.parse(declared.url, **declared.options)
-    given = url.user, url.password, *url.options.values()
+    given = url.user, url.password, url.path if url.scheme in WEB else None, *url.options.values()
     return any(isinstance(e, str) and "${" not in e and url.scrubbed(e) != e for e in given)
 
 
 def _identity(each: Declared) -> object:
-    return each.name or (each.kind, each.channel, str(Url.parse(each.url)))
+    return each.name or (each.kind, each.channel, Url.parse(each.url).identity)
 
 
 def _declared(kind: str, table: dict[str, Any], folder: Path) -> Declared:
@@ -125,14 +126,14 @@ def _declared(kind: str, table: dict[str, Any], folder: Path) -> Declared:
 def _flat(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
     """TOML makes tables of keys with dots, such as `sasl.mechanism`."""
     for key, value in table.items():
-        if isinstance(value, dict):
+        if isinstance(value, dict) and prefix + key != "body":  # a webhook's JSON
             yield from _flat(value, f"{prefix}{key}.")
         else:
             yield prefix + key, value
 
 
 def _from(folder: Path, path: str) -> str:
-    if "://" in path or path == "-":
+    if "://" in path or path == "-" or Url.parse(path).scheme == VARIABLE:
         return path
     return str(folder / Path(path).expanduser()) + "/" * path.endswith("/")
 

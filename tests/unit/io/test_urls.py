@@ -54,3 +54,41 @@ def test_no_password_shows_however_it_is_written(odd, user):
 def test_secrets_in_options_are_scrubbed():
     url = Url.parse("kafka://a/b?registry=http://ada:zebra@c/d&sasl.password=okapi&user=a@b.c")
     assert url.scrubbed("zebra, okapi and a@b.c") == "***, *** and a@b.c"
+
+
+def test_variables_inside_options_are_expanded_once_and_scrubbed(monkeypatch):
+    monkeypatch.setenv("WORD", "zebra-${N}")
+    monkeypatch.setenv("N", "1")
+    url = Url.parse("s3://a/b", more={"x": ["${WORD}", 2]}, n="${N}").expanded().expanded()
+    assert url.options == {"more": {"x": ["zebra-${N}", 2]}, "n": "1"}
+    assert url.scrubbed("401 for zebra-${N}") == "401 for ***"
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"access_key_id": "antelope"},
+        {"storage": {"azure_storage_account_key": "antelope"}},
+        {"headers": {"X-Own": "Bearer antelope"}},
+        {"headers.X-Own": "antelope"},
+    ],
+)
+def test_keys_and_headers_are_scrubbed(options):
+    assert Url.parse("s3://a/b", **options).scrubbed("an antelope") == "an ***"
+
+
+def test_the_path_and_query_of_http_are_kept_and_hidden():
+    url = Url.parse("https://a/b@c/%2f?sig=antelope&rate=a+b", rate=1)
+    assert (url.path, url.options) == ("b@c/%2f?sig=antelope&rate=a+b", {"rate": 1})
+    assert (str(url), url.scrubbed("an antelope")) == ("https://a/***", "an ***")
+    assert url.identity != Url.parse("https://a/other").identity
+
+
+def test_a_variable_may_hold_the_whole_url(monkeypatch):
+    url = Url.parse("${WHERE}", table="t")
+    monkeypatch.setenv("WHERE", "postgresql://ada:zebra@a/shop?x=1\n")
+    assert str(url) == "${WHERE}"
+    assert url.expanded() == Url.parse("postgresql://ada:zebra@a/shop?x=1&table=t")
+    monkeypatch.setenv("WHERE", "zebra")
+    with pytest.raises(InvalidOption, match=r"^\$\{WHERE\} must hold a server's URL"):
+        url.expanded()
