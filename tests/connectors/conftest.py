@@ -1,7 +1,7 @@
 """Servers for the tests of connectors. Each is started once a session, when it is first needed."""
 
 import pytest
-from systems_for_tests import available, system_class
+from systems_for_tests import DEAR, available, system_class
 
 
 @pytest.fixture(scope="session")
@@ -21,7 +21,12 @@ def systems(tmp_path_factory):
         each.stop()
 
 
-@pytest.fixture(params=[pytest.param(n, marks=pytest.mark.xdist_group(n)) for n in available()])
+def case(name):
+    marks = [pytest.mark.slow(ci=True)] if name in DEAR else []  # a test's own mark comes first
+    return pytest.param(name, marks=[pytest.mark.xdist_group(name), *marks])
+
+
+@pytest.fixture(params=[case(name) for name in available()])
 def system(request, systems):
     """Each of them in turn. The tests of one stay in one process, so that it has one server."""
     return systems(request.param)

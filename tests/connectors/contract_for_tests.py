@@ -89,7 +89,8 @@ class Pipeline:
         self.urls = system.source_url(), system.sink_url()
         source, sink = source_at(Url.parse(self.urls[0])), sink_at(Url.parse(self.urls[1]))
         self.guarantees = source.guarantee, sink.guarantee
-        assert "at most once" not in self.guarantees, "the system has a better one"
+        self.may_lose = "at most once" in self.guarantees
+        assert not (self.may_lose and system.has_sink), "the system has a better guarantee"
         self.filter = Totals if source.guarantee == "exactly once" else Large
 
     def deploy(self, fabric, source_at=None, filter_at="supplier", sink_at=None):
@@ -139,7 +140,8 @@ def wait_for(connector, *states):
 class Brokers:
     """Processes of `activebroker broker --data`."""
 
-    def __init__(self, folder, *names):
+    def __init__(self, folder, *names, options=()):
+        self._options = options
         self.folder, self.names, self.key = folder, names, ab.generate_key()
         self._addresses = {name: f"tcp://127.0.0.1:{free_port()}" for name in names}
         self.address = ",".join(self._addresses.values())
@@ -166,7 +168,7 @@ class Brokers:
             command += ["--name", name, "--listen", self._addresses[name], "--join", self.address]
             with (self.folder / f"{name}.log").open("a") as log:
                 self._running[name] = subprocess.Popen(
-                    [*command, "--data", self.folder / name],
+                    [*command, "--data", self.folder / name, *self._options],
                     env=os.environ | {"ACTIVEBROKER_KEY": self.key},
                     stdout=log,
                     stderr=log,

@@ -48,3 +48,18 @@ class Files(System):
 
     def unread(self):
         return None
+
+
+class SinkOnly(Files):
+    """A system without a source. Define `start`, `stop`, `sink_url` and `written`, and extend
+    `fresh`."""
+
+    has_server, has_source = True, False
+    restart = System.restart
+
+
+class SourceOnly(Files):
+    """A system without a sink. Define `source_url` and `put`, and extend `fresh`."""
+
+    has_sink = False
+    restart = System.restart

@@ -22,7 +22,13 @@ SYSTEMS = {
     "kafka": ("kafka_for_tests", "Kafka"),
     "mqtt": ("mqtt_for_tests", "Mqtt"),
     "nats": ("nats_for_tests", "Nats"),
+    "postgresql": ("postgresql_for_tests", "Postgresql"),
+    "s3": ("s3_for_tests", "S3"),
+    "webhook": ("webhook_for_tests", "Webhook"),
+    "delta": ("delta_for_tests", "Delta"),
+    "syslog": ("syslog_for_tests", "Syslog"),
 }
+DEAR = {"postgresql", "s3", "delta"}  # to start: their quickest contract test needs --ci
 _given: set[int] = set()
 
 
@@ -34,6 +40,8 @@ class System(ABC):
     """
 
     has_server = True
+    has_source = has_sink = True  # else a file stands in: see `SinkOnly` and `SourceOnly`
+    holds_json = True  # else `put` gets only well-formed orders, and gives them its own form
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder  # empty, for the server's data and log

@@ -1,7 +1,7 @@
 """Each connector keeps the guarantee that it declares, as source and as sink, on its real server.
 
-uv run pytest tests/connectors/test_contract.py -n 0 --slow -k kafka
-uv run pytest tests/connectors/test_contract.py -n 0 -s --rounds 1 --timeout 1800   # ten kills
+uv run pytest tests/connectors/test_connector_contract.py -n 0 --slow -k kafka
+uv run pytest tests/connectors/test_connector_contract.py -n 0 -s --rounds 1 --timeout 1800
 """
 
 import json
@@ -9,7 +9,8 @@ import random
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from inspect import getsource
 
 import pytest
 from brokers_for_tests import until
@@ -34,7 +35,10 @@ BAD = [b'{"number": 1, "card"', b'{"number": "one", "card": 1, "cents": 50}', b"
 
 @pytest.fixture
 def pipeline(system):
-    return Pipeline(system)
+    """For tests that interrupt it."""
+    if (pipeline := Pipeline(system)).may_lose:
+        pytest.skip("its source is at most once")
+    return pipeline
 
 
 @contextmanager
@@ -61,18 +65,45 @@ def wait_for_more(pipeline):
     until(lambda: max(pipeline.written(), default=[-1])[0] >= sent, "it continues", PATIENCE)
 
 
-def test_records_pass_in_order_bad_ones_are_set_aside_and_a_restart_resumes(pipeline, tmp_path):
+def test_records_pass_in_order_bad_ones_are_set_aside_and_a_restart_resumes(system, tmp_path):
+    pipeline, bad = Pipeline(system), BAD if system.holds_json else []
     with ab.Fabric(["atlanta"], data=tmp_path) as fabric:
         pipeline.deploy(fabric, "atlanta", "atlanta", "atlanta")
         pipeline.put(30)
-        pipeline.system.put(BAD)
+        if bad:
+            system.put(bad)
         pipeline.check(may_repeat=False)
-        assert pipeline.orders.errors.wait(len(BAD), PATIENCE)
-        assert [each.record for each in pipeline.orders.errors] == BAD
+        assert not bad or pipeline.orders.errors.wait(len(bad), PATIENCE)
+        assert [each.record for each in pipeline.orders.errors] == bad
         assert all(each.origin for each in pipeline.orders.errors)
-    pipeline.put(30)
-    with ab.Fabric(["atlanta"], data=tmp_path):  # nobody adds the connectors again
+    if not pipeline.may_lose:
+        pipeline.put(30)
+    with ab.Fabric(["atlanta"], data=tmp_path) as fabric:  # nobody adds the connectors again
+        if pipeline.may_lose:
+            wait_for(fabric.connector("in"), "running")
         pipeline.check()
+
+
+@pytest.mark.slow
+def test_a_brokers_configuration_declares_both(system, tmp_path):
+    (tmp_path / "shop.py").write_text(f"from dataclasses import dataclass\n{getsource(Order)}")
+    (config := tmp_path / "broker.toml").write_text(
+        f"[[sink]]\nname = 'out'\nchannel = 'orders'\nurl = '{system.sink_url()}'\n"
+        f"[[source]]\nname = 'in'\nchannel = 'orders'\nurl = '{system.source_url()}'\n"
+        f"type = '{tmp_path}/shop.py:Order'\n"
+    )
+
+    def source():
+        with suppress(ab.errors.ActiveBrokerError):
+            return fabric.connector("out") and fabric.connector("in")
+
+    brokers = Brokers(tmp_path, "atlanta", options=["--config", config])
+    with brokers, brokers.connect() as fabric:
+        until(source, "both are added", PATIENCE)
+        wait_for(source(), "running")
+        system.put(records(range(50)))
+        until(lambda: len(system.written()) >= 50, "all is written", PATIENCE)
+    assert [each["number"] for each in system.written()] == list(range(50))
 
 
 @pytest.mark.slow
@@ -126,6 +157,8 @@ def test_the_source_and_the_sink_move(pipeline, fabric):
 
 @pytest.mark.slow
 def test_a_slow_consumer_leaves_records_in_the_other_system(system, fabric):
+    if not system.has_source or Pipeline(system).may_lose:
+        pytest.skip("it keeps no records for a source")
     orders = fabric.channel("orders", Order)
     source = orders.add_source(system.source_url(), at="atlanta")
     sent, counts = 0, [0]
@@ -153,8 +186,8 @@ def test_a_slow_consumer_leaves_records_in_the_other_system(system, fabric):
 
 @pytest.mark.slow
 def test_a_server_that_is_away_holds_up_the_supplier_of_its_sink(system, fabric):
-    if not system.has_server:
-        pytest.skip("files have no server")
+    if not (system.has_server and system.has_sink):
+        pytest.skip("its sink has no server")
     orders = fabric.channel("orders", Order)
     sink = orders.add_sink(system.sink_url(), at="atlanta")
     with orders.supplier() as till:
@@ -198,6 +231,28 @@ def kill_brokers(pipeline, names, kills, folder, draw):
 @pytest.mark.slow
 def test_the_broker_is_killed(pipeline, tmp_path, request):
     kill_brokers(pipeline, THREE[:1], 2, tmp_path, random.Random(request.config.getoption("seed")))
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_five_kills_of_the_broker_and_a_restart_of_the_server(pipeline, tmp_path, request):
+    draw = random.Random(request.config.getoption("seed"))
+    with Brokers(tmp_path, "atlanta") as brokers:
+        with brokers.connect() as fabric:
+            pipeline.deploy(fabric, "atlanta", "atlanta", "atlanta")
+        for number in range(5):
+            with flowing(pipeline):
+                wait_for_more(pipeline)
+                # Just after a commit, the fabric has not heard of it: only the sink's mark helps.
+                time.sleep(draw.uniform(0, 1.2) if number % 2 else 0)
+                brokers.kill("atlanta")
+            brokers.start("atlanta")
+            if number == 2:
+                with flowing(pipeline):
+                    wait_for_more(pipeline)
+                pipeline.put(2000)
+                pipeline.system.restart()
+        pipeline.check()
 
 
 @pytest.mark.table

@@ -10,11 +10,10 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
-from snippets_for_tests import run_snippet
+from snippets_for_tests import DOCS, PROGRAM, WITH_SERVER, run_snippet
 
-DOCS = Path(__file__).parents[3] / "docs"
 PAGES = sorted(DOCS.rglob("*.md"))
-PROGRAM = re.compile(r"```python\n(.*?)```\n\n```text\n(.*?)```", re.DOTALL)
+RUN_ELSEWHERE = [test for page in PAGES for test, *_ in WITH_SERVER.findall(page.read_text())]
 PROGRAMS = [
     pytest.param(
         *found,
@@ -22,7 +21,7 @@ PROGRAMS = [
         marks=[pytest.mark.spark, pytest.mark.timeout(300)] if page.stem == "spark" else [],
     )
     for page in PAGES
-    for number, found in enumerate(PROGRAM.findall(page.read_text()), 1)
+    for number, found in enumerate(PROGRAM.findall(WITH_SERVER.sub("", page.read_text())), 1)
 ]
 
 
@@ -52,7 +51,13 @@ def test_a_program_prints_what_its_page_says(
 
 
 def test_every_program_says_what_it_prints() -> None:
-    assert len(PROGRAMS) == sum(page.read_text().count("```python") for page in PAGES)
+    count = sum(page.read_text().count("```python") for page in PAGES)
+    assert len(PROGRAMS) + len(RUN_ELSEWHERE) == count
+
+
+def test_a_program_that_needs_a_server_names_its_test() -> None:
+    for test in RUN_ELSEWHERE:
+        assert "run_recipe(" in (DOCS.parent / test).read_text()
 
 
 def test_each_recipe_is_one_program_of_at_most_25_lines() -> None:
