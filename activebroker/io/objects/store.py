@@ -1,0 +1,152 @@
+"""The client of a URL's bucket: its options, its credentials, and which of its errors pass."""
+
+from __future__ import annotations
+
+import configparser
+import errno
+import os
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from datetime import timedelta
+from pathlib import Path
+from typing import Any, Literal
+
+import msgspec
+from obstore import exceptions
+from obstore.store import AzureStore, GCSStore, S3Store
+
+from activebroker.core.errors import ConnectorFailed, InvalidOption
+from activebroker.io.url import T, Url
+
+Store = S3Store | GCSStore | AzureStore
+_STORES: dict[str, Any] = {"s3": S3Store, "gs": GCSStore, "az": AzureStore}
+_KEYS = "access_key_id", "secret_access_key", "session_token"
+_PASSED = "store."  # before the name of an option that obstore gets
+# Few, for calls to return soon: the runtime opens the connector again, with back-off.
+_RETRIES = {"max_retries": 3, "retry_timeout": timedelta(seconds=10)}
+_PASSING = r"ExpiredToken|TokenRefreshRequired|RequestTimeout|IncompleteBody"  # with status 400
+_LASTING = {  # a listing has one class for all errors, so their text decides
+    r"NoSuchBucket|ContainerNotFound": ("no_bucket", "Create the bucket, or correct its name."),
+    r"InvalidAccessKeyId|SignatureDoesNotMatch|code: 401": ("login_refused", "Check the keys."),
+    r"InvalidObjectState": ("access_denied", "Restore the object from its archive."),
+    r"code: 403": ("access_denied", "Check the permissions, and this machine's clock."),
+    r"InvalidCertificate": ("untrusted", "Name the server's authority in SSL_CERT_FILE."),
+    r"EmptySegment|BadSegment": ("invalid", "Rename the object: obstore refuses such keys."),
+    r"BareRedirect|code: (400|405|501)": ("invalid", "Check region=, endpoint= and other options."),
+}
+
+
+class StoreOptions(msgspec.Struct, frozen=True):
+    endpoint: str | None = None
+    region: str | None = None
+    access_key_id: str | None = None
+    secret_access_key: str | None = None
+    session_token: str | None = None
+    profile: str | None = None
+    auth: Literal["none", "machine"] | None = None
+
+
+class Bucket:
+    """The constructor does no I/O, and raises InvalidOption. Keys are from the bucket's root."""
+
+    def __init__(self, url: Url) -> None:
+        if not url.host or ":" in url.host or url.user is not None:
+            raise InvalidOption(
+                f"Expected {url.scheme}://BUCKET/PREFIX, got {url}. Name a server with endpoint=, "
+                "and keys with access_key_id= and secret_access_key=."
+            )
+        own = {k: v for k, v in url.options.items() if k in StoreOptions.__struct_fields__}
+        self.url, self._options = url, replace(url, options=own).settings(StoreOptions)
+        if not re.match(r"https?://[^/\s]\S*$|\$\{", self._options.endpoint or "${"):
+            raise InvalidOption(f"{url}: endpoint= must be a URL of http:// or https://.")
+
+    def settings(self, kind: type[T]) -> T:
+        """The options that are not the store's. Raises InvalidOption."""
+        names, given = StoreOptions.__struct_fields__, self.url.options.items()
+        rest = {k: v for k, v in given if k not in names and not k.startswith(_PASSED)}
+        return replace(self.url, options=rest).settings(kind)
+
+    def shown(self, key: str) -> str:
+        return f"{self.url.scheme}://{self.url.host}/{key}"
+
+    def config(self) -> dict[str, str]:
+        """What obstore needs besides the environment. Raises ConnectorFailed."""
+        options, given = self._options, self.url.options.items()
+        config = {k.removeprefix(_PASSED): str(v) for k, v in given if k.startswith(_PASSED)}
+        config |= {k: v for k in (*_KEYS, "region") if (v := getattr(options, k))}
+        if options.endpoint:
+            config["base_url" if self.url.scheme == "gs" else "endpoint"] = options.endpoint
+        if options.auth == "none":
+            config["skip_signature"] = "true"
+        if self.url.scheme != "s3" or options.auth or "access_key_id" in config:
+            return config
+        if options.profile or not os.environ.get("AWS_ACCESS_KEY_ID"):
+            config = _profile(options.profile or os.environ.get("AWS_PROFILE")) | config
+            if options.endpoint and "access_key_id" not in config:
+                raise ConnectorFailed(
+                    f"{self.url} has an endpoint but no keys. Give access_key_id= and "
+                    "secret_access_key=, auth=none for a public bucket, or auth=machine for the "
+                    "role of this machine in its cloud.",
+                    cause="login_refused",
+                )
+        return config
+
+    def connect(self) -> Store:
+        """Sends no request. Raises ConnectorFailed."""
+        endpoint = self._options.endpoint or os.environ.get("AWS_ENDPOINT_URL", "")
+        client = {"allow_http": endpoint.startswith("http:"), "timeout": "60s"}
+        try:
+            store: Store = _STORES[self.url.scheme](
+                self.url.host, config=self.config(), client_options=client, retry_config=_RETRIES
+            )
+        except (exceptions.BaseError, ValueError) as error:
+            text = f"{self.url}: {self._reason(error)}. Correct its options."
+            raise ConnectorFailed(text, cause="invalid") from None
+        return store
+
+    @contextmanager
+    def requesting(self, key: str) -> Iterator[None]:
+        """Around calls of the store. Raises ConnectorFailed if the error lasts, FileNotFoundError,
+        FileExistsError if a condition fails, and else ConnectionError. Each OSError has a number,
+        by which readers tell it from damaged content."""
+        try:
+            yield
+        except (exceptions.BaseError, OSError) as error:
+            text = f"{self.shown(key)}: {self._reason(error)}"
+            for pattern, (cause, remedy) in _LASTING.items():
+                if re.search(pattern, str(error)) and not re.search(_PASSING, text):
+                    raise ConnectorFailed(f"{text}. {remedy}", cause=cause) from None
+            if isinstance(error, FileNotFoundError | exceptions.NotFoundError):
+                raise FileNotFoundError(errno.ENOENT, text) from None
+            if isinstance(error, exceptions.AlreadyExistsError | exceptions.PreconditionError):
+                raise FileExistsError(errno.EEXIST, text) from None
+            raise ConnectionError(errno.EIO, text) from None
+
+    def _reason(self, error: Exception) -> str:
+        """Without the rest of the answer, or the request's query: they may have tokens."""
+        text = str(error).partition("\n\nDebug source")[0]
+        said = ": ".join(re.findall(r"<(?:Code|Message)>([^<]*)", text))
+        return self.url.scrubbed(said or re.sub(r"\?\S+", "", text))[:500].rstrip(".: ")
+
+
+def _profile(name: str | None) -> dict[str, str]:
+    """The keys and region in the files of AWS's tools, which obstore does not read."""
+    files = configparser.ConfigParser(interpolation=None, strict=False)
+    for kind, file in (("CONFIG", "config"), ("SHARED_CREDENTIALS", "credentials")):
+        path = Path(os.environ.get(f"AWS_{kind}_FILE", f"~/.aws/{file}")).expanduser()
+        try:
+            files.read(path)
+        except configparser.Error:  # its text quotes the line
+            raise ConnectorFailed(f"{path} is malformed: correct it.", cause="invalid") from None
+    sections = (files[each] for each in (f"profile {name}", name or "default") if each in files)
+    found = {k.removeprefix("aws_"): v for each in sections for k, v in each.items()}
+    if "role_arn" in found or ("access_key_id" not in found and (name or "sso_role_name" in found)):
+        raise ConnectorFailed(
+            f"The AWS profile {name or 'default'} has no keys of its own. For SSO or a role, set "
+            "the variables that `aws configure export-credentials --format env` prints.",
+            cause="login_refused",
+        )
+    has_region = os.environ.keys() & {"AWS_REGION", "AWS_DEFAULT_REGION"}
+    return {k: v for k, v in found.items() if k in _KEYS or (k == "region" and not has_region)}
