@@ -93,6 +93,8 @@ class Job:
 
     @property
     def _format(self) -> str | None:
+        if self.sink.scheme in ("delta", "delta+s3"):
+            return "parquet"
         options = self.sink.options
         named = by_name(self.sink.path.rstrip("/"))[1] if self.sink.scheme == FILE else None
         format = options.get("format", "avro" if "registry" in options else named)
