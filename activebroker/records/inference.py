@@ -19,6 +19,7 @@ from activebroker.records.csv_rows import CsvRows
 from activebroker.records.decoding import Parsed
 from activebroker.records.inferred import CELLS, TEXT, Shape, type_from
 from activebroker.records.json_blocks import JsonTexts
+from activebroker.records.logs.blocks import for_inference
 from activebroker.records.tables import Columns
 from predicate_extract import Field
 
@@ -55,7 +56,7 @@ def infer(
     `widened`. A `census` stands for the blocks of CSV, and may have counted more.
     """
     reads = list(reads)
-    parsed = [block for block in blocks if isinstance(block, Parsed)]
+    parsed = [block for block in for_inference(blocks) if isinstance(block, Parsed)]
     tables = [block for block in parsed if isinstance(block, CsvRows)]
     inference = _Inference(strict, any(isinstance(block, JsonTexts) for block in parsed))
     if tables and len(tables) == len(parsed):

@@ -46,7 +46,7 @@ class KeySearch:
     def values(self, key: str, inner_counts: bool = False) -> Values:
         """If `inner_counts`, the value of a key in an inner object may stand for a missing one."""
         data, needle = self._data, f'"{key}"'.encode()
-        found, records = self._owners(_occurrences(data, needle))
+        found, records = self._owners(occurrences(data, needle))
         after = found + len(needle)
         begins = after + 1
         begins += bytes_at(data, begins) == _SPACE
@@ -100,7 +100,7 @@ class KeySearch:
         return np.where(distances < 0, len(self._data), starts + distances)
 
 
-def _occurrences(data: bytes, needle: bytes) -> Ints:
+def occurrences(data: bytes, needle: bytes) -> Ints:
     """Where a needle begins. numpy finds two of its bytes more quickly than Python finds it."""
     if (size := len(data) - len(needle) + 1) <= 0:
         return spans.NO_ROWS
@@ -119,7 +119,7 @@ def _occurrences(data: bytes, needle: bytes) -> Ints:
 def _rare_pair(sample: spans.Octets, needle: bytes) -> tuple[int, int]:
     """The two places in a needle whose bytes are least often so far apart in a sample."""
     if len(sample) < len(needle):
-        return 0, 1
+        return 0, len(needle) - 1
     octets = spans.octets(needle)
     windows = np.lib.stride_tricks.sliding_window_view(sample, len(needle))
     one = int(np.bincount(sample, minlength=256)[octets].argmin())

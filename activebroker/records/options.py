@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import codecs
 from typing import Annotated, Literal
+from zoneinfo import ZoneInfo
 
 import msgspec
 
+from activebroker.records.logs.patterns import group_names
+
 NULLS = ("NA", "N/A", "n/a", "#N/A", "null", "NULL", "None", "NaN", "nan", "\\N")
+LOG_FORMATS = "syslog", "combined", "logfmt"
 _STATEFUL = ("iso2022", "hz", "utf-7", "idna", "punycode", "unicode-escape", "raw-unicode")
 
 
 class ReadOptions(msgspec.Struct, kw_only=True, frozen=True):
-    """None means that the content decides. All but `encoding` are for CSV; see
-    docs/guide/connectors.md."""
+    """None means that the content decides. See docs/guide/connectors.md and text-logs.md."""
 
     encoding: str | None = None
     delimiter: str | None = None
@@ -25,18 +28,45 @@ class ReadOptions(msgspec.Struct, kw_only=True, frozen=True):
     trim: bool = True
     ragged: bool = False
     totals: bool = False
+    pattern: str | None = None
+    multiline: str | None = None  # matches the start of a record's first line
+    multiline_timeout: Annotated[float, msgspec.Meta(gt=0)] = 2.0
+    zone: str | None = None
+    year: Annotated[int, msgspec.Meta(ge=1970, le=9000)] | None = None
 
     def __post_init__(self) -> None:
         if self.delimiter is not None:
             delimiter_of(self.delimiter)
         if self.encoding is not None:
             encoding_of(self.encoding)
+        if self.pattern is not None and not group_names(self.pattern):
+            raise ValueError(r"pattern: name a group for each field, as in (?P<ip>\S+)")
+        if self.multiline is not None:
+            group_names(self.multiline, "multiline")
+        check_zone(self.zone)
+
+    def check_format(self, format: str | None) -> None:
+        """Raises ValueError if the format would ignore an option of logs."""
+        if self.pattern and format not in (None, "lines"):
+            raise ValueError(f"format={format} takes no pattern; leave out one of them")
+        if self.multiline and format not in (None, "lines", *LOG_FORMATS):
+            raise ValueError(f"multiline is for text logs, not for format={format}")
+        if (self.zone or self.year) and not (self.pattern or format in LOG_FORMATS):
+            raise ValueError("zone and year need a pattern, or a format such as syslog")
 
     @property
     def are_of_a_table(self) -> bool:
         """Whether any that only CSV has is given."""
-        usual = ReadOptions(encoding=self.encoding)
+        usual = ReadOptions(encoding=self.encoding, multiline_timeout=self.multiline_timeout)
         return any(getattr(self, e) != getattr(usual, e) for e in ReadOptions.__struct_fields__)
+
+
+def check_zone(given: str | None) -> None:
+    try:
+        if given is not None:
+            ZoneInfo(given)
+    except (KeyError, ValueError, OSError):
+        raise ValueError(f"zone {given!r} is unknown; use a name such as Europe/Berlin") from None
 
 
 def delimiter_of(given: str) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import re
+import time
 from collections.abc import Mapping
 from typing import Any, Protocol
 
@@ -12,10 +13,12 @@ from activebroker.records.block import Block
 from activebroker.records.csv_format import CsvFormat, headerless
 from activebroker.records.detection import detected
 from activebroker.records.json_formats import DocumentsFormat, LinesFormat, json_format
-from activebroker.records.options import ReadOptions, encoding_of
+from activebroker.records.logs.format import LogFormat
+from activebroker.records.logs.grammars import grammar_of
+from activebroker.records.options import LOG_FORMATS, ReadOptions, encoding_of
 from activebroker.records.text_lines import TextFormat
 
-FORMATS = ("jsonl", "json", "csv", "tsv", "lines")
+FORMATS = ("jsonl", "json", "csv", "tsv", "lines", *LOG_FORMATS)
 _BOMS = {
     codecs.BOM_UTF32_LE: "utf-32-le",  # before that of UTF-16, with which it begins
     codecs.BOM_UTF32_BE: "utf-32-be",
@@ -53,6 +56,8 @@ class Splitter:
     """`offset` counts the bytes before the next record. A splitter that is made with this one's
     `state` continues when it is fed from there."""
 
+    modified: float | None = None  # when its file was last written, which tells the year of a log
+
     def __init__(
         self,
         format: str | None,
@@ -61,7 +66,9 @@ class Splitter:
         is_log: bool = False,
     ) -> None:
         self._name, self._options, self._is_log = format, options, is_log
+        self._has_grammar = bool(format in LOG_FORMATS or options.pattern or options.multiline)
         self._pending = b""
+        self._fed_at = time.monotonic()
         self.offset: int = state["offset"] if state else 0
         self._encoding: str | None = state["encoding"] if state else None
         self._format: Format | None = None
@@ -72,6 +79,11 @@ class Splitter:
     def state(self) -> dict[str, Any]:
         format = self._format.state if self._format else None
         return {"offset": self.offset, "encoding": self._encoding, "format": format}
+
+    @property
+    def holds_record(self) -> bool:
+        """Whether a later `feed` returns a record of several lines, even if no bytes come."""
+        return isinstance(self._format, LogFormat) and self._format.holds_record
 
     def feed(self, data: bytes, final: bool = False) -> Block | None:
         """The records that are whole now. `final`: no more bytes come, at least for now.
@@ -88,6 +100,8 @@ class Splitter:
             if (name := self._find_format(whole, final)) is None:
                 return None
             self._format = self._made(name, None)
+        if isinstance(self._format, LogFormat):
+            self._format.written, self._format.is_quiet = self.modified, self._is_quiet(data)
         block, used = self._format.split(whole, final)
         rest = len(text) - used
         if rest < 0:
@@ -96,6 +110,14 @@ class Splitter:
             rest = self._size_in_stream(text[used:])
         self._drop(len(self._pending) - undecoded - rest)
         return block
+
+    def _is_quiet(self, data: bytes) -> bool:
+        """Whether the stream has not grown for `multiline_timeout`."""
+        if data:
+            self._fed_at = time.monotonic()
+            return False
+        age = 0 if self.modified is None else time.time() - self.modified
+        return max(age, time.monotonic() - self._fed_at) >= self._options.multiline_timeout
 
     def _drop(self, size: int) -> None:
         self.offset += size
@@ -143,6 +165,8 @@ class Splitter:
         return "surrogatepass" if str(self._encoding).startswith("utf") else "surrogateescape"
 
     def _find_format(self, text: bytes, final: bool) -> str | None:
+        if self._has_grammar:
+            return LogFormat.name
         if (name := self._name or detected(text, final, self._options, self._is_log)) is None:
             return None
         if name == "lines":
@@ -150,6 +174,9 @@ class Splitter:
         return name if name in ("csv", "tsv") else json_format(text, final, name == "jsonl")
 
     def _made(self, name: str, state: Mapping[str, Any] | None) -> Format:
+        if name == LogFormat.name or (name == TextFormat.name and self._has_grammar):
+            grammar = grammar_of(self._name, self._options.pattern)
+            return LogFormat(state, grammar, self._options, self._encoding == _UNKNOWN)
         if name == LinesFormat.name:
             return LinesFormat(state)
         if name == TextFormat.name:

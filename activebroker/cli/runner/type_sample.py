@@ -30,6 +30,7 @@ from activebroker.records.decoding import Parsed
 from activebroker.records.inference import SAMPLE
 from activebroker.records.inferred import Shape, widened
 from activebroker.records.json_blocks import JsonTexts
+from activebroker.records.logs.blocks import for_inference
 from predicate_extract import TRUE, Compare, Field, Predicate
 
 ENOUGH = 1000  # records of each source
@@ -68,7 +69,7 @@ class Sample:
                 if not goes_on or count >= (MOST_BAD if self.is_empty else ENOUGH):
                     going.remove(each)
                     ended += not goes_on
-        self.blocks = [records.block for each in inputs for records in each.sampled]
+        self.blocks = for_inference([records.block for e in inputs for records in e.sampled])
         self.is_whole = ended == len(inputs)
         self._files = [each for each in inputs if each.is_file and not each.is_endless]
         self._has_streams = not self.is_whole and len(self._files) < len(inputs)
@@ -249,6 +250,7 @@ def _with_annotation(shape: Any, steps: Sequence[str], new: Any) -> Any:
 
 def _is_useful(block: Block) -> bool:
     """Whether it shows any fields."""
+    [block] = for_inference([block])
     if isinstance(block, CsvRows | Columns):
         return True
     return isinstance(block, Parsed) and (any(block.sample(10)) or any(block.sample(MOST_BAD)))

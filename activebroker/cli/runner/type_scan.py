@@ -12,6 +12,7 @@ from activebroker.events import EventType
 from activebroker.records import Block, Columns, JsonMessages, shape_of, type_from
 from activebroker.records.inferred import Shape
 from activebroker.records.json_blocks import JsonTexts
+from activebroker.records.logs.blocks import for_inference
 from predicate_extract import TRUE
 
 QUIET = 3.0  # seconds after which a scan is reported
@@ -27,7 +28,7 @@ def blocks_of(input: Input, report: Callable[[str], None]) -> Generator[Block, N
                 blocks, input.sampled[:] = [each.block for each in input.sampled], []
                 if not blocks or any(isinstance(each, Columns) for each in blocks):
                     return
-                yield from blocks
+                yield from for_inference(blocks)
                 if time.monotonic() > reported_at:
                     reported_at = float("inf")
                     report(f"Reading all of {input.url} to infer its type; --type skips this.")

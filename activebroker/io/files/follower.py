@@ -139,19 +139,22 @@ class Follower(Feed):
             self._has_planned_all = False
             file.cursor = replace(file.cursor, size=-1)
             return 0
+        before = file.cursor
         first, file.cursor = track.seq, replace(reader.cursor, name=file.cursor.name)
         file.head, file.read_at = reader.head, time.monotonic()
         track.seq += len(piece.block) + piece.skipped
-        found.append(
-            Records(
-                track.partition,
-                piece.block,
-                track.position(),
-                first,
-                origin=shown(named(file.cursor.name)),
-                complete=not piece.skipped,
+        # A record of several lines is read again and again while it waits for its end.
+        if piece.size or before.size >= 0 or file.cursor != before:
+            found.append(
+                Records(
+                    track.partition,
+                    piece.block,
+                    track.position(),
+                    first,
+                    origin=shown(named(file.cursor.name)),
+                    complete=not piece.skipped,
+                )
             )
-        )
         if piece.is_last:
             self._due.popleft()
             if track.is_leaving:

@@ -56,7 +56,8 @@ class Pipe(Feed):
             check_text(data[:HEAD], self._shown)
         self._has_ended = data is None
         with about(self._shown):
-            block = None if data == b"" else self._splitter.feed(data or b"", final=data is None)
+            is_idle = data == b"" and not self._splitter.holds_record
+            block = None if is_idle else self._splitter.feed(data or b"", final=data is None)
         return [] if block is None else [Records("", block, origin=self._shown)]
 
     @property

@@ -20,9 +20,13 @@ CHUNK = 2 << 20  # bytes that are read at a time; with 4 MiB, page faults cost a
 
 
 class Options(ReadOptions, frozen=True):
-    format: Format | Literal["lines"] | None = None
+    format: Format | Literal["lines", "syslog", "combined", "logfmt"] | None = None
     follow: bool = False
     shared: bool = False
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        self.check_format(self.format)
 
 
 class Demand(NamedTuple):

@@ -26,6 +26,7 @@ from activebroker.io.files.reader import (
     Reader,
     Replaced,
 )
+from activebroker.io.files.remote import status_of
 from activebroker.io.files.rotation import original
 from activebroker.records import Splitter, splitter_for
 
@@ -51,7 +52,7 @@ class TextReader(Reader):
         with about(self.shown):
             if self._fed < self._start and not self._skip():
                 return Piece(NO_RECORDS, CHUNK, False)
-            seen = os.fstat(self.file.fileno())  # first: what is written meanwhile is news
+            seen = status_of(self.file)  # first: what is written meanwhile is news
             size = self._size(seen.st_size)
             data = self._stream.read(size)
             is_last = len(data) < size
@@ -59,7 +60,10 @@ class TextReader(Reader):
                 if not data:
                     raise cut_off()
                 is_last = False
+            self._splitter.modified = seen.st_mtime
             block = self._splitter.feed(data, final=is_last and final)
+            if is_last and block is None and self._splitter.holds_record:
+                block = self._splitter.feed(b"")  # this reader may be closed before its next read
         self.is_spent = self._stream.is_spent
         if self._fed < HEAD:
             self.head = self.head[: self._fed] + data[: HEAD - self._fed]
@@ -77,12 +81,12 @@ class TextReader(Reader):
             digest(self._window[: min(offset, TAIL)]),
             str(seen.st_ino),
             seen.st_mtime_ns,
-            seen.st_size if is_last else -1,
+            seen.st_size if is_last and not self._splitter.holds_record else -1,
         )
         return Piece(NO_RECORDS if block is None else block, len(data), is_last)
 
     def progress(self) -> float:
-        return self._raw.offset / max(1, os.fstat(self.file.fileno()).st_size)
+        return self._raw.offset / max(1, status_of(self.file).st_size)
 
     def _size(self, file_size: int) -> int:
         """Of the next read. If that ends with a line, the splitter need not copy the one after."""

@@ -1,0 +1,1 @@
+"""Text logs: lines whose fields a pattern or a ready format finds."""

@@ -1,0 +1,164 @@
+"""Blocks of log records. Those that may be wanted are parsed into JSON, and decoded as that."""
+
+from __future__ import annotations
+
+from codecs import BOM_UTF8
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import cached_property, partial
+from itertools import repeat
+from typing import Any
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from activebroker.events import JSON, EventType, Misfit
+from activebroker.events.columns.json_text import JsonValue
+from activebroker.records import spans
+from activebroker.records.block import BadRecord, Block, Decoded
+from activebroker.records.cells import decoded
+from activebroker.records.json_blocks import JsonLines
+from activebroker.records.logs.grammars import Cells, Grammar, mapped
+from activebroker.records.logs.literal_search import LiteralSearch
+from activebroker.records.logs.timestamps import Calendar
+from activebroker.records.natives import item_of, native_classes
+from activebroker.records.plain import plain
+from activebroker.records.spans import Ints
+from activebroker.records.target import Target, Unfit, target_of
+from predicate_extract import Predicate
+
+_encode_lines = msgspec.json.Encoder().encode_lines
+
+
+@dataclass(eq=False, repr=False)
+class LogRecords(Block):
+    """Records at ascending ranges of a buffer. Each has the index of its first line, in `rows`."""
+
+    data: bytes
+    starts: Ints
+    ends: Ints
+    rows: Ints
+    size: int
+    grammar: Grammar
+    calendar: Calendar
+    first_line: int | None = None
+    guesses: bool = True  # the encoding is not known to be UTF-8
+    checks_first: bool = False  # the first record is parsed even if it is not wanted
+    defaults: Cells = field(default_factory=dict)  # for fields that are None, or that records lack
+
+    def __len__(self) -> int:
+        return self.size
+
+    def decode(self, type: EventType, wanted: Predicate) -> Decoded:
+        target, filled = target_of(type), self.ends > self.starts
+        search = LiteralSearch(self.data, self.starts, self.grammar, target)
+        mask = search.candidates(wanted).mask | (self.ends - self.starts > spans.MOST_BYTES)
+        mask[0] |= self.checks_first
+        json, places, bad = self._parsed(np.flatnonzero(mask & filled), target)
+        found = json.decode(type, wanted)
+        bad += [replace(self._bad(places[e.row], e.reason), field=e.field) for e in found.bad]
+        bad.sort(key=lambda each: each.row)
+        return Decoded(self.rows[places[found.rows]], found.columns, bad, int(filled.sum()))
+
+    @cached_property
+    def as_json(self) -> JsonLines:
+        """All records that fit."""
+        return self._parsed(np.flatnonzero(self.ends > self.starts), target_of(JSON))[0]
+
+    def _parsed(self, places: Ints, target: Target) -> tuple[JsonLines, Ints, list[BadRecord]]:
+        """The records that fit, their places, and the others."""
+        reasons: dict[int, str] = {}
+        records: dict[int, dict[str, Any]] = {}
+        for some, cells in self.grammar.parse(self._strings(places, reasons)):
+            own = places[some].tolist()
+            cells = {key: self._values(key, texts, target) for key, texts in cells.items()}
+            times = zip(own, cells.get("time", ()), strict=False)
+            reasons |= {place: str(time) for place, time in times if isinstance(time, Unfit)}
+            for key, defaults in self.defaults.items():
+                given = zip(own, cells.get(key, repeat(None)), strict=False)
+                cells[key] = [value or defaults[place] for place, value in given]
+            if "time" in cells and _is_naive(target):  # in UTC, as for an epoch number
+                cells["time"] = [
+                    e.removesuffix("Z") if type(e) is str else e for e in cells["time"]
+                ]
+            rows = map(zip, repeat(tuple(cells)), zip(*cells.values(), strict=True))
+            records.update(zip(own, map(dict, rows), strict=True))
+        good = sorted(records.keys() - reasons.keys())
+        others = set(places.tolist()).difference(good)
+        bad = [self._bad(place, reasons.get(place, self.grammar.misfit)) for place in others]
+        json = JsonLines(_encode_lines([records[place] for place in good]))
+        return json, np.array(good, np.int64), [each for each in bad if each.data.strip()]
+
+    def _strings(self, places: Ints, reasons: dict[int, str]) -> pa.Array:
+        starts, ends = self.starts[places], self.ends[places]
+        texts = spans.cut(self.data, starts, ends)
+        is_plain = (ends - starts <= spans.MOST_BYTES).all() and len(self.rows) == self.size
+        if is_plain and BOM_UTF8[0] not in spans.bytes_at(self.data, starts):
+            with suppress(pa.ArrowInvalid):
+                return texts.cast(pa.large_string())
+        strings = []
+        for place, text in zip(places.tolist(), spans.as_list(texts), strict=True):
+            try:
+                if len(text) > spans.MOST_BYTES:
+                    raise Unfit(spans.TOO_LONG)
+                string = decoded(text.removeprefix(BOM_UTF8), self.guesses)
+                strings.append(string.replace("\r\n", "\n") if self.first_line else string)
+            except Unfit as unfit:
+                strings.append("")
+                reasons[place] = str(unfit)
+        return pa.array(strings, pa.large_string())
+
+    def _values(self, key: str, texts: list[Any], target: Target) -> list[Any]:
+        """The JSON values of a field. A declared type decides what a string means."""
+        grammar = self.grammar
+        name = None if target.inferred else target.names.get(key)
+        is_string = name is not None and native_classes(target.kinds[name]) - {type(None)} == {str}
+        if not isinstance(texts[0], str):  # the grammar has converted them
+            return [str(e) if type(e) is int else e for e in texts] if is_string else texts
+        if key == "time":
+            return mapped(partial(self._time, is_string), texts)
+        if is_string:
+            return mapped(grammar.unquoted, texts) if grammar.is_open else texts
+        if name is not None and not _takes_strings(target, name):
+            return mapped(lambda text: _declared(target, name, grammar.unquoted(text)), texts)
+        return (
+            mapped(grammar.natural, texts) if grammar.is_open or key in grammar.numbers else texts
+        )
+
+    def _time(self, is_string: bool, cell: str) -> Any:
+        text = self.grammar.unquoted(cell)
+        try:
+            return self.calendar.iso(text) or (text if is_string else self.grammar.natural(cell))
+        except Unfit as unfit:
+            return unfit
+
+    def _bad(self, place: int, reason: str) -> BadRecord:
+        row, data = int(self.rows[place]), self.data[self.starts[place] : self.ends[place]]
+        most = spans.SHOWN_BYTES if reason == spans.TOO_LONG else None
+        return BadRecord(row, data[:most], reason, self.first_line and self.first_line + row)
+
+
+def for_inference(blocks: Sequence[Block]) -> list[Block]:
+    """The type of log records is inferred as that of their JSON."""
+    return [each.as_json if isinstance(each, LogRecords) else each for each in blocks]
+
+
+def _is_naive(target: Target) -> bool:
+    kind = target.kinds.get(target.names.get("time", ""))
+    return kind is not None and kind.arrow == pa.timestamp("us")
+
+
+def _takes_strings(target: Target, name: str) -> bool:
+    kind = target.kinds[name]
+    return str in native_classes(kind) or isinstance(item_of(kind), JsonValue)
+
+
+def _declared(target: Target, name: str, text: str) -> Any:
+    if text in ("", "-") and target.kinds[name].nullable:
+        return None
+    try:
+        return plain(target.of_text(name, text))
+    except (Misfit, Unfit):
+        return text  # the decoder says what is wrong with it

@@ -1,0 +1,102 @@
+"""Splits a log into records of one line or several."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Mapping
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from activebroker.core.errors import Cause, ConnectorFailed
+from activebroker.records import spans
+from activebroker.records.block import Block
+from activebroker.records.json_formats import LinesFormat
+from activebroker.records.logs.blocks import LogRecords
+from activebroker.records.logs.grammars import Grammar
+from activebroker.records.logs.patterns import for_arrow
+from activebroker.records.logs.timestamps import Calendar, first_date
+from activebroker.records.options import ReadOptions
+from activebroker.records.spans import Bools, Ints
+
+VERSION = 1
+_FIRST_END = re.compile(rb"[^\r\n]*+(?:\r*+\n|(\r++).)", re.DOTALL).match
+
+
+class LogFormat(LinesFormat):
+    """The last of several joined lines may be yet to come. Such a record stays among the unused
+    bytes, so that no position is in the middle of it."""
+
+    name = "log"
+    written: float | None = None  # when the stream was last written; None for now
+    is_quiet = False  # so long ago that the last record counts as whole
+    holds_record = False  # which it returns once the stream `is_quiet`
+
+    def __init__(
+        self, state: Mapping[str, Any] | None, grammar: Grammar, options: ReadOptions, guesses: bool
+    ) -> None:
+        saved = state or {}
+        if saved.get("version", VERSION) > VERSION:
+            text = "The position in the log was saved by a later release: upgrade activebroker."
+            raise ConnectorFailed(text, cause=Cause.NEWER_FORMAT)
+        super().__init__(state)
+        self._grammar, self._options, self._guesses = grammar, options, guesses
+        self._start = options.multiline and f"^(?:{for_arrow(options.multiline)})"
+        self._cr: bool | None = saved.get("cr")  # whether a lone CR ends a line, as the first
+        self._first: str | None = saved.get("first")  # the first date, with the option `year`
+
+    @property
+    def state(self) -> dict[str, Any]:
+        return super().state | {"version": VERSION, "cr": self._cr, "first": self._first}
+
+    def split(self, text: bytes, final: bool) -> tuple[Block | None, int]:
+        if self._cr is None and (found := _FIRST_END(text)):
+            self._cr = bool(found[1])
+        if self._cr:
+            text = text.replace(b"\r", b"\n")
+        self.holds_record = False
+        if self._start and not final and b"\n" in text:
+            text = text[: self._whole(text)]
+        return super().split(text, final)
+
+    def _whole(self, text: bytes) -> int:
+        """The number of bytes in whole records."""
+        starts, ends = _lines(text)
+        begins, end = self._begins(text, starts, ends), text.rfind(b"\n") + 1
+        last = int(starts[begins & (starts < end)].max(initial=0))
+        if end - last > spans.MOST_BYTES + 2 or len(text) - end > spans.MOST_BYTES + 1:
+            return len(text)
+        may_be_whole = end == len(text) or bool(begins[-1])
+        self.holds_record = may_be_whole and not self.is_quiet
+        return end if may_be_whole and self.is_quiet else last
+
+    def _begins(self, text: bytes, starts: Ints, ends: Ints) -> Bools:
+        lines = spans.cut(text, starts, ends).view(pa.large_string())  # RE2 takes invalid UTF-8
+        return spans.matches(lines, self._start or "")
+
+    def _block(self, text: bytes, size: int) -> Block:
+        text, options = text[:size], self._options
+        starts, ends = _lines(text)
+        rows = lines = np.arange(len(starts))
+        is_suspect = self._line == 1  # a wrong format must not pass for a lack of matches
+        if self._start:
+            begins = self._begins(text, starts, ends)
+            is_suspect, begins[0] = is_suspect or not begins[0], True
+            rows = np.flatnonzero(begins)
+            filled = np.maximum.reduceat(np.where(ends > starts, ends, 0), rows)
+            starts, ends = starts[rows], np.maximum(filled, starts[rows])
+        if options.year and self._first is None:
+            self._first = first_date(text, options.year)
+        calendar = Calendar(options.zone, self.written or time.time(), self._first)
+        ranges = text, starts, ends, rows, len(lines)
+        return LogRecords(*ranges, self._grammar, calendar, self._line, self._guesses, is_suspect)
+
+
+def _lines(text: bytes) -> tuple[Ints, Ints]:
+    ends = spans.positions(text, b"\n")
+    if not text.endswith(b"\n"):
+        ends = np.append(ends, len(text))
+    starts = np.append(0, ends + 1)[:-1]
+    return starts, ends - ((spans.bytes_at(text, ends - 1) == ord("\r")) & (ends > starts))

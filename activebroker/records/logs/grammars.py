@@ -1,0 +1,209 @@
+"""The grammars of log records: a user's pattern, syslog, combined and logfmt."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import lru_cache
+from json import JSONDecoder
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from activebroker.records import spans
+from activebroker.records.logs.patterns import for_arrow, group_names, numeric_groups
+from activebroker.records.logs.timestamps import APACHE, BSD, ISO
+from activebroker.records.spans import Bools, Ints
+
+Cells = dict[str, list[Any]]  # by key, a value for each of some records
+_QUOTED = r'[^"\\]*(?:\\.[^"\\]*)*'
+_NUMBER = re.compile(r"-?(?:0|[1-9][0-9]{0,17})(\.[0-9]+)?").fullmatch
+
+
+class Grammar:
+    """A record has the named groups of the first pattern that is found in it."""
+
+    misfit = "it does not match the pattern"
+    has_escapes = False  # which begin with a backslash
+    is_open = False  # a record may have any keys, with values of any type
+    codes: Mapping[str, bytes] = {}  # the fields of three digits, and the bytes before each
+
+    def __init__(self, *patterns: str) -> None:
+        self._patterns = list(map(for_arrow, patterns))
+        self.numbers = {name for each in patterns for name in numeric_groups(each)}
+        self._strings = {name for each in patterns for name in group_names(each)} - self.numbers
+
+    def is_verbatim(self, key: str) -> bool:
+        """Whether a field is a substring of each record that has no escape, and is not `odd`."""
+        return key != "time" and (self.is_open or key in self._strings)
+
+    def odd(self, key: str, records: pa.Array) -> Bools:
+        """The records in which a verbatim field may be missing, or no string."""
+        return np.zeros(len(records), np.bool_)
+
+    def natural(self, text: str) -> Any:
+        """The value of one of the `numbers`, if no type is declared."""
+        if number := _NUMBER(text):
+            return float(text) if number[1] else int(text)
+        return None if text in ("", "-") else text
+
+    def unquoted(self, text: str) -> str:
+        return text
+
+    def parse(self, records: pa.Array) -> Iterator[tuple[Ints, Cells]]:
+        """The places of the records that fit, in groups that have the same keys."""
+        places = np.arange(len(records))
+        for pattern in self._patterns:
+            found = pc.extract_regex(records, pattern)
+            fits = found.is_valid().to_numpy(zero_copy_only=False)
+            if fits.any():
+                columns = zip(found.type, found.drop_null().flatten(), strict=True)
+                yield places[fits], self._fields({f.name: spans.as_list(c) for f, c in columns})
+            if fits.all():
+                return
+            places, records = places[~fits], records.filter(found.is_null())
+
+    def _fields(self, groups: Cells) -> Cells:
+        return groups
+
+
+class Syslog(Grammar):
+    misfit = "it is not a syslog message, which begins with a timestamp or a priority such as <13>"
+    _PARAMETER = rf' ([^\s="\]]+)="({_QUOTED})"'
+    _ELEMENT = rf"\[([^\s\]]+)((?:{_PARAMETER})*)\]"
+    _REPEATED = re.compile(r"(?:last )?message repeated ([0-9]{1,9}) times").match
+
+    def __init__(self) -> None:
+        priority = r"<(?P<priority>0?\d?\d|1[0-8]\d|19[01])>"
+        program = r"(?P<program>(?:-- )?[^\s:\[]+(?: \d[\d.]*)?)"
+        rest = rf"(?:{program}(?:\[(?P<pid>[^\s\]]*)\])?:)?(?P<message>.*)"
+        super().__init__(
+            rf"^(?:{priority})?(?P<time>{BSD}|{ISO}) +(?:(?P<host>[^\s\[]*[^\s:])(?: +|$))?{rest}",
+            rf"^(?:{priority})?1 (?P<time>-|{ISO}) (?P<host>\S+) (?P<program>\S+) (?P<pid>\S+) "
+            rf"(?P<msgid>\S+) (?P<data>-|(?:{self._ELEMENT})+)(?: \x{{feff}}?(?P<message>.*))?$",
+            # As Python's SysLogHandler sends it; but not a damaged message of RFC 5424.
+            rf"^{priority}(?P<message>(?:[^1]|1[^ ]|1 [^\d-]).*)",
+        )
+        self.numbers = {"pid"}
+        self._strings = {"host", "program", "msgid", "message"}
+
+    def _fields(self, groups: Cells) -> Cells:
+        messages = [each.strip(" \t") for each in groups["message"]]
+        absent, priorities = [""] * len(messages), groups["priority"]
+        keys = "time", "host", "program", "pid", "msgid"
+        return {
+            **{key: _without_dashes(groups.get(key, absent)) for key in keys},
+            "message": messages,
+            "repeats": [int(each[1]) if each else 1 for each in map(self._REPEATED, messages)],
+            "facility": mapped(lambda each: int(each) >> 3 if each else None, priorities),
+            "severity": mapped(lambda each: int(each) & 7 if each else None, priorities),
+            "data": mapped(self._structured, groups.get("data", absent)),
+        }
+
+    def _structured(self, text: str) -> dict[str, dict[str, Any]] | None:
+        data = {}
+        for name, parameters, *_ in re.findall(self._ELEMENT, text, re.DOTALL | re.ASCII):
+            values: Cells = {}
+            for key, value in re.findall(self._PARAMETER, parameters, re.DOTALL | re.ASCII):
+                values.setdefault(key, []).append(re.sub(r'\\(["\\\]])', r"\1", value))
+            data[name] = {key: each if each[1:] else each[0] for key, each in values.items()}
+        return data or None
+
+
+class Combined(Grammar):
+    misfit = "it is not in the combined or common log format; for another, give the option pattern"
+    has_escapes = True
+    codes: Mapping[str, bytes] = {"status": b'" '}
+    _REQUEST = re.compile(r"([A-Z_-]+) (.+) (HTTP/[\d.]+)|(GET) (/\S*)").fullmatch
+
+    def __init__(self) -> None:
+        super().__init__(
+            rf"^(?P<ip>\S+) \S+ (?P<user>.+?) \[(?P<time>{APACHE}|{ISO})\] "
+            rf'"(?P<request>{_QUOTED})" (?P<status>\d\d\d) (?P<bytes>\d{{1,18}}|-)'
+            rf'(?: "(?P<referer>{_QUOTED})" "(?P<agent>{_QUOTED})"(?P<extra>\s.*)?|\s*)$'
+        )
+        self.numbers = set()
+        self._strings |= {"method", "path", "protocol"}
+
+    def _fields(self, groups: Cells) -> Cells:
+        for key in ("user", "request", "referer", "agent"):
+            groups[key] = [_unescaped(e) if "\\" in e else e for e in _without_dashes(groups[key])]
+        requests = list(map(self._REQUEST, groups["request"]))
+        return groups | {
+            "status": list(map(int, groups["status"])),
+            "bytes": [0 if each == "-" else int(each) for each in groups["bytes"]],
+            "extra": list(map(str.strip, groups["extra"])),
+            "method": [(each[1] or each[4]) if each else "" for each in requests],
+            "path": [(each[2] or each[5]) if each else "" for each in requests],
+            "protocol": [(each[3] or "") if each else "" for each in requests],
+        }
+
+
+class Logfmt(Grammar):
+    """Its cells keep their quotes, which tell a string from a number."""
+
+    misfit = "it is not logfmt, which is key=value pairs with quotes around values that have spaces"
+    has_escapes = is_open = True
+    _KEY, _VALUE = r'[^\x00- ="]+', rf'"{_QUOTED}"|(?:[^\x00- "][^\x00- ]*)?'
+    _PAIR = rf"({_KEY})(?:=({_VALUE}))?"
+    _pairs = re.compile(_PAIR, re.DOTALL).findall
+    _string = JSONDecoder(strict=False).decode
+
+    def odd(self, key: str, records: pa.Array) -> Bools:
+        if not re.fullmatch(r"[\w.@-]+", key, re.ASCII):
+            return np.ones(len(records), np.bool_)
+        has_key = spans.matches(records, rf"(?s)^\s*(?:{self._PAIR}\s+)*\Q{key}\E=")
+        return ~has_key | spans.matches(records, rf"\Q{key}\E=(-?\d|true|false)")
+
+    def natural(self, text: str) -> Any:
+        if text in ("true", "false"):
+            return text == "true"
+        return super().natural(text) if _NUMBER(text) else self.unquoted(text)
+
+    def unquoted(self, text: str) -> str:
+        if not text.startswith('"'):
+            return text
+        try:
+            return str(self._string(text).encode(), "utf-8") if "\\" in text else text[1:-1]
+        except ValueError:  # Go's escapes, or half of a surrogate pair
+            return _unescaped(text[1:-1])
+
+    def parse(self, records: pa.Array) -> Iterator[tuple[Ints, Cells]]:
+        whole = rf"(?s)^\s*{self._KEY}=(?:{self._VALUE})(?:\s+{self._PAIR})*\s*$"
+        texts = records.to_pylist()
+        groups: dict[tuple[str, ...], list[tuple[Any, ...]]] = {}
+        for place in np.flatnonzero(spans.matches(records, whole)).tolist():
+            pairs = dict(self._pairs(texts[place]))
+            groups.setdefault(tuple(pairs), []).append((place, *pairs.values()))
+        for keys, rows in groups.items():
+            places, *columns = map(list, zip(*rows, strict=True))
+            yield np.array(places), dict(zip(keys, columns, strict=True))
+
+
+READY: dict[str, type[Grammar]] = {"syslog": Syslog, "combined": Combined, "logfmt": Logfmt}
+
+
+@lru_cache(maxsize=256)
+def grammar_of(format: str | None, pattern: str | None = None) -> Grammar:
+    return READY[format]() if format in READY else Grammar(pattern or "^(?P<line>.*)")
+
+
+def mapped(function: Callable[[str], Any], texts: Sequence[str]) -> list[Any]:
+    """With one call for each distinct string."""
+    return list(map({text: function(text) for text in set(texts)}.__getitem__, texts))
+
+
+def _without_dashes(texts: list[str]) -> list[str]:
+    return ["" if each == "-" else each for each in texts]
+
+
+def _unescaped(text: str) -> str:
+    """Bytes that are not UTF-8 stay escaped."""
+
+    def byte(escape: re.Match[bytes]) -> bytes:
+        return escape[0].decode("unicode_escape").encode("latin-1")
+
+    octets = re.sub(rb'\\(?:x[0-9a-fA-F]{2}|["\\bfnrtv])', byte, text.encode())
+    return octets.decode(errors="backslashreplace")

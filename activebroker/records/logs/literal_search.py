@@ -1,0 +1,137 @@
+"""Rules out log records that lack the bytes which a predicate needs, before they are parsed."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from activebroker.records import spans
+from activebroker.records.key_search import occurrences
+from activebroker.records.logs.grammars import Grammar
+from activebroker.records.natives import native_classes
+from activebroker.records.pushdown import judge_of, raw_names
+from activebroker.records.spans import Bools, Ints
+from activebroker.records.target import MISSING, Target, Values
+from predicate_extract import And, Call, Compare, Const, Field, In, Not, Or, Predicate, Term, Truthy
+from predicate_extract.algebra.schema import can_raise
+
+MOST_LITERALS = 64  # each takes a pass over the bytes
+_CODES = list(range(1000))
+_ASCII = re.compile(r"[ -~]{0,64}").findall  # which no encoding or line end changes
+
+
+class Candidates(NamedTuple):
+    mask: Bools  # the condition is false for all other records that fit the grammar
+    may_raise: bool
+
+
+class LiteralSearch:
+    """In records that begin at `starts`, of which the first is 0."""
+
+    def __init__(self, data: bytes, starts: Ints, grammar: Grammar, target: Target) -> None:
+        self._data, self._starts, self._grammar, self._target = data, starts, grammar, target
+        self._all = np.ones(len(starts), np.bool_)
+        self._passes = 0
+
+    def candidates(self, condition: Predicate) -> Candidates:
+        match condition:
+            case And(parts):
+                mask = self._all
+                for part in map(self.candidates, parts):
+                    mask = mask & part.mask
+                    if part.may_raise:  # such a record is wanted, whatever the later parts say
+                        return Candidates(mask, True)
+                return Candidates(mask, False)
+            case Or(parts) if len(parts) <= MOST_LITERALS:
+                masks, raising = zip(*map(self.candidates, parts), strict=True)
+                return Candidates(np.logical_or.reduce(masks), any(raising))
+            case Not(inner):
+                return Candidates(self._all, self.candidates(inner).may_raise)
+            case Compare("!=", left, right):
+                return self.candidates(Not(Compare("==", left, right)))
+        type = self._target.type
+        return (
+            self._of_code(condition)
+            or self._of_string(condition)
+            or Candidates(self._all, type.untyped or can_raise(condition, type.schema))
+        )
+
+    def _of_code(self, condition: Predicate) -> Candidates | None:
+        """A condition on a status is tried on all that there are."""
+        match condition:
+            case Compare(_, term, Const(int() | float())) | In(term):
+                if (key := self._key(term, int)) is None or key not in self._grammar.codes:
+                    return None
+            case _:
+                return None
+        codes = np.flatnonzero(self._keeps(condition, key, _CODES))
+        digits = {b"%03d" % each for each in codes[:4]}
+        if len(codes) > 3:
+            digits = {b"%d" % each for each in set((codes // 100).tolist())}
+        return Candidates(self._having(digits, self._grammar.codes[key]), False)
+
+    def _of_string(self, condition: Predicate) -> Candidates | None:
+        term, constants = _sought(condition)
+        texts = [e.value for e in constants if isinstance(e, Const) and type(e.value) is str]
+        key = self._key(term, str)
+        if key is None or len(texts) < len(constants) or not self._grammar.is_verbatim(key):
+            return None
+        mask = self._having({max(_ASCII(each), key=len).encode() for each in texts})
+        if self._grammar.has_escapes:
+            mask = mask | self._at(spans.positions(self._data, b"\\"))
+        if self._grammar.is_open and self._keeps(condition, key, [MISSING, 0, 0.5, True]).any():
+            odd = self._grammar.odd(key, spans.tails(self._data, self._starts))
+            return Candidates(mask | odd, bool(odd.any()))
+        return Candidates(mask, False)
+
+    def _key(self, term: Term, cls: type) -> str | None:
+        """The key whose value a term is, if values of this class reach the filter unchanged."""
+        target = self._target
+        match term:
+            case Field((_,)) | Call("get", (Field(()), Const(), Const())):
+                for name in raw_names(term, target) or ():
+                    if target.type.untyped or cls in native_classes(target.kinds[name]):
+                        return target.raw.get(name, name)
+        return None
+
+    def _keeps(self, condition: Predicate, key: str, values: list[Any]) -> Bools:
+        if (judge := judge_of(self._target, condition)) is None:
+            return np.ones(len(values), np.bool_)
+        return judge.keeps({key: Values(values)}, len(values))
+
+    def _having(self, literals: Collection[bytes], prefix: bytes = b"") -> Bools:
+        if b"" in literals or self._passes + len(literals) > MOST_LITERALS:
+            return self._all
+        self._passes += len(literals)
+        data, found = self._data, [spans.NO_ROWS]
+        if prefix:  # one pass for all
+            starts = occurrences(data, prefix) + len(prefix)
+            firsts = spans.bytes_at(data, starts)
+            for literal in literals:
+                places = starts[firsts == literal[0]]
+                for at in range(1, len(literal)):
+                    places = places[spans.bytes_at(data, places + at) == literal[at]]
+                found.append(places)
+        else:
+            found += [occurrences(data, each) for each in literals]
+        return self._at(np.concatenate(found))
+
+    def _at(self, places: Ints) -> Bools:
+        return spans.marked(len(self._starts), np.searchsorted(self._starts, places, "right") - 1)
+
+
+def _sought(condition: Predicate) -> tuple[Term, tuple[Term, ...]]:
+    """A term, and others of which it has to contain one if all are strings."""
+    match condition:
+        case In(term, values):
+            return term, values
+        case Truthy(Call("startswith" | "endswith", (term, Call("tuple", choices)))):
+            return term, choices
+        case Compare("==", term, other) | Truthy(
+            Call("contains" | "startswith" | "endswith", (term, other))
+        ):
+            return term, (other,)
+    return condition, ()
