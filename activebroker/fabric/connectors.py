@@ -38,6 +38,7 @@ from activebroker.fabric.session.process_bound import Bound
 from activebroker.fabric.shutdown import Closeable, LateCloseable, time_left
 from activebroker.filters.shipping.system_envelopes import pack_sink
 from activebroker.io import Connector, Sink, Source, Url
+from activebroker.io.paced_sink import PacedSink
 from activebroker.io.schemes import sink_at, source_at
 from activebroker.io.url import VARIABLE
 from activebroker.protocol.requests import CloseChannel, Derive
@@ -289,7 +290,8 @@ def add_sink(
     """See `Channel.add_sink`."""
     sink, url = _connector(given, options, at, Sink, sink_at)
     spec = _spec(membership, f"{channel}.to", name, sink, url, at, None)
-    envelope = pack_sink(type, key=membership.signing_key)
+    paced = isinstance(sink, PacedSink) or (url or sink.url).scheme == VARIABLE
+    envelope = pack_sink(type, key=membership.signing_key, paced=paced)
     is_embedded = membership.address is None
     lease = None if at is not None or is_embedded else CHANNEL_RETURN_TIMEOUT  # time to join again
     place = at or CONSUMER

@@ -21,6 +21,7 @@ from activebroker.protocol.messages import FailuresReported
 from activebroker.protocol.roles import SinkRole
 from activebroker.protocol.specs import SINK
 from activebroker.protocol.stage_spec import StageSpec
+from activebroker.runtime.connectors.paced_writer import PacedWriter
 from activebroker.runtime.connectors.sink_target import SinkTarget
 from activebroker.runtime.connectors.source_threads import Driver, SourceThreads
 from activebroker.runtime.consume.subscriptions import Subscriptions
@@ -158,4 +159,4 @@ class EffectDispatcher:
         target = SinkTarget(
             stage.role.sink, payload.input, place, self._driver.post, stage.role.is_new
         )
-        return SinkWriter(stage, target)
+        return (SinkWriter if envelope.calls is None else PacedWriter)(stage, target)

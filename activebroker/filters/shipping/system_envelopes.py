@@ -7,6 +7,7 @@ from msgspec.structs import astuple
 
 from activebroker.core.errors import InvalidArgument
 from activebroker.events import ANY, EventType, describe
+from activebroker.filters.call_options import Calls
 from activebroker.filters.filter import Everything
 from activebroker.filters.shipping.analysis import analyse
 from activebroker.filters.shipping.filter_spec import FilterSpec
@@ -34,13 +35,15 @@ def pack_sequencer(type: EventType, *, key: bytes) -> Envelope:
     )
 
 
-def pack_sink(type: EventType, *, key: bytes) -> Envelope:
-    """It wants all events, as instances of their class where that can be loaded."""
+def pack_sink(type: EventType, *, key: bytes, paced: bool = False) -> Envelope:
+    """It wants all events, as instances of their class where that can be loaded. If it may be
+    `paced`, its stage offers the events, as to an async filter."""
     spec = FilterSpec.of(Everything)
     return signed(
         pack(spec, type, analyse(spec, type), key=key),
         key,
         name="sink",
+        calls=Calls.of({}) if paced else None,
         shared=True,
         stateful=True,
         only_looks=False,

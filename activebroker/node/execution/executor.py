@@ -431,8 +431,9 @@ class Executor:
         """Write to a sink, or commit."""
         match work:
             case RunStage(stage, items):
-                result = sink.finish() if work.end else sink.write(items, work.spans)
-                result.rows = failed_rows(result.failures, items) if result.failures else []
+                result = sink.finish() if work.end else sink.write(items, work.spans, work.offer)
+                if result.failures and not result.rows:
+                    result.rows = failed_rows(result.failures, items)
                 return [WorkDone(stage, result)]
             case SnapshotStage(stage):
                 sink.commit()

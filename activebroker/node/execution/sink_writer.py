@@ -18,6 +18,7 @@ from activebroker.core import decoding
 from activebroker.core.errors import ConnectorFailed
 from activebroker.events import Batch, sketch
 from activebroker.filters import Failure, RunResult
+from activebroker.filters.call_options import Offer
 from activebroker.matching import COUNTED, Chunk, split
 from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets, later
@@ -83,8 +84,10 @@ class SinkWriter:
         except Exception as error:  # noqa: BLE001 - it is shown, and tried again with the events
             self.target.failed(error)
 
-    def write(self, items: Sequence[Batch | str], spans: Sequence[Span]) -> RunResult:
-        """Batches without spans are dead letters that are replayed."""
+    def write(
+        self, items: Sequence[Batch | str], spans: Sequence[Span], offer: Offer | None = None
+    ) -> RunResult:
+        """Batches without spans are dead letters that are replayed. It takes all of an offer."""
         result = RunResult()
         batches = [each for each in items if isinstance(each, Batch)]
         for batch, span in zip_longest(batches, spans):

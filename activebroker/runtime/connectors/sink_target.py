@@ -50,14 +50,18 @@ class SinkTarget:
                 raise NotAdded("It waits for its program to add it again.")
             self._sink = sink_at(given) if isinstance(given, Url) else given
         self._is_open = True
-        mark = self._opened.open(self._context)
-        self._monitor.set(guarantee=self._opened.guarantee)
+        mark = self.opened.open(self._context)
+        self._monitor.set(guarantee=self.opened.guarantee)
         return mark
 
     def write(self, batch: Batch) -> Sequence[tuple[int, str]]:
+        self.warn_of_tombstones(batch)
+        return self.opened.write(batch) or ()
+
+    def warn_of_tombstones(self, batch: Batch) -> None:
         if batch.tombstones is not None and not self._had_tombstone:
             self._had_tombstone = True
-            if self._opened.url.scheme != "kafka":
+            if self.opened.url.scheme != "kafka":
                 log.warning(
                     "%r (%s) gets tombstones. Of the built-in sinks, only Kafka's deletes; others "
                     "write them as ordinary records. To leave them out, give the Kafka source "
@@ -65,20 +69,24 @@ class SinkTarget:
                     self._spec.name,
                     self._spec.url,
                 )
-        return self._opened.write(batch) or ()
 
     def commit(self, mark: bytes) -> None:
-        self._opened.commit(mark)
+        self.opened.commit(mark)
 
     def finish(self) -> None:
-        self._opened.finish()
+        self.opened.finish()
         self._shut()  # whoever waits for it may use the output next
         self._monitor.works("finished")
 
-    def done(self, written: int, refused: int) -> None:
+    def done(self, written: int, refused: int, error: Exception | None = None) -> None:
+        """`error` holds up a sink that retries by itself."""
         so_far = self._monitor.activity
         counts = {"written": so_far.written + written, "failed": so_far.failed + refused}
-        self._monitor.works("running", **counts)
+        if error is None:
+            self._monitor.works("running", **counts)
+        else:
+            self._monitor.set(**counts)
+            self._monitor.failed(error, self._sink, is_final(error))
 
     def failed(self, error: Exception) -> bool:
         if isinstance(error, NotAdded):
@@ -100,7 +108,11 @@ class SinkTarget:
         self._monitor.end()
 
     @property
-    def _opened(self) -> Sink:
+    def is_gone(self) -> bool:
+        return self._gone.is_set()
+
+    @property
+    def opened(self) -> Sink:
         assert self._sink is not None
         return self._sink
 

@@ -1,4 +1,4 @@
-"""A stage's part in running an async filter: see `filters/calls/runner.py`."""
+"""A stage's part in running an async filter or a paced sink: see `filters/calls/runner.py`."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from activebroker.node.dataplane.flow.inlet import InFlow
 from activebroker.node.dataplane.stage.activity import Activity, Task, blocks
 from activebroker.node.dataplane.stage.inbox import Inbox
 from activebroker.node.dataplane.stage.piece import Piece
+from activebroker.protocol.numbered import is_numbered
 
 
 class CallWindow(Activity):
@@ -21,18 +22,22 @@ class CallWindow(Activity):
         self.flows: list[InFlow] = []  # of the last offer
         self._inbox = inbox
         self._under_way = False
+        self._divisible: tuple[bool, ...] = ()
 
     @blocks(Task.CAPTURE, Task.CHANGE, Task.REPLAY, Task.HOOKS)
     def is_under_way(self) -> bool:
         """Calls of an async filter are under way."""
         return self._under_way and bool(self._inbox)
 
-    def offer(self, piece: Piece, is_awaited: bool) -> Offer:
+    def offer(self, piece: Piece, is_awaited: bool, gets_all: bool) -> Offer:
         """Put a piece back into the inbox, and say how the runner may divide it."""
         self.offered, entries = piece, list(zip(piece.flows, piece.items, strict=True))
         self._inbox.items.extendleft(reversed(entries))
-        divisible = tuple(self._inbox.can_cut(*each) for each in entries)
-        return Offer(divisible, is_awaited and self._under_way)
+        self._divisible = tuple(
+            self._inbox.can_cut(flow, item) or (gets_all and not is_numbered(item.upto))
+            for flow, item in entries
+        )
+        return Offer(self._divisible, is_awaited and self._under_way)
 
     def take(self, uptake: Uptake | None) -> Piece:
         """Take out of the inbox what the runner has done. Without an `uptake` that is all."""
@@ -48,9 +53,9 @@ class CallWindow(Activity):
                 continue
             # The count is checked, since it may come from a confined worker.
             is_cut = isinstance(item, Chunk) and 0 < uptake.rows < len(item.batch)
-            if is_cut and isinstance(item, Chunk) and inbox.can_cut(flow, item):
-                upto = item.upto[0], int(item.batch.seqs[uptake.rows - 1]) + 1
-                first, rest = split(item, upto, by_seq=True)
+            if is_cut and isinstance(item, Chunk) and self._divisible[number]:
+                counts = item.batch.seqs if (by_seq := inbox.can_cut(flow, item)) else item.rows
+                first, rest = split(item, (item.upto[0], int(counts[uptake.rows - 1]) + 1), by_seq)
                 assert first is not None and rest is not None
                 inbox.items[at] = flow, rest
                 done.add(first, flow)

@@ -47,6 +47,7 @@ class Operator:
     most_bytes: float = WORK_BYTES  # of a piece of work
     batches: BatchLimits | None = None  # in which it takes its events
     calls = False  # its runner is offered items: see `CallWindow`
+    gets_all = False  # no predicate selects its rows, so their counts have no gaps
     always_ends = False  # its end hook runs even if it has not had all events
     prefix = ""  # that it puts before the names of its streams
     tables: tuple[TableRef, ...] = ()  # that it reads
@@ -145,7 +146,7 @@ class Keeper(Filter):
 
 
 class Sink(Filter):
-    always_ends = True
+    always_ends = gets_all = True
 
     def __init__(self, spec: StageSpec, envelope: Envelope) -> None:
         super().__init__(spec, envelope)

@@ -219,7 +219,7 @@ class Stage(Assembly):
         offer = None
         if self.operator.calls and piece.items:
             waits = self.scheduler.has_due_job or self.changer.is_under_way or not self.outlet.ready
-            offer = self.calls.offer(piece, waits)
+            offer = self.calls.offer(piece, waits, self.operator.gets_all)
         else:
             self._count(piece)
             self.inbox.give_back_over(owed, seconds := self._pace.seconds_for(piece.nbytes))

@@ -1,0 +1,210 @@
+"""The webhook sink: one request at a time, in order.
+
+An answer such as 400 does not say whether the event or the sink's options are at fault. So a
+refused event is a *suspect* while later ones are tried, and the position stays before it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import random
+import time
+from dataclasses import dataclass, field, replace
+from itertools import chain, islice
+from typing import Annotated, Any, Literal
+
+from msgspec import Meta
+
+from activebroker.core.errors import ConnectorFailed, InvalidOption, shortened
+from activebroker.io.connector import Context
+from activebroker.io.paced_sink import Backlog, PacedSink, Progress
+from activebroker.io.sink import Refused
+from activebroker.io.tls import TlsOptions, addresses
+from activebroker.io.url import Url
+from activebroker.io.webhook.client import Client
+from activebroker.io.webhook.template import Request, Template
+
+FIRST_WAIT, LONGEST_WAIT, LONGEST_RETRY_AFTER = 0.05, 10.0, 3600.0  # seconds
+FIRST_REFUSALS = 3  # fail a sink that has delivered nothing, unless more events wait
+_TEMPORARY = {408, 421, 423, 425, 429, *range(500, 600)} - {501, 505}
+_OF_THE_EVENT = {400, 409, 413, 414, 422, 431}
+
+
+class Options(TlsOptions, kw_only=True, frozen=True):
+    method: Literal["POST", "PUT", "PATCH"] = "POST"
+    headers: dict[str, str] = {}
+    body: str | dict[str, Any] | list[Any] | None = None
+    batch: Annotated[int, Meta(ge=1, le=10_000)] | None = None
+    rate: Annotated[float, Meta(gt=0)] | None = None
+    timeout: Annotated[float, Meta(gt=0, le=3600)] = 10.0
+    retries: Annotated[int, Meta(ge=0)] | None = None
+    max_refused: Annotated[int, Meta(ge=0, le=10_000)] = 20
+    proxy: str | None = None
+
+
+@dataclass
+class _Cursor:
+    """How far the sink has come beyond its position."""
+
+    first: str = ""  # the id of the event at the position
+    held: list[str] = field(default_factory=list)  # why the events from there on are refused
+    suspects: int = 0  # those of them that the server has refused
+    sizes: list[int] = field(default_factory=list)  # of the next requests, last first
+    crashes: int = 0  # answers of 500 to the next request
+
+
+class WebhookSink(PacedSink):
+    def __init__(self, url: Url) -> None:
+        super().__init__(url)
+        self._options = options = _nested(url).settings(Options)
+        if "${" not in url.host and (len(addresses(url, 80)) > 1 or "{" in url.host):
+            raise InvalidOption(f"{url}: expected one host, without a {{field}}.")
+        if options.has_files and url.scheme != "https":
+            raise InvalidOption(f"{url}: `ca`, `cert` and `key` need https://.")
+        self._template = Template(url.path, options.headers, options.body)
+        self.lookahead = (options.batch or 1) + options.max_refused
+        self._client: Client | None = None
+        self._cursor = _Cursor()
+        self._error: Exception | None = None
+        self._not_before, self._wait = 0.0, FIRST_WAIT
+        self._tolerated = min(FIRST_REFUSALS, options.max_refused)  # until the next delivery
+
+    def open(self, context: Context) -> None:
+        self._template.check(context.type)
+        self._id = context.id
+        self._client = Client(self.url, self._options, self._options.proxy, self._options.timeout)
+
+    def close(self) -> None:
+        if self._client is not None:
+            self._client.close()
+
+    def send(self, backlog: Backlog, seconds: float, is_replay: bool) -> Progress:
+        end, most = time.monotonic() + seconds, self._options.batch or 1
+        limit = 0 if is_replay else self._options.max_refused
+        if (first := next(backlog))[0] != self._cursor.first:
+            self._cursor = _Cursor(first[0])
+        cursor, backlog = self._cursor, chain([first], backlog)
+        ids = [id for id, _ in islice(backlog, len(cursor.held))]
+        ready: list[Request | str] = []  # the next events, or why they cannot be sent
+        outcomes: list[str] = []  # empty for an event that is delivered
+        while self._is_due_before(end):
+            for id, json in islice(backlog, most + 1 - len(ready)):
+                ids.append(id)
+                ready.append(self._request(id, json))
+            if not cursor.sizes and outcomes and len(ready) < most:
+                break  # the next backlog may fill the batch
+            cursor.sizes = cursor.sizes or [_alike(ready[:most])]
+            if (found := self._attempt(ready[: cursor.sizes[-1]])) is None:
+                continue
+            del ready[: cursor.sizes.pop()]
+            cursor.held += found
+            if limit and cursor.suspects:
+                if cursor.suspects >= (limit if ready else self._tolerated):
+                    self._fail()
+                    break
+                if ready:
+                    continue
+                self._tolerated -= cursor.suspects
+            outcomes += cursor.held
+            cursor.held, cursor.suspects, self._error = [], 0, None
+            cursor.first = ids[len(outcomes)] if ready else ""
+            if not ready:
+                break
+        refused = [Refused(row, why) for row, why in enumerate(outcomes) if why]
+        return Progress(len(outcomes), refused, self._error)
+
+    def _is_due_before(self, end: float) -> bool:
+        """Wait for the time of the next request, or until `end`."""
+        if (wait := min(self._not_before, end) - time.monotonic()) > 0:
+            time.sleep(wait)
+        return max(self._not_before, time.monotonic()) < end
+
+    def _request(self, id: str, json: bytes | Exception) -> Request | str:
+        if isinstance(json, Exception):
+            return str(json) or repr(json)
+        try:
+            # With the content, since a fabric without a data directory may use an offset again.
+            return self._template.request(_key(f"{self._id} {id} ".encode() + json), json)
+        except (ValueError, RecursionError) as error:
+            return self.url.scrubbed(str(error))
+
+    def _attempt(self, events: list[Request | str]) -> list[str] | None:
+        """The outcomes of the events of one request; None if they have to be sent again."""
+        options, cursor = self._options, self._cursor
+        outcomes = [each if isinstance(each, str) else "" for each in events]
+        if not (requests := [each for each in events if isinstance(each, Request)]):
+            return outcomes
+        request = requests[0]
+        if options.batch:
+            key = _key("".join(each.key for each in requests).encode())
+            body = self._template.joined([each.body for each in requests])
+            request = request._replace(key=key, body=body)
+        self._not_before = time.monotonic() + (1 / options.rate if options.rate else 0)
+        assert self._client is not None
+        try:
+            status, text, retry_after = self._client.send(options.method, request)
+        except (ConnectionError, ConnectorFailed) as error:
+            self._back_off(error)
+            return None
+        if 200 <= status < 300:
+            cursor.suspects = cursor.crashes = 0
+            self._tolerated, self._wait = options.max_refused, FIRST_WAIT
+            return outcomes
+        text = shortened(" ".join(self.url.scrubbed(text).split()), 200)
+        answer = f"{self.url.host} answered {status}" + (f": {text!r}." if text else ".")
+        cursor.crashes += status == 500
+        is_hopeless = options.retries is not None and cursor.crashes > options.retries
+        is_unknown = status in (404, 410) and not self._template.has_fixed_url
+        if not (status in _OF_THE_EVENT or is_unknown or is_hopeless):
+            self._back_off(_error(status, answer, retry_after), retry_after)
+            return None
+        cursor.crashes = 0
+        if len(requests) > 1:  # a binary search for the events at fault
+            cursor.sizes[-1:] = len(events) - len(events) // 2, len(events) // 2
+            return None
+        cursor.suspects += 1
+        return [each or answer for each in outcomes]
+
+    def _fail(self) -> None:
+        text = (
+            f"The server refuses one event after another. {self._cursor.held[-1]} Correct `body` "
+            "or `headers`, or set max_refused=0 to make dead letters of them all."
+        )
+        self._cursor = _Cursor()
+        self._back_off(ConnectorFailed(text, cause="refused"))
+
+    def _back_off(self, error: Exception, retry_after: float = 0.0) -> None:
+        wait = max(self._wait * random.uniform(0.5, 1), min(retry_after, LONGEST_RETRY_AFTER))
+        self._not_before = max(self._not_before, time.monotonic() + wait)
+        self._error, self._wait = error, min(2 * self._wait, LONGEST_WAIT)
+
+
+def _error(status: int, answer: str, retry_after: float) -> Exception:
+    if status in _TEMPORARY or (retry_after and status == 403):  # some limit rates by 403
+        wait = f" It asks to wait {retry_after:.0f} s." * (retry_after >= 1)
+        remedy = " If one event is the cause, set `retries`." * (status == 500)
+        return ConnectionError(answer + wait + remedy)
+    if 300 <= status < 400:
+        return ConnectorFailed(f"{answer} Give the URL to which it redirects.", cause="refused")
+    return ConnectorFailed(f"{answer} Check the URL, `method` and `headers`.", cause="refused")
+
+
+def _alike(events: list[Request | str]) -> int:
+    """How many of the first events have the same URL and headers."""
+    found = [(at, (e.target, e.headers)) for at, e in enumerate(events) if isinstance(e, Request)]
+    return next((at for at, head in found if head != found[0][1]), len(events))
+
+
+def _key(data: bytes) -> str:
+    return hashlib.sha256(data).hexdigest()[:32]
+
+
+def _nested(url: Url) -> Url:
+    """With `headers.NAME` and `body.NAME`, as a command line gives them, in their dicts."""
+    options = {name: value for name, value in url.options.items() if "." not in name}
+    for name in (each for each in url.options if "." in each):
+        outer, _, inner = name.partition(".")
+        if not isinstance(others := options.get(outer, {}), dict):
+            raise InvalidOption(f"{url}: give `{outer}` or `{name}`, not both.")
+        options[outer] = others | {inner: url.options[name]}
+    return replace(url, options=options)

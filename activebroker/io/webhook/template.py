@@ -1,0 +1,167 @@
+"""The template of a webhook's requests. Each `{field}` is escaped for the place where it stands."""
+
+from __future__ import annotations
+
+import html
+import re
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+from urllib.parse import quote
+
+import msgspec
+from msgspec.json import encode
+
+from activebroker.core.errors import ConnectorFailed, InvalidOption, suggestion
+from activebroker.events import EventType
+from activebroker.events.columns.generated import ABSENT
+from activebroker.events.paths import find_path, value_at
+from activebroker.io.topics import Unfit
+from activebroker.records.plain import output_keys
+
+KEY, EVENT = "$key", "$event"
+LONGEST = 8000  # bytes of a URL or a header; common servers refuse more than 8 KiB
+_FIELD = re.compile(r"\{ ?((?!\d)[\w$@][\w.@ -]*?) ?\}")
+_STRING = re.compile(r'("(?:[^"\\]|\\.)*")')
+_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+_HEADER = re.compile(r"(?!(host|content-length|transfer-encoding)$)[a-z0-9!#$%&'*+.^_`|~-]+")
+_DECODER = msgspec.json.Decoder(float_hook=msgspec.Raw)  # numbers keep their digits
+Escape = Callable[[Any], str]
+Parts = list[str | tuple[str, Escape]]
+
+
+class Request(NamedTuple):
+    key: str
+    target: str
+    headers: dict[str, str]
+    body: bytes
+
+
+class Template:
+    """Raises InvalidOption, which quotes no value."""
+
+    def __init__(self, path: str, headers: Mapping[str, str], body: Any) -> None:
+        headers = {name.title(): value.strip() for name, value in headers.items()}
+        for number, (name, value) in enumerate(headers.items(), 1):
+            if not _HEADER.fullmatch(name.lower()) or _CONTROL.search(value):
+                raise InvalidOption(
+                    f"The webhook's header {number} has an invalid name or a control character, or "
+                    "is Host, Content-Length or Transfer-Encoding, which the sink sets itself."
+                )
+        if "#" in path:
+            raise InvalidOption("No server gets what follows # in a URL: remove it, or write %23.")
+        is_text = isinstance(body, str) and not re.match(r'\s*(\{\s*"|\[|\{\$event\}$)', body)
+        usual = "text/plain; charset=utf-8" if is_text else "application/json"
+        media = headers.setdefault("Content-Type", usual).partition(";")[0].strip().lower()
+        self._is_json = media.endswith(("/json", "+json"))
+        self._headers = {name: _parts(value, _in_header) for name, value in headers.items()}
+        path, mark, query = path.strip().partition("?")
+        self._target = _parts(f"/{path}", _in_path) + _parts(mark + query, _in_query)
+        self._body = None if body is None else _body(body, media)
+        self.has_fixed_url = not _names(self._target)
+        self._names = _names(self._target, self._body or [], *self._headers.values())
+        self._is_typed = False
+
+    def check(self, type: EventType) -> None:
+        """Raise ConnectorFailed if events of this type lack a field."""
+        self._is_typed = not type.untyped
+        for name in self._names - {KEY, EVENT} if self._is_typed else ():
+            keys = list(output_keys(type.cls).values())
+            if name not in keys and not (name.partition(".")[0] in keys and find_path(type, name)):
+                text = f"The webhook needs the field {{{name}}}, which {type.name} lacks."
+                raise ConnectorFailed(text + suggestion(name, keys), cause="invalid")
+
+    def request(self, key: str, json: bytes) -> Request:
+        """The request for one event. Raises ValueError, RecursionError."""
+        content = _DECODER.decode(json) if self._names else None
+        values = {name: value_at(content, name) for name in self._names}
+        values |= {KEY: key, EVENT: content}
+        target = quote(self._filled(self._target, values), safe="%/?:@!$&'()*+,;=[]|")
+        headers = {name: self._filled(parts, values) for name, parts in self._headers.items()}
+        for name, text in (("URL", target), *headers.items()) if self._names else ():
+            if len(text.encode()) > LONGEST:
+                raise Unfit(f"Its {name} is over {LONGEST:,} bytes: put long values in the body.")
+        body = json if self._body is None else self._filled(self._body, values).encode()
+        return Request(key, target, headers, body)
+
+    def joined(self, bodies: Sequence[bytes]) -> bytes:
+        """The body of a batch: an array, or a line for each event."""
+        if self._is_json:
+            return b"[%b]" % b",".join(bodies)
+        return b"".join(b" ".join(each.splitlines()) + b"\n" for each in bodies)
+
+    def _filled(self, parts: Parts, values: Mapping[str, Any]) -> str:
+        return "".join(e if isinstance(e, str) else self._field(*e, values[e[0]]) for e in parts)
+
+    def _field(self, name: str, escape: Escape, value: Any) -> str:
+        try:
+            if value is ABSENT and not self._is_typed:  # else it is optional
+                raise Unfit("is missing")
+            return escape(None if value is ABSENT else value)
+        except Unfit as why:
+            raise Unfit(f"The field {{{name}}} {why}. Change the event or the template.") from None
+
+
+def _parts(text: str, escape: Escape) -> Parts:
+    return [(each, escape) if at % 2 else each for at, each in enumerate(_FIELD.split(text))]
+
+
+def _names(*templates: Parts) -> set[str]:
+    return {each[0] for parts in templates for each in parts if not isinstance(each, str)}
+
+
+def _body(body: Any, media: str) -> Parts:
+    if "json" in media:
+        with suppress(ValueError, TypeError):
+            return _json_body(body)
+    elif isinstance(body, str):
+        if media.endswith(("xml", "html")):
+            return _parts(body, _in_markup)
+        return _parts(body, _in_query if media.endswith("urlencoded") else _text)
+    raise InvalidOption(
+        "The webhook's `body` must be valid JSON with a Content-Type of JSON, which is the default "
+        "for it, or a string with another Content-Type, such as text/plain."
+    )
+
+
+def _json_body(body: Any) -> Parts:
+    parts: Parts = []
+    for at, text in enumerate(_STRING.split(_text(body))):
+        if at % 2 and not isinstance(body, str) and _FIELD.fullmatch(text[1:-1]):
+            parts += _parts(text[1:-1], _json)  # a field alone keeps its type
+        else:
+            parts += _parts(text, _in_string if at % 2 else _json)
+    _DECODER.decode("".join(e if isinstance(e, str) else e[1]([]) for e in parts))
+    return parts
+
+
+def _json(value: Any) -> str:
+    return encode(value).decode()
+
+
+def _text(value: Any) -> str:
+    return value if isinstance(value, str) else _json(value)
+
+
+def _in_string(value: Any) -> str:
+    return _json(_text(value))[1:-1]
+
+
+def _in_markup(value: Any) -> str:
+    return html.escape(_text(value))
+
+
+def _in_query(value: Any) -> str:
+    return "" if value is None else quote(_text(value), safe="")
+
+
+def _in_path(value: Any) -> str:
+    if value in (None, "", ".", ".."):  # servers resolve dots even if they are percent-encoded
+        raise Unfit(f"is {value!r}, which would lead to another path")
+    return _in_query(value)
+
+
+def _in_header(value: Any) -> str:
+    if found := _CONTROL.search(text := _text(value)):
+        raise Unfit(f"has {found[0]!r}, which a header cannot hold")
+    return text
