@@ -47,6 +47,10 @@ class CsvWriter:
         return self._line(list(map(self._cell, self.columns))) if self.columns else b""
 
     def rows(self, batch: Batch) -> tuple[bytes, list[tuple[int, str]]]:
+        lines, refused = self.lines(batch)
+        return b"".join(lines), refused
+
+    def lines(self, batch: Batch) -> tuple[list[bytes], list[tuple[int, str]]]:
         """A line for each event that fits the columns, and the other rows with the reasons."""
         contents = csv_contents(batch)
         if self.columns is None:
@@ -60,7 +64,7 @@ class CsvWriter:
                 refused.append((row, str(unfit)))
             except ValueError as error:  # a lone surrogate
                 refused.append((row, f"it cannot be written as UTF-8: {error}"))
-        return b"".join(lines), refused
+        return lines, refused
 
     def _cells(self, content: Any) -> list[str]:
         if isinstance(content, Exception):

@@ -50,8 +50,6 @@ class S3(Server):
     def start(self):
         if self.process is not None:
             return
-        # With the state of its last election, the master waits 15 s for another.
-        shutil.rmtree(self.folder / f"m{self.ports['master.port']}", ignore_errors=True)
         super().start()
         if not (made := self.folder / "has-bucket").exists():
             with closing(HTTPConnection("127.0.0.1", self.ports["filer.port"])) as filer:
@@ -96,7 +94,7 @@ class S3(Server):
         return self.url("in/", follow="true", poll=0.05)
 
     def sink_url(self):
-        return self.url("out/", format="jsonl")
+        return self.url("out/", format="jsonl", roll_seconds=0.3)
 
     def put(self, records):
         self.store.put(f"in/{next(self.numbers):06}.jsonl", b"\n".join(records) + b"\n")

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from activebroker.cli.runner import FILTER, INPUT, OUTPUT, WHERE
-from activebroker.cli.runner.file_output import FileOutput
+from activebroker.cli.runner.file_output import file_output
 from activebroker.cli.runner.inputs import Input
 from activebroker.cli.runner.job import Job
 from activebroker.cli.runner.process import Interruption
@@ -76,7 +76,7 @@ class Execution:
         self._url = job.output(saved, stdout)
         self._stdout = None if self._url.path == job.sink.path != "-" else stdout
         url = self._url.expanded()
-        self._file = FileOutput(url) if url.scheme == FILE else None
+        self._file = file_output(url, resumes=job.data is not None)
         try:
             self._sink = chain[-1].add_sink(self._file or sink_at(url), name=OUTPUT)
         except ConnectorFailed as error:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from activebroker.core.errors import ConnectorFailed
+from activebroker.core.errors import ConnectorFailed, InvalidOption
 from activebroker.io import Context
 from activebroker.io.files import FileSink
 from activebroker.io.files.listing import is_stream, shown
+from activebroker.io.schemes import sink_at
+from activebroker.io.url import FILE, Url
 
 
 class FileOutput(FileSink):
@@ -36,3 +38,15 @@ class FileOutput(FileSink):
             raise ConnectorFailed(text, cause="cannot_write") from error
         finally:
             self.close()
+
+
+def file_output(url: Url, *, resumes: bool) -> FileOutput | None:
+    """None unless the sink writes files that a later run can add to."""
+    if url.scheme == FILE:
+        return FileOutput(url)
+    if not (resumes and isinstance(sink := sink_at(url), FileSink)):
+        return None
+    if getattr(sink, "only", ""):
+        raise InvalidOption(f"With --data, later runs add to the output. Make it a folder: {url}/")
+    held: FileOutput = type("ObjectOutput", (FileOutput, type(sink)), {})(url)
+    return held

@@ -96,7 +96,8 @@ class Job:
         if self.sink.scheme in ("delta", "delta+s3"):
             return "parquet"
         options = self.sink.options
-        named = by_name(self.sink.path.rstrip("/"))[1] if self.sink.scheme == FILE else None
+        has_files = self.sink.scheme in (FILE, "s3", "gs", "az")
+        named = by_name(self.sink.path.rstrip("/"))[1] if has_files else None
         format = options.get("format", "avro" if "registry" in options else named)
         return format and str(format)
 
@@ -190,7 +191,8 @@ class Job:
             return shape  # the name may mean such a key
         # With a name that is no field, the error lists them all.
         is_plain = len(fields) == len(names) and Field(()) not in reads
-        names_fields = self.sink.scheme != FILE  # in a topic's template, or as a key
+        # In a topic's template, as a key, or for folders.
+        names_fields = self.sink.scheme != FILE or "partition_by" in self.sink.options
         if not fields or not is_plain or names_fields:
             return shape
         # A list or an object may be changed in place.
@@ -250,6 +252,8 @@ class Job:
             return self.sink
         if self.sink.path in ("-", "/dev/stdout"):
             return replace(self.sink, path="-" if stdout == 1 else f"/dev/fd/{stdout}")
+        if self.sink.options.get("partition_by"):  # such a sink only adds files
+            return self.sink
         mode = "append" if saved.has_output else self.sink.options.get("mode", "overwrite")
         return replace(self.sink, options={**self.sink.options, "mode": mode})
 

@@ -31,10 +31,23 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     delimiter: str | None = None
     roll_bytes: Annotated[int, msgspec.Meta(gt=0)] | None = None
     roll_seconds: Annotated[float, msgspec.Meta(gt=0, le=1e9)] | None = None
+    partition_by: str | tuple[str, ...] = ()
     shared: bool = False
 
     def __post_init__(self) -> None:
         delimiter_of(self.delimiter or ",")
+        if "" in self.fields or len(set(self.fields)) < len(self.fields):
+            raise ValueError("partition_by must name each field once, as in day,region")
+
+    @property
+    def fields(self) -> tuple[str, ...]:
+        by = self.partition_by
+        return tuple(map(str.strip, by.split(","))) if isinstance(by, str) else by
+
+    @property
+    def suffix(self) -> str:
+        packed = {"gzip": ".gz", "zstd": ".zst"}.get(self.compression or "", "")
+        return f".{self.format}{'' if self.format == 'parquet' else packed}"
 
     @property
     def separator(self) -> str:
@@ -42,9 +55,10 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def kind(self) -> str:
-        if self.format == "parquet" or self.compression == "none":
-            return f"{self.format}{', rolling' if self.roll_bytes else ''}"
-        return f"{self.format}, {self.compression}{', rolling' if self.roll_bytes else ''}"
+        is_packed = self.format != "parquet" and self.compression != "none"
+        kind = f"{self.format}, {self.compression}" if is_packed else f"{self.format}"
+        kind += ", rolling" if self.roll_bytes else ""
+        return f"{kind}, by {'/'.join(self.fields)}" if self.fields else kind
 
 
 class Encoder(ABC):
@@ -151,7 +165,7 @@ def has_committed(path: Path, state: State) -> bool:
     return size_of(path) >= state.length and tail_of(path, state.length) == state.tail
 
 
-def check_kind(path: Path, state: State, options: Options) -> None:
+def check_kind(path: Path | str, state: State, options: Options) -> None:
     if state.kind != options.kind:
         raise ConnectorFailed(
             f"{shown(path)} was begun as {state.kind}, and cannot continue as {options.kind}. Use "

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from pathlib import Path
 from typing import IO, Any
@@ -28,34 +28,48 @@ _SPOOLING = pa.ipc.IpcWriteOptions(compression="zstd", use_threads=False)
 
 
 class ParquetEncoder(Encoder):
-    """The schema widens as events come: those of a subtype or without a type may add columns."""
+    """The schema widens as events come: those of a subtype or without a type may add columns.
 
-    def __init__(self, layout: Layout, type: EventType, spool: Path) -> None:
+    `spooled` reads a spool that is no local file. The files lack the `omitted` columns.
+    """
+
+    def __init__(
+        self,
+        layout: Layout,
+        type: EventType,
+        spool: Path,
+        spooled: Callable[[], Iterable[pa.RecordBatch]] | None = None,
+        omitted: Sequence[str] = (),
+    ) -> None:
         super().__init__(layout)
-        self._spool = spool
+        self._spool, self._spooled, self._omitted = spool, spooled or self._on_disk, omitted
         empty = [pa.nulls(0, each) for each in type.schema.types]
         self._own = self._schema = (
-            _table(empty, type).schema if _has_columns(type) else pa.schema([])
+            self._kept(_table(empty, type)).schema if _has_columns(type) else pa.schema([])
         )
         if layout.schema is not None:
             self._schema = pa.ipc.read_schema(pa.py_buffer(layout.schema))
 
     def encode(self, batch: Batch) -> tuple[bytes, Sequence[Refused]]:
+        parts, refused = self.columns(batch)
+        return b"".join(map(stream_of, parts)), refused
+
+    def columns(self, batch: Batch) -> tuple[list[pa.RecordBatch], Sequence[Refused]]:
+        """The rows that fit, in their order."""
         refused: list[Refused] = []
         admitted: list[pa.RecordBatch] = []
         rows = None if _has_columns(batch.type) else plain_rows(batch)
+        if rows and self._omitted:
+            rows = [{k: v for k, v in row.items() if k not in self._omitted} for row in rows]
 
-        def spooled(some: Sequence[int]) -> bytes:
+        def admit(some: Sequence[int]) -> None:
             if rows is None:
                 part = _table(batch.columns.slice(some[0], len(some)).columns[2:], batch.type)
+                part = self._kept(part)
             else:
                 part = _columns_of(rows[some[0] : some[-1] + 1])
             self._admit(part, admitted)
             admitted.append(part)
-            stream = pa.BufferOutputStream()
-            with pa.ipc.new_stream(stream, part.schema, options=_SPOOLING) as writer:
-                writer.write_batch(part)
-            return bytes(stream.getvalue().to_pybytes())
 
         def refuse(row: int, error: BaseException) -> None:
             if not isinstance(error, pa.ArrowException | ValueError | TypeError | OverflowError):
@@ -63,8 +77,9 @@ class ParquetEncoder(Encoder):
             reason = f"It does not fit the columns of the Parquet file ({error})."
             refused.append(Refused(row, f"{reason} Declare an event type, or write JSON Lines."))
 
-        pieces = piecewise(range(len(batch)), spooled, refuse) if len(batch) else []
-        return b"".join(pieces), refused
+        if len(batch):
+            piecewise(range(len(batch)), admit, refuse)
+        return admitted, refused
 
     def adopt(self, path: Path) -> None:
         """The rows of this file will precede ours. Raises ConnectorFailed."""
@@ -77,13 +92,23 @@ class ParquetEncoder(Encoder):
     def build(self, file: IO[bytes], compression: Compression, earlier: Path | None = None) -> None:
         """Write a whole file of the spool, and of an earlier file."""
         batches = chain(_batches_of(earlier) if earlier else (), self._spooled())
+        self.write(file, compression, batches, earlier or self._spool)
+
+    def write(
+        self,
+        file: IO[bytes],
+        compression: Compression,
+        batches: Iterable[pa.RecordBatch],
+        origin: Path,
+        notes: dict[bytes, bytes] | None = None,
+    ) -> None:
         schema = self._schema if len(self._schema) else pa.schema([("value", pa.null())])
         schema = (
             schema.with_metadata(self._own.metadata or {})
             if schema == self._own
             else schema.remove_metadata()
         )
-        schema = pa.schema(map(_writable, schema), schema.metadata)
+        schema = pa.schema(map(_writable, schema), notes or schema.metadata)
         with pq.ParquetWriter(
             file, schema, compression=compression, write_page_checksum=True
         ) as to:
@@ -92,13 +117,21 @@ class ParquetEncoder(Encoder):
                 try:
                     group.append(_conformed(batch, schema))
                 except pa.ArrowException as error:
-                    raise _unfit(earlier or self._spool, error) from None
+                    raise _unfit(origin, error) from None
                 size, rows = size + group[-1].get_total_buffer_size(), rows + len(batch)
                 if size >= GROUP_BYTES or rows >= GROUP_ROWS or len(group) >= GROUP_BATCHES:
                     to.write_table(pa.Table.from_batches(group), GROUP_ROWS * 2)
                     group, size, rows = [], 0, 0
             if group:
                 to.write_table(pa.Table.from_batches(group), GROUP_ROWS * 2)
+
+    def conformed(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+        return _conformed(batch, self._schema)
+
+    def _kept(self, part: pa.RecordBatch) -> pa.RecordBatch:
+        omitted = [name for name in self._omitted if name in part.schema.names]
+        # The metadata of Spark and pandas would still list them.
+        return part.drop_columns(omitted).replace_schema_metadata() if omitted else part
 
     def _admit(self, part: pa.RecordBatch, unspooled: list[pa.RecordBatch]) -> None:
         """Widen the schema, unless a value would change or Parquet has no such column."""
@@ -118,11 +151,18 @@ class ParquetEncoder(Encoder):
     def _set(self, schema: pa.Schema) -> None:
         self._schema, self.layout.schema = schema, schema.serialize().to_pybytes()
 
-    def _spooled(self) -> Iterator[pa.RecordBatch]:
+    def _on_disk(self) -> Iterator[pa.RecordBatch]:
         if self._spool.exists():
             with self._spool.open("rb") as file:
                 while file.peek(1):
                     yield from pa.ipc.open_stream(file)
+
+
+def stream_of(rows: pa.RecordBatch | pa.Table, *, compress: bool = True) -> bytes:
+    stream = pa.BufferOutputStream()
+    with pa.ipc.new_stream(stream, rows.schema, options=_SPOOLING if compress else None) as writer:
+        writer.write(rows)
+    return bytes(stream.getvalue().to_pybytes())
 
 
 def _has_columns(type: EventType) -> bool:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 import sys
 from contextlib import suppress
-from io import FileIO
+from io import BytesIO, FileIO
 from pathlib import Path
+from typing import IO, TypeVar
 
 import msgspec
 
@@ -17,6 +19,7 @@ from activebroker.io.files.listing import shown, status
 from activebroker.log import disk
 
 VERSION = 1
+S = TypeVar("S", bound="State")
 
 
 class Layout(msgspec.Struct):
@@ -53,7 +56,7 @@ class Sidecar:
     def __init__(self, path: Path, id: str) -> None:
         self._output = path
         self.path = hidden(path, "sink")
-        if (lock := _locked(hidden(path, "lock"))) is None:
+        if (lock := locked(hidden(path, "lock"))) is None:
             if (state := self.load()) is not None and state.id == id:  # it is moving: try again
                 raise BlockingIOError(errno.EAGAIN, "The sink still has it open", shown(path))
             raise ConnectorFailed(
@@ -64,44 +67,50 @@ class Sidecar:
         self._lock = lock
 
     def load(self) -> State | None:
-        path = shown(self.path)
         try:
-            text = self.path.read_bytes()
-            if decoding.decode_json(text, type=_Versioned).version <= VERSION:
-                return decoding.decode_json(text, type=State)
+            return decoded(self.path.read_bytes(), State, shown(self.path), self._output.name)
         except FileNotFoundError:
             return None
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise ConnectorFailed(
-                f"{path}, which says how much of {shown(self._output.name)} is committed, is "
-                f"damaged ({error}). Restore it, or remove it and give mode=append or overwrite.",
-                cause="damaged",
-                path=path,
-            ) from None
-        raise ConnectorFailed(
-            f"{path} was written by a later release: upgrade activebroker.",
-            cause=Cause.NEWER_FORMAT,
-            path=path,
-        )
 
     def save(self, state: State) -> None:
-        new = self.path.with_suffix(".next")
-        try:
-            with new.open("wb") as file:
-                file.write(msgspec.json.encode(state))
-                file.flush()
-                sync(file.fileno())
-        except OSError:
-            new.unlink(missing_ok=True)
-            raise
-        rename(new, self.path)
+        write_whole(self.path, BytesIO(msgspec.json.encode(state)), self.path.with_suffix(".next"))
 
     def close(self) -> None:
         with self._lock, suppress(OSError):
             hidden(self._output, "lock").unlink()
 
 
-def _locked(path: Path) -> FileIO | None:
+def decoded(text: bytes, type: type[S], path: str, output: str) -> S:
+    try:
+        if decoding.decode_json(text, type=_Versioned).version <= VERSION:
+            return decoding.decode_json(text, type=type)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise ConnectorFailed(
+            f"{path}, which says how much of {shown(output)} is committed, is "
+            f"damaged ({error}). Restore it, or remove it and give mode=append or overwrite.",
+            cause="damaged",
+            path=path,
+        ) from None
+    raise ConnectorFailed(
+        f"{path} was written by a later release: upgrade activebroker.",
+        cause=Cause.NEWER_FORMAT,
+        path=path,
+    )
+
+
+def write_whole(path: Path, content: IO[bytes], temporary: Path) -> None:
+    try:
+        with temporary.open("wb") as file:
+            shutil.copyfileobj(content, file)
+            file.flush()
+            sync(file.fileno())
+    except OSError:
+        temporary.unlink(missing_ok=True)
+        raise
+    rename(temporary, path)
+
+
+def locked(path: Path) -> FileIO | None:
     while True:
         file = path.open("ab", buffering=0)
         try:

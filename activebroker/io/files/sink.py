@@ -20,6 +20,7 @@ from activebroker.io.files.listing import is_stream, names_a_stream, shown
 from activebroker.io.files.output import Options, Output
 from activebroker.io.files.sidecar import Layout, Sidecar, hidden, make_folder
 from activebroker.io.files.staged import Staged
+from activebroker.io.files.storage import Folder
 from activebroker.io.files.streamed import Streamed
 from activebroker.io.sink import Refused, Sink
 from activebroker.io.url import Url
@@ -37,7 +38,7 @@ class FileSink(Sink):
 
     def __init__(self, url: Url) -> None:
         super().__init__(url)
-        options = url.settings(Options)
+        options = self._settings()
         name = url.path.rstrip("/" + os.sep)  # Spark and Dask call a folder out.parquet/
         _, format, compression = by_name(name)
         if options.format is None and name.lower().endswith(_FOREIGN):
@@ -54,6 +55,10 @@ class FileSink(Sink):
         self._rolls = options.roll_bytes is not None or options.roll_seconds is not None
         if self._rolls and names_a_stream(url.path):
             raise InvalidOption("A pipe cannot be rolled: give a folder, or leave out roll_*.")
+        if options.fields and names_a_stream(url.path):
+            raise InvalidOption("A pipe cannot be partitioned: give a folder.")
+        if options.fields:
+            self._check_adds()
         self._declare(names_a_stream(url.path))
         self._output: Output | None = None
         self._streamed = Layout()
@@ -91,8 +96,23 @@ class FileSink(Sink):
         if output is not None:
             output.close()
 
+    def _settings(self) -> Options:
+        return self.url.settings(Options)
+
+    def _check_adds(self) -> None:
+        if (mode := self.url.options.get("mode", "append")) != "append":
+            raise InvalidOption(
+                f"This sink adds files to {self.url}, and never removes any. Leave out "
+                f"mode={mode}, and empty the folder or use another."
+            )
+
     def _output_for(self, context: Context) -> Output:
         text, options = self.url.path, self._options
+        if options.fields:
+            from activebroker.io.files.segmented import Segmented  # slow to import
+
+            folder = Folder(Path(text).expanduser().absolute(), context.id)
+            return Segmented(folder, rolling(options), context)
         self._declare(is_pipe := is_stream(text))
         if is_pipe:
             return Streamed(text, options, context, self._streamed)
@@ -101,11 +121,9 @@ class FileSink(Sink):
             if options.format != "jsonl" and self._has_begun_lines(path, context):
                 compression = self.url.settings(Options).compression or "none"
                 options = replace(options, format="jsonl", compression=compression)
-            packed = {"gzip": ".gz", "zstd": ".zst"}.get(options.compression or "", "")
-            path /= f"part.{options.format}{'' if options.format == 'parquet' else packed}"
+            path /= f"part{options.suffix}"
         if is_folder or self._rolls:
-            most, seconds = options.roll_bytes or ROLL_BYTES, options.roll_seconds or ROLL_SECONDS
-            options = replace(options, roll_bytes=most, roll_seconds=seconds)
+            options = rolling(options)
         make_folder(path.parent)
         is_staged = options.roll_bytes or options.format == "parquet"
         return (Staged if is_staged else InPlace)(path, options, context)
@@ -124,3 +142,8 @@ class FileSink(Sink):
     def _declare(self, is_pipe: bool) -> None:
         self.guarantee = "at least once" if is_pipe else "exactly once"
         self.portable = self._options.shared and not is_pipe
+
+
+def rolling(options: Options) -> Options:
+    most, seconds = options.roll_bytes or ROLL_BYTES, options.roll_seconds or ROLL_SECONDS
+    return replace(options, roll_bytes=most, roll_seconds=seconds)

@@ -11,6 +11,7 @@ import logging
 import re
 import threading
 import time
+from abc import abstractmethod
 from collections.abc import Sequence
 from contextlib import closing
 from copy import copy
@@ -47,9 +48,62 @@ RETRY = 5.0  # seconds until the timer tries again
 log = logging.getLogger(__name__)
 
 
-class Staged(Output):
+class Rolling(Output):
+    """Publishes what is committed, once that is large or old enough."""
+
+    _state: State
+
+    def __init__(self, name: str, options: Options, context: Context) -> None:
+        self._name, self._options, self._context = name, options, context
+        # Nobody calls a sink while no events come, so a timer rolls the last of them.
+        self._timer: threading.Timer | None = None
+        self._turn = threading.Lock()
+        self._is_uncommitted = self._is_closed = False
+
+    @abstractmethod
+    def _opened(self) -> object:
+        """Load the state again, if a failure has left it in doubt."""
+
+    @abstractmethod
+    def _publish(self) -> None: ...
+
+    def _stop(self) -> None:
+        self._is_closed = True
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _roll_if_due(self) -> None:
+        most, seconds = self._options.roll_bytes, self._options.roll_seconds
+        if not (most and seconds and self._state.length):
+            return
+        left = min(seconds, self._state.since + seconds - time.time())
+        if self._state.length >= most or left <= 0:
+            self._publish()
+        elif self._timer is None:
+            self._wake_in(left)
+
+    def _wake_in(self, seconds: float) -> None:
+        self._timer = threading.Timer(seconds, self._wake)
+        self._timer.daemon = True
+        self._timer.start()
+
+    def _wake(self) -> None:
+        with self._turn:
+            self._timer = None
+            if self._is_closed or self._is_uncommitted:  # then the commit rolls
+                return
+            try:
+                self._opened()
+                self._roll_if_due()
+            except (OSError, ConnectorFailed) as error:
+                log.warning("%r cannot be rolled yet: %r", self._name, error)
+                self._wake_in(RETRY)
+
+
+class Staged(Rolling):
     def __init__(self, path: Path, options: Options, context: Context) -> None:
-        self._path, self._options, self._context = path, options, context
+        super().__init__(shown(path), options, context)
+        self._path = path
         self._spool = hidden(path, "spool")
         self._whole = hidden(path, "whole") if options.format == "parquet" else self._spool
         self._suffix = by_name(path.name)[0] or path.suffix
@@ -57,10 +111,6 @@ class Staged(Output):
         self._sidecar = Sidecar(path, context.id)
         self._body: Body | None = None  # None after a failure: the disk says how things stand
         self._parquet: ParquetEncoder | None = None
-        # Nobody calls a sink while no events come, so a timer rolls the last of them.
-        self._timer: threading.Timer | None = None
-        self._turn = threading.Lock()
-        self._is_uncommitted = self._is_closed = False
 
     def open(self) -> bytes | None:
         with self._turn:
@@ -101,9 +151,7 @@ class Staged(Output):
 
     def close(self) -> None:
         with self._turn, closing(self._sidecar):
-            self._is_closed = True
-            if self._timer is not None:
-                self._timer.cancel()
+            self._stop()
             if self._body is not None:
                 self._body.close()
                 if not size_of(self._spool):
@@ -213,30 +261,3 @@ class Staged(Output):
         form = re.compile(f"{re.escape(self._stem)}-([0-9]{{8,}}){re.escape(self._suffix)}")
         found = (form.fullmatch(each.name) for each in entries(self._path.parent))
         return {int(each[1]): self._path.with_name(each[0]) for each in found if each}
-
-    def _roll_if_due(self) -> None:
-        most, seconds = self._options.roll_bytes, self._options.roll_seconds
-        if not (most and seconds and self._state.length):
-            return
-        left = min(seconds, self._state.since + seconds - time.time())
-        if self._state.length >= most or left <= 0:
-            self._publish()
-        elif self._timer is None:
-            self._wake_in(left)
-
-    def _wake_in(self, seconds: float) -> None:
-        self._timer = threading.Timer(seconds, self._wake)
-        self._timer.daemon = True
-        self._timer.start()
-
-    def _wake(self) -> None:
-        with self._turn:
-            self._timer = None
-            if self._is_closed or self._is_uncommitted:  # then the commit rolls
-                return
-            try:
-                self._opened()
-                self._roll_if_due()
-            except (OSError, ConnectorFailed) as error:
-                log.warning("%r cannot be rolled yet: %r", shown(self._path), error)
-                self._wake_in(RETRY)

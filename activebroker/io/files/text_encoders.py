@@ -11,41 +11,58 @@ from activebroker.io.sink import Refused
 from activebroker.records import CsvWriter, json_lines
 
 
-class _Lines(Encoder):
+class TextEncoder(Encoder):
+    """Of JSON Lines. `encode` has the effect of `lines` and then `framed`."""
+
     def encode(self, batch: Batch) -> tuple[bytes, Sequence[Refused]]:
         text, refused = json_lines(batch)
-        return text, [Refused(*each) for each in refused]
+        return self.framed(text), [Refused(*each) for each in refused]
+
+    def lines(self, batch: Batch) -> tuple[list[bytes], Sequence[Refused]]:
+        text, refused = json_lines(batch)
+        return text.splitlines(keepends=True), [Refused(*each) for each in refused]
+
+    def framed(self, text: bytes) -> bytes:
+        """Lines as the next bytes of a file."""
+        return text
 
 
-class _Array(_Lines):
-    def encode(self, batch: Batch) -> tuple[bytes, Sequence[Refused]]:
-        text, refused = super().encode(batch)
+class _Array(TextEncoder):
+    def framed(self, text: bytes) -> bytes:
         if text:
             text = (b",\n" if self.layout.begun else b"[\n") + text[:-1].replace(b"\n", b",\n")
             self.layout.begun = True
-        return text, refused
+        return text
 
     def ending(self) -> bytes:
         return b"\n]\n" if self.layout.begun else b"[]\n"
 
 
-class _Csv(Encoder):
+class _Csv(TextEncoder):
     def __init__(self, layout: Layout, type: EventType, delimiter: str) -> None:
         super().__init__(layout)
         self._writer = CsvWriter(type, delimiter, layout.columns)
 
     def encode(self, batch: Batch) -> tuple[bytes, Sequence[Refused]]:
-        text, refused = self._writer.rows(batch)
+        lines, refused = self.lines(batch)
+        return self.framed(b"".join(lines)), refused
+
+    def lines(self, batch: Batch) -> tuple[list[bytes], Sequence[Refused]]:
+        lines, refused = self._writer.lines(batch)
+        if lines:
+            self.layout.columns = list(self._writer.columns or ())
+        return lines, [Refused(*each) for each in refused]
+
+    def framed(self, text: bytes) -> bytes:
         if text and not self.layout.begun:
-            text = self._writer.header() + text
-            self.layout.begun, self.layout.columns = True, list(self._writer.columns or ())
-        return text, [Refused(*each) for each in refused]
+            text, self.layout.begun = self._writer.header() + text, True
+        return text
 
     def ending(self) -> bytes:
         return b"" if self.layout.begun or not self._writer.columns else self._writer.header()
 
 
-def text_encoder(options: Options, type: EventType, layout: Layout) -> Encoder:
+def text_encoder(options: Options, type: EventType, layout: Layout) -> TextEncoder:
     if options.format in ("csv", "tsv"):
         return _Csv(layout, type, options.separator)
-    return _Array(layout) if options.format == "json" else _Lines(layout)
+    return _Array(layout) if options.format == "json" else TextEncoder(layout)

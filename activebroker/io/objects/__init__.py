@@ -6,3 +6,7 @@ from activebroker.core.errors import MissingExtra, with_extra
 
 if find_spec("obstore") is None:
     raise MissingExtra(f"Object storage needs the package obstore. {with_extra('s3')}")
+
+from activebroker.io.objects.sink import ObjectSink
+
+__all__ = ["ObjectSink"]

@@ -1,0 +1,100 @@
+"""The folder of each event, named as Hive names it: `day=2025-01-31/region=eu/`."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any
+from urllib.parse import quote
+
+from activebroker.core.errors import ConnectorFailed, suggestion
+from activebroker.events import Batch, EventType
+from activebroker.io.files.output import Options
+from activebroker.io.sink import Refused
+from activebroker.records.encoders import plain_column, plain_rows
+from activebroker.records.target import target_of
+
+log = logging.getLogger(__name__)
+NULL = "__HIVE_DEFAULT_PARTITION__"
+MOST_NAME, MOST_PATH = 255, 900  # bytes. Keys have up to 1,024, with the name of the file.
+# Other characters stay, since Spark does not decode escapes as UTF-8. Windows drops a last dot.
+_SPECIAL = re.compile(r"""[\x00-\x1f"#%'*/:<=>?\[\\\]^{|}\x7f-\x9f\ufffe\uffff]|[. ]\Z""")
+
+
+class Partitioning:
+    """`keys` are the fields as files spell them. Raises ConnectorFailed."""
+
+    def __init__(self, options: Options, type: EventType, root: str) -> None:
+        target = target_of(type)
+        self.keys = [e if e in target.names else target.keys.get(e, e) for e in options.fields]
+        self._root, self._room = root, MOST_PATH - len(root.encode())
+        self._unseen = set(self.keys)
+        is_closed = not (type.untyped or target.keeps_text)
+        for key in self.keys:
+            if is_closed and key not in target.names:
+                text = f"The events have no field {key!r}.{suggestion(key, list(target.names))}"
+            elif is_closed and options.format == "parquet" and self._unseen >= set(target.names):
+                text = "Parquet needs a field that is not in the names of the folders."
+            elif len(key.encode()) > 200 or len(_name(key, "").encode()) > 200:
+                text = f"The field {key[:40]!r}… has too long a name for a folder."
+            else:
+                continue
+            raise ConnectorFailed(f"{text} Change partition_by.", cause="cannot_write")
+
+    def folders(self, batch: Batch) -> tuple[dict[int, str], list[Refused]]:
+        """By row. An empty string is still `key=/` in them."""
+        if not self.keys:
+            return dict.fromkeys(range(len(batch)), ""), []
+        folders, refused = {}, []
+        for row, values in enumerate(zip(*self._columns(batch), strict=True)):
+            try:
+                folders[row] = _folder(self._room, *self.keys, *values)
+            except (TypeError, ValueError) as error:
+                why = "a value is a list or an object" if isinstance(error, TypeError) else error
+                reason = f"No folder can be named by its {', '.join(self.keys)}: {why}."
+                refused.append(Refused(row, f"{reason} Give partition_by a field of short values."))
+        return folders, refused
+
+    def _columns(self, batch: Batch) -> Sequence[list[Any]]:
+        target = target_of(batch.type)
+        if not (batch.type.untyped or target.keeps_text or target.has_twins):
+            with suppress(Exception):  # a value's class may raise; then go event by event
+                columns = dict(zip(target.kinds, batch.columns.columns[2:], strict=True))
+                names = [target.names[key] for key in self.keys]
+                return [plain_column(target.kinds[name], columns[name]) for name in names]
+        rows = plain_rows(batch)
+        while self._unseen:
+            key = self._unseen.pop()
+            if not any(key in row for row in rows):
+                log.warning("The first events for %s lack %r of partition_by.", self._root, key)
+        return [[row.get(key) for row in rows] for key in self.keys]
+
+
+def published(folder: str) -> str:
+    """Spark refuses a data set that has `key=/`, so empty strings share the folder of None."""
+    return folder.replace("=/", f"={NULL}/")
+
+
+@lru_cache(maxsize=1 << 14, typed=True)
+def _folder(room: int, *keys_and_values: Any) -> str:
+    half = len(keys_and_values) // 2
+    folder = "".join(map(_name, keys_and_values[:half], keys_and_values[half:]))
+    path = published(folder).encode()
+    if len(path) > room or max(map(len, path.split(b"/"))) > MOST_NAME:
+        raise ValueError(f"the name would exceed {MOST_NAME} bytes, or the path {MOST_PATH}")
+    return folder
+
+
+def _name(key: str, value: Any) -> str:
+    text = str(value).lower() if isinstance(value, bool) else str(value)
+    text = NULL if value is None else _escaped(text, text.upper() in (NULL, "NULL"))
+    return f"{_escaped(key, key[0] in '._')}={text}/"
+
+
+def _escaped(text: str, is_reserved: bool) -> str:
+    if is_reserved:  # it would mean None, or be hidden
+        return f"%{ord(text[0]):02X}{_escaped(text[1:], False)}"
+    return _SPECIAL.sub(lambda found: quote(found[0], safe="").replace(".", "%2E"), text)

@@ -1,0 +1,196 @@
+"""Files that appear whole where nothing can be appended or renamed, and in many folders at once.
+
+A commit creates a segment, and then swaps the manifest for one that has the segment and the mark.
+To publish, a swap seals the segments, their files are created, and a swap drops the segments. The
+sealed manifest decides the names and rows of the files, so whoever repeats that work adds nothing.
+`open` swaps in a new epoch, after which no swap of an earlier writer succeeds.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import re
+import time
+from collections import deque
+from collections.abc import Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing, suppress
+from copy import copy
+from io import BytesIO
+from typing import IO
+
+import msgspec
+from msgspec.structs import replace
+
+from activebroker.core.errors import ConnectorFailed
+from activebroker.events import Batch
+from activebroker.io.connector import Context
+from activebroker.io.files.output import Options, check_kind
+from activebroker.io.files.segment_encoder import SegmentEncoder
+from activebroker.io.files.sidecar import VERSION, State, decoded
+from activebroker.io.files.staged import Rolling
+from activebroker.io.files.storage import STAGING, Storage
+from activebroker.io.sink import Refused
+
+SEGMENT = 16 << 20  # bytes that wait in memory for a commit
+UPLOADS, MANY_FILES = 8, 1000
+_SEGMENT = re.compile(rf"{STAGING}/([^/]+)/([0-9]+)-[0-9]+-[0-9]+\.(spool|next)")
+log = logging.getLogger(__name__)
+
+
+class Manifest(State, frozen=True):
+    """While the segments are sealed, `ready` is what the names of their files begin with."""
+
+    epoch: int = 0
+    segments: dict[int, int] = {}  # how many each epoch has committed since the last roll
+
+
+class Segmented(Rolling):
+    """Rolls files into a folder, or writes the one file `only` at the end."""
+
+    _state: Manifest
+
+    def __init__(
+        self, storage: Storage, options: Options, context: Context, only: str = ""
+    ) -> None:
+        super().__init__(storage.name + only, options, context)
+        self._storage, self._only, self._own = storage, only, f"{STAGING}/{context.id}/"
+        self._is_current = False
+
+    def open(self) -> bytes | None:
+        with self._turn:
+            self._opened()
+            self._mark = self._state.mark
+            self._roll_if_due()
+            return self._mark
+
+    def write(self, batch: Batch) -> Sequence[Refused]:
+        with self._turn:
+            self._opened()
+            if self._only and self._state.part:
+                text = f"{self._name} is complete, and cannot grow. Write to a folder."
+                raise ConnectorFailed(text, cause="cannot_append", path=self._name)
+            self._is_uncommitted = True
+            data, refused = self._encoder.encode(batch)
+            self._waiting += data
+            if len(self._waiting) >= SEGMENT:
+                self._flush()
+            return refused
+
+    def commit(self, mark: bytes) -> None:
+        with self._turn:
+            self._opened()
+            if self._state.mark != self._mark:  # loaded by the timer: the caller must see it
+                raise BlockingIOError(errno.EAGAIN, "Another writer has committed", self._name)
+            self._flush()
+            self._save(replace(self._state, mark=mark, layout=copy(self._encoder.layout)))
+            self._mark, self._is_uncommitted = mark, False
+            self._roll_if_due()
+
+    def finish(self) -> None:
+        with self._turn:
+            self._opened()
+            if self._state.length or (self._only and not self._state.part):
+                self._publish()
+
+    def close(self) -> None:
+        with self._turn, closing(self._storage):
+            self._stop()
+
+    def _opened(self) -> None:
+        if self._is_current:
+            return
+        options, id, type = self._options, self._context.id, self._context.type
+        state = self._load(id) or Manifest(VERSION, id, options.kind)
+        check_kind(self._name, state, options)
+        self._encoder = SegmentEncoder(copy(state.layout), options, type, self._name, self._read)
+        self._waiting = bytearray()
+        # By the clock, so that the names of segments are new even after a manifest is restored.
+        self._save(replace(state, epoch=max(state.epoch + 1, time.time_ns() // 1000)))
+        if state.ready:
+            self._publish()
+        self._tidy()
+
+    def _load(self, id: str) -> Manifest | None:
+        text = self._storage.read(key := f"{STAGING}/{id}/manifest")
+        path = self._storage.name + key
+        return None if text is None else decoded(text, Manifest, path, self._name)
+
+    def _save(self, state: Manifest) -> None:
+        self._is_current = False
+        self._storage.swap(f"{self._own}manifest", msgspec.json.encode(state))
+        self._state, self._is_current = state, not state.ready
+
+    def _tidy(self) -> None:
+        """Delete what earlier epochs have left, and report what other sinks have."""
+        state, needed = self._state, set(self._keys())
+        found = [each for each in map(_SEGMENT.fullmatch, self._storage.staged()) if each]
+        earlier = {each[0] for each in found if each[1] == state.id and int(each[2]) < state.epoch}
+        self._storage.delete(sorted(earlier - needed))
+        for id in {each[1] for each in found} - {state.id}:
+            with suppress(ConnectorFailed):
+                if (other := self._load(id)) and other.length:
+                    text = "%s%s/%s has events that appear only if their sink runs or resumes."
+                    log.warning(text, self._storage.name, STAGING, id)
+
+    def _key(self, epoch: int, number: int) -> str:
+        return f"{self._own}{epoch}-{self._state.part}-{number}.spool"
+
+    def _keys(self) -> list[str]:
+        counts = sorted(self._state.segments.items())
+        return [self._key(epoch, number) for epoch, count in counts for number in range(count)]
+
+    def _flush(self) -> None:
+        if self._waiting:
+            state, count = self._state, self._state.segments.get(self._state.epoch, 0)
+            self._storage.create(self._key(state.epoch, count), BytesIO(self._waiting))
+            self._state = replace(
+                state,
+                segments=state.segments | {state.epoch: count + 1},
+                length=state.length + len(self._waiting),
+                since=state.since if state.length else time.time(),
+            )
+            self._waiting.clear()
+
+    def _read(self) -> Iterator[bytes]:
+        for key in self._keys():
+            if (data := self._storage.read(key)) is None:
+                self._is_current, path = False, self._storage.name + key
+                if (stored := self._load(self._state.id)) and stored.epoch != self._state.epoch:
+                    raise BlockingIOError(errno.EAGAIN, "Another writer has taken over", self._name)
+                raise ConnectorFailed(
+                    f"{path} has committed events, and was removed. Put it back; or remove its "
+                    "folder to continue without the events that are in no file yet.",
+                    cause="replaced",
+                    path=path,
+                )
+            yield data
+        yield bytes(self._waiting)
+
+    def _publish(self) -> None:
+        if not (state := self._state).ready:
+            stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+            self._save(
+                state := replace(state, ready=f"part-{stamp}-{state.id}-{state.part + 1:08}")
+            )
+        uploads: deque[Future[None]] = deque()
+        with ThreadPoolExecutor(UPLOADS) as pool:
+            # The number keeps k=A/ and k=a/ apart where they are one folder.
+            for number, (folder, file) in enumerate(self._encoder.files()):
+                key = self._only or f"{folder}{state.ready}-{number}{self._options.suffix}"
+                uploads.append(pool.submit(self._create, key, file))
+                if len(uploads) > UPLOADS:
+                    uploads.popleft().result()
+                if number == MANY_FILES:
+                    text = "%s gets over %d files at a time. Give partition_by fewer values."
+                    log.warning(text, self._name, MANY_FILES)
+        for upload in uploads:
+            upload.result()
+        keys = self._keys()
+        self._save(replace(state, ready="", segments={}, length=0, part=state.part + 1))
+        self._storage.delete(keys)
+
+    def _create(self, key: str, file: IO[bytes]) -> None:
+        with file:
+            self._storage.create(key, file)

@@ -1,0 +1,67 @@
+"""Where a sink keeps whole files by key: a local folder, or a prefix in a bucket."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Sequence
+from io import BytesIO
+from pathlib import Path
+from typing import IO, Protocol
+
+from activebroker.io.files.listing import shown
+from activebroker.io.files.sidecar import locked, make_folder, write_whole
+
+STAGING = "_activebroker"  # readers skip what begins with an underscore
+
+
+class Storage(Protocol):
+    """Each write is atomic, and durable when it returns."""
+
+    name: str  # ends in a slash
+
+    def read(self, key: str) -> bytes | None: ...
+
+    def swap(self, key: str, data: bytes) -> None:
+        """Write, or raise OSError if another has written since this one's last `read` or `swap`."""
+
+    def create(self, key: str, content: IO[bytes]) -> None:
+        """Write, unless an earlier attempt has. Several threads may call this."""
+
+    def staged(self) -> list[str]:
+        """The keys below `STAGING`."""
+
+    def delete(self, keys: Sequence[str]) -> None: ...
+
+    def close(self) -> None: ...
+
+
+class Folder(Storage):
+    """A lock keeps out other writers of the same sink."""
+
+    def __init__(self, path: Path, id: str) -> None:
+        self.name, self._path, self._own = f"{shown(path)}/", path, path / STAGING / id
+        make_folder(self._own)
+        if (lock := locked(self._own / "lock")) is None:
+            raise BlockingIOError(errno.EAGAIN, "The sink still has it open", self.name)
+        self._lock = lock
+
+    def read(self, key: str) -> bytes | None:
+        return path.read_bytes() if (path := self._path / key).exists() else None
+
+    def swap(self, key: str, data: bytes) -> None:
+        write_whole(self._path / key, BytesIO(data), self._own / "next")
+
+    def create(self, key: str, content: IO[bytes]) -> None:
+        if not (path := self._path / key).exists():
+            make_folder(path.parent)
+            write_whole(path, content, self._own / f"{path.name.partition('.')[0]}.next")
+
+    def staged(self) -> list[str]:
+        return [e.relative_to(self._path).as_posix() for e in self._own.parent.glob("*/*")]
+
+    def delete(self, keys: Sequence[str]) -> None:
+        for key in keys:
+            (self._path / key).unlink(missing_ok=True)
+
+    def close(self) -> None:
+        self._lock.close()

@@ -1,0 +1,128 @@
+"""The file sink, with a bucket as its storage."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import IO, Any
+
+from activebroker.core.errors import ConnectorFailed, InvalidOption
+from activebroker.io.connector import Context
+from activebroker.io.files.formats import by_name
+from activebroker.io.files.output import Options, Output
+from activebroker.io.files.segmented import Segmented
+from activebroker.io.files.sink import FileSink, rolling
+from activebroker.io.files.storage import STAGING, Storage
+from activebroker.io.objects.store import Bucket
+from activebroker.io.url import Url
+
+PART = 32 << 20  # a larger object is sent in parts, which obstore cannot do on a condition
+
+
+class ObjectSink(FileSink):
+    """Writes a folder of rolling files, or one object; see docs/guide/object-storage.md."""
+
+    def __init__(self, url: Url) -> None:
+        self._bucket = Bucket(url)
+        super().__init__(url)
+        names = url.path.removesuffix("/").split("/") if url.path else []
+        if {"", ".", ".."} & set(names) or not url.path.isprintable():
+            raise InvalidOption(f"{url!r} has //, . or .. or a control character. Remove that.")
+        is_one = by_name(url.path)[0] and not (self._rolls or self._options.fields)
+        self.only = names.pop() if is_one else ""
+        self._prefix = "".join(f"{name}/" for name in names)
+        if not self.only:
+            self._check_adds()
+        elif self._options.mode == "append":
+            raise InvalidOption(f"Nothing can be appended to the object {url}. Write to a folder.")
+
+    def _settings(self) -> Options:
+        return self._bucket.settings(Options)
+
+    def _declare(self, is_pipe: bool) -> None:
+        self.guarantee = "exactly once"
+
+    def _output_for(self, context: Context) -> Output:
+        options, only = self._options, self.only
+        storage = Prefix(self._bucket, self._prefix, only, options.mode == "overwrite")
+        is_taken = only and options.mode == "create" and storage.has(only)
+        if is_taken and not storage.has(f"{STAGING}/{context.id}/manifest"):
+            raise _exists(storage.name + only)
+        return Segmented(storage, options if only else rolling(options), context, only)
+
+
+class Prefix(Storage):
+    """The key `only` is the one that others may write too."""
+
+    def __init__(self, bucket: Bucket, prefix: str, only: str, overwrites: bool) -> None:
+        self.name, self._bucket, self._store = bucket.shown(prefix), bucket, bucket.connect()
+        self._prefix, self._only, self._overwrites = prefix, only, overwrites
+        self._versions: dict[str, Any] = {}
+
+    def has(self, key: str) -> bool:
+        with suppress(FileNotFoundError), self._bucket.requesting(path := self._prefix + key):
+            return bool(self._store.head(path))
+        return False
+
+    def read(self, key: str) -> bytes | None:
+        self._versions.pop(key, None)
+        with suppress(FileNotFoundError), self._bucket.requesting(path := self._prefix + key):
+            found = self._store.get(path)
+            self._versions[key] = {"e_tag": found.meta["e_tag"], "version": found.meta["version"]}
+            return bytes(found.bytes())
+        return None
+
+    def swap(self, key: str, data: bytes) -> None:
+        path, seen = self._prefix + key, self._versions.get(key)
+        try:
+            with self._bucket.requesting(path):
+                mode: Any = {k: v for k, v in seen.items() if v} if seen else "create"
+                self._versions[key] = self._store.put(path, data, mode=mode)
+        except FileExistsError:
+            text = "Another writer has taken over, or an answer was lost"
+            raise BlockingIOError(errno.EAGAIN, text, self.name) from None
+
+    def create(self, key: str, content: IO[bytes]) -> None:
+        path, overwrites = self._prefix + key, self._overwrites and key == self._only
+        size = content.seek(0, os.SEEK_END)
+        content.seek(0)
+        with suppress(FileExistsError), self._bucket.requesting(path):
+            if size <= PART:
+                self._store.put(path, content.read(), mode="overwrite" if overwrites else "create")
+                return
+            if overwrites or not self.has(key):
+                parts = iter(lambda: content.read(PART // 4), b"")
+                chunk = max(PART // 4, size // 9000)  # S3 takes 10,000 parts
+                self._store.put(path, parts, chunk_size=chunk, max_concurrency=2)
+                return
+        if not self.has(key):  # S3 also reports a conflict with a request that then fails
+            raise BlockingIOError(errno.EAGAIN, "Another request was writing it", self.name + key)
+        if key == self._only and not self._holds(path, content):
+            raise _exists(self.name + key)
+
+    def staged(self) -> list[str]:
+        with self._bucket.requesting(path := self._prefix + STAGING):
+            pages = self._store.list(path)
+            return [each["path"].removeprefix(self._prefix) for page in pages for each in page]
+
+    def delete(self, keys: Sequence[str]) -> None:
+        for key in keys:
+            self._versions.pop(key, None)
+        with suppress(FileNotFoundError), self._bucket.requesting(self._prefix + STAGING):
+            self._store.delete([self._prefix + key for key in keys])
+
+    def close(self) -> None:
+        """The client has nothing to release."""
+
+    def _holds(self, path: str, content: IO[bytes]) -> bool:
+        content.seek(0)
+        with self._bucket.requesting(path):
+            pieces = map(bytes, self._store.get(path))
+            return all(each == content.read(len(each)) for each in pieces) and not content.read(1)
+
+
+def _exists(name: str) -> ConnectorFailed:
+    text = f"{name} exists, and is not this sink's. Give mode=overwrite, or use another name."
+    return ConnectorFailed(text, cause="exists", path=name)

@@ -1,0 +1,355 @@
+"""Sinks into buckets and partition folders: what readers see, whatever fails."""
+
+import errno
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import date, datetime
+from itertools import count
+from pathlib import Path
+
+import duckdb
+import msgspec
+import pyarrow.parquet as pq
+import pydantic
+import pytest
+from brokers_for_tests import until
+from file_calls_for_tests import Row, Writing, read, type_of
+
+import activebroker as ab
+from activebroker.core.errors import ConnectorFailed, InvalidOption
+from activebroker.io import Context, Url
+from activebroker.io.files import segment_encoder, segmented, staged
+from activebroker.io.files.storage import Folder
+from activebroker.io.objects import sink as objects
+from activebroker.io.schemes import sink_at
+
+pytestmark = pytest.mark.xdist_group("s3")
+STORED = Path(__file__).with_name("stored") / "segments_1"
+BY_TEXT = {"format": "parquet", "partition_by": "text"}
+in_a_bucket = pytest.mark.parametrize(
+    "place", [pytest.param("s3", marks=pytest.mark.slow(ci=True))], indirect=True
+)
+locally = pytest.mark.parametrize("place", ["local"], indirect=True)
+
+
+class Writer(Writing):
+    def __init__(self, url, id="one", cls=Row, **options):
+        self.sink, self.type = sink_at(Url.parse(url, **options)), type_of(cls)
+        try:
+            self.mark = self.sink.open(Context("out", id, self.type))
+        except BaseException:
+            self.sink.close()
+            raise
+
+
+class Place:
+    def __init__(self, folder, s3):
+        self.s3, self._folder = s3, folder
+        self.storage = objects.Prefix if s3 else Folder
+        self.fresh()
+
+    def fresh(self):
+        self.path = Path(tempfile.mkdtemp(dir=self._folder))
+        if self.s3:
+            self.s3.fresh()
+
+    def url(self, name=""):
+        return self.s3.url(name) if self.s3 else f"{self.path}/{name}"
+
+    def open(self, name="", **options):
+        return Writer(self.url(name), **options)
+
+    def write(self, *contents, **options):
+        with self.open(**options) as writer:
+            refused = writer.write(*contents)
+            writer.sink.commit(b"m")
+            writer.sink.finish()
+        return refused
+
+    def copy(self):
+        """A folder with all that is stored."""
+        if self.s3:
+            self.path = Path(tempfile.mkdtemp(dir=self._folder))
+            for key in self.s3.keys(None):
+                (self.path / key).parent.mkdir(parents=True, exist_ok=True)
+                with suppress(FileNotFoundError):
+                    (self.path / key).write_bytes(self.s3.get(key))
+        return self.path
+
+    def numbers(self):
+        return sorted(read(self.copy()).numbers) if self.files() else []
+
+    def files(self):
+        return [e for e in self.copy().rglob("*") if e.is_file() and "_activebroker" not in e.parts]
+
+
+@pytest.fixture(params=["local", pytest.param("s3", marks=pytest.mark.slow(ci=True))])
+def place(request, systems, tmp_path):
+    return Place(tmp_path, systems("s3") if request.param == "s3" else None)
+
+
+def intercept(patch, storage, action):
+    """Call `action` before and after each call of the storage."""
+
+    def around(name, real):
+        def call(*arguments):
+            action(name)
+            result = real(*arguments)
+            action(name)
+            return result
+
+        return call
+
+    for name in ("read", "swap", "create", "staged", "delete"):
+        patch.setattr(storage, name, around(name, getattr(storage, name)))
+
+
+def job(place, **options):
+    """Writes 0 to 5, from its mark on."""
+    with place.open(**options) as writer:
+        for n in range(int(writer.mark or 0), 6, 2):
+            writer.commit(Row(n, "a"), Row(n + 1, "b"), mark=b"%d" % (n + 2))
+            if n == 2 and "name" not in options:
+                writer.sink.finish()
+        writer.sink.finish()
+
+
+@pytest.mark.parametrize("kind", ["parquet", "jsonl", "json", "csv.gz", "tsv", "json.zst"])
+def test_commits_become_one_file_for_each_folder(place, kind, monkeypatch):
+    monkeypatch.setattr(segment_encoder, "RUN", 1)
+    monkeypatch.setattr(segmented, "SEGMENT", 1)
+    with place.open(f"out.{kind}/", partition_by="text") as writer:
+        writer.commit(Row(0, "a"), Row(3, "b"), Row(1, "a"), mark=b"\xff")
+        writer.write(99)
+    assert not place.files()
+    with place.open(f"out.{kind}/", partition_by="text") as writer:
+        assert writer.mark == b"\xff"
+        writer.commit(Row(4, "b"), Row(2, "a"))
+        writer.sink.finish()
+    out = place.copy() / f"out.{kind}"
+    assert sorted(e.parent.name for e in out.rglob(f"*.{kind}")) == ["text=a", "text=b"]
+    assert [e for _, _, e in read(out).events] == list(map(Row, range(5), "aaabb"))
+    assert not list(out.rglob("*.spool"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [BY_TEXT, {"name": "out.csv.gz"}, {"name": "out.parquet"}])
+def test_a_crash_before_or_after_any_call_loses_and_repeats_nothing(place, options, monkeypatch):
+    if "name" in options and not place.s3:
+        options = {"partition_by": "text", "format": "csv" if "csv" in options["name"] else "json"}
+    for last in count():
+        place.fresh()
+        crashes = 0
+        for _ in range(2):  # the recovery crashes too
+
+            def fail(_, calls=count(), last=last):  # noqa: B008
+                if next(calls) >= last:
+                    raise OSError(errno.ENOSPC, "full")
+
+            with monkeypatch.context() as patch:
+                intercept(patch, place.storage, fail)
+                try:
+                    job(place, **options)
+                except OSError:
+                    crashes += 1
+            assert len(seen := place.numbers()) == len(set(seen))
+        job(place, **options)
+        assert place.numbers() == [*range(6)], last
+        assert not list(place.path.rglob("*.spool"))
+        if not crashes:
+            break
+    assert last > 25
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("place", ["s3"], indirect=True)
+def test_a_writer_that_is_replaced_at_any_call_adds_nothing(place, monkeypatch):
+    for last in count():
+        place.fresh()
+        calls = count()
+
+        def take_over(_, calls=calls, last=last):
+            if next(calls) == last:
+                job(place, **BY_TEXT)
+
+        with monkeypatch.context() as patch, suppress(BlockingIOError):
+            intercept(patch, place.storage, take_over)
+            job(place, **BY_TEXT)
+        assert place.numbers() == [*range(6)], last
+        if next(calls) <= last:
+            break
+
+
+@in_a_bucket
+def test_a_timer_that_finds_the_commit_of_another_does_not_hide_it(place):
+    with place.open() as first, place.open() as second:
+        second.commit(1, mark=b"second")
+        first.sink._output._is_current = False
+        first.sink._output._wake()
+        with pytest.raises(BlockingIOError):
+            first.commit(1)
+
+
+def test_a_quiet_stream_is_rolled_even_after_a_full_disk(place, monkeypatch):
+    real, failures = tempfile.TemporaryFile, [OSError(errno.ENOSPC, "full")]
+
+    def scratch(*arguments, **options):
+        if failures:
+            raise failures.pop()
+        return real(*arguments, **options)
+
+    monkeypatch.setattr(staged, "RETRY", 0.01)
+    monkeypatch.setattr(tempfile, "TemporaryFile", scratch)
+    with place.open(roll_seconds=1000, **BY_TEXT) as writer:
+        writer.commit(1)
+        output = writer.sink._output
+        output._state = msgspec.structs.replace(output._state, since=0)
+        output._timer.cancel()
+        output._wake_in(0)
+        until(place.files, "the file is there")
+    assert place.numbers() == [1]
+    assert not failures
+
+
+def test_sinks_share_a_folder(place, caplog):
+    with place.open(**BY_TEXT) as first:
+        first.commit(1)
+        place.write(2, id="two", **BY_TEXT)
+        assert "_activebroker/one has events" in caplog.text
+        first.sink.finish()
+    place.write(3, id="three", **BY_TEXT)
+    assert place.numbers() == [1, 2, 3]
+
+
+@in_a_bucket
+def test_one_object_is_replaced_only_on_request(place):
+    with place.open("out.csv.gz", id="late") as late:
+        late.commit(9)
+        place.write(1, name="out.csv.gz")
+        for attempt in (late.sink.finish, lambda: place.open("out.csv.gz", id="two")):
+            with pytest.raises(ConnectorFailed, match="mode=overwrite"):
+                attempt()
+    assert place.numbers() == [1]
+    place.write(2, name="out.csv.gz", id="two", mode="overwrite")
+    assert place.numbers() == [2]
+    with place.open("none.csv", id="three") as empty:
+        empty.sink.finish()
+    assert place.s3.get("none.csv") == b"n,text\n"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("place", ["s3"], indirect=True)
+def test_a_large_object_is_sent_in_parts(place):
+    rows = [Row(n, os.urandom(1 << 19).hex()) for n in range(35)]
+    place.write(*rows, name="out.jsonl")
+    assert [Row(**json.loads(e)) for e in place.s3.get("out.jsonl").splitlines()] == rows
+
+
+@dataclass
+class Note:
+    n: int
+    text: str | None
+
+
+def test_any_value_stays_text_in_one_folder(place):
+    texts = ["../../x", "..", "a/b\\c", "\0", "a\r\nb", "'; --\"", "%2F", "a=b", "é 日本+&", "*?[#"]
+    texts += ["NULL", "__HIVE_DEFAULT_PARTITION__", "x" * 250, "\uffff\x85", "A", "a", None, ""]
+    notes = list(map(Note, count(), texts))
+    refused = place.write(Note(-1, "x" * 251), *notes, Note(-1, "/" * 10**5), cls=Note, **BY_TEXT)
+    assert [row for row, why in refused if "255 bytes" in why] == [0, len(notes) + 1]
+    out = place.copy()
+    assert {each.parent.parent for each in out.rglob("*.parquet")} == {out}
+    others = [*texts[:-1], None]
+    found = duckdb.sql(f"select text from '{out}/**/*.parquet' order by n").fetchall()
+    assert [text for (text,) in found] == others
+    others[11] = None  # pyarrow decodes before it compares
+    rows = sorted(pq.read_table(out).to_pylist(), key=lambda row: row["n"])
+    assert [row["text"] for row in rows] == others
+    assert sorted((e for _, _, e in read(out, cls=Note).events), key=lambda e: e.n) == notes
+
+
+@pytest.mark.parametrize("key", ["../a", "_a", ".", "a=b,c", "\0\n'\";"])
+def test_any_field_name_stays_text(place, key):
+    rows = [{"n": 1, key: "v"}, {"n": 2, key: [1]}, {"n": "x", key: "u"}, {"n": 2.5, key: "w"}]
+    refused = place.write(*rows, cls=ab.Json, format="parquet", partition_by=[key])
+    assert [each.row for each in refused] == [1, 2]
+    assert [e for _, _, e in read(place.copy(), cls=ab.Json).events] == rows[::3]
+    assert pq.read_table(place.path).to_pylist() == rows[::3]
+
+
+@locally
+@pytest.mark.parametrize("base", [object, msgspec.Struct, pydantic.BaseModel])
+def test_typed_values_come_back(place, base):
+    at = datetime(2025, 1, 31, 12, 0, 0, 5)
+    values = {"n": 1, "day": date(2025, 1, 31), "at": at, "ok": True, "x": 1.5, "zip": "01"}
+    cls = type(base)("Sale", (base,), {"__annotations__": {k: type(v) for k, v in values.items()}})
+    cls = dataclass(cls) if base is object else cls
+    place.write(cls(**values), cls=cls, format="parquet", partition_by="day, at,ok,x,zip")
+    assert list(place.path.glob("day=2025-01-31/at=2025-01-31T12%3A*/ok=true/x=1.5/zip=01/*"))
+    assert [e for _, _, e in read(place.path, cls=cls).events] == [cls(**values)]
+
+
+def test_a_commit_is_two_writes_for_ten_thousand_folders(place, monkeypatch):
+    with place.open(**BY_TEXT) as writer:
+        intercept(monkeypatch, place.storage, (calls := []).append)
+        writer.commit(*(Row(n, str(n)) for n in range(10_000)))
+    assert calls[::2] == ["create", "swap"]
+
+
+@locally
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"partition_by": "txet"}, "no field 'txet'"),
+        ({"partition_by": "n,text"}, "needs a field"),
+        ({"partition_by": "n,n"}, "each field once"),
+        ({"partition_by": "k" * 9999, "cls": ab.Json}, "too long"),
+        ({"mode": "overwrite"}, "never removes"),
+    ],
+)
+def test_wrong_options_are_refused(place, options, text):
+    with pytest.raises((ConnectorFailed, InvalidOption), match=text):
+        place.open(**BY_TEXT | options)
+
+
+@locally
+def test_stored_segments_continue(place):
+    shutil.copytree(STORED, place.path, dirs_exist_ok=True)
+    manifest = place.path / "_activebroker/one/manifest"
+
+    def cause(**options):
+        with pytest.raises(ConnectorFailed) as raised:
+            place.write(9, **BY_TEXT | options)
+        shutil.copytree(STORED, place.path, dirs_exist_ok=True)
+        return raised.value.cause
+
+    assert cause(partition_by="n") == "other_options"
+    manifest.write_text('{"version": 2}')
+    assert cause() == "newer_format"
+    next(manifest.parent.glob("*.spool")).unlink()
+    assert cause() == "replaced"
+    job(place, **BY_TEXT)
+    job(place, id="text", format="csv", partition_by="text")
+    assert place.numbers() == sorted([*range(6)] * 2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("source", "format"),
+    [("csv", "parquet"), ("jsonl", "parquet"), ("parquet", "parquet"), ("jsonl", "csv")],
+)
+def test_a_run_partitions_an_inferred_type(place, tmp_path, source, format):
+    rows = """select range as n, date '2025-01-01' + n::int % 2 as "Sale Day" from range(5)"""
+    duckdb.sql(f"copy ({rows}) to '{tmp_path}/in.{source}'")
+    command = [Path(sys.executable).with_name("activebroker"), "run", "--where", "n > 0"]
+    command += ["--from", f"{tmp_path}/in.{source}", "--to", place.url(f"out.{format}/")]
+    subprocess.run([*command, "--to-option", "partition_by=Sale Day"], check=True)
+    folders = sorted(place.copy().glob("out.*/Sale*"))
+    assert [each.name for each in folders] == [f"Sale Day=2025-01-0{day}" for day in (1, 2)]
+    assert [read(each).numbers for each in folders] == [[2, 4], [1, 3]]
