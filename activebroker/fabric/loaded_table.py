@@ -139,7 +139,7 @@ class _StreamedTable(_SourcedTable[T_co]):
         super().__init__(key, options)
         parsed = Url.parse(url, **options)
         self._url, self._options = url, options
-        self._name_after(parsed.path, str(parsed))
+        self._name_after(parsed.path, parsed.identity)
 
     def _fill(self) -> None:
         name = fitted(f"{self.name}.source")

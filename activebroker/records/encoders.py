@@ -39,7 +39,7 @@ def json_lines(batch: Batch) -> tuple[bytes, list[tuple[int, str]]]:
         return text, []
     if not _has_cells(batch, target) and (objects := _objects(batch, target)) is not None:
         return _encode_lines(objects), []
-    messages = _each(batch, json_text)
+    messages = each_content(batch, json_text)
     refused = [(row, str(each)) for row, each in enumerate(messages) if isinstance(each, Exception)]
     return b"".join(each + b"\n" for each in messages if isinstance(each, bytes)), refused
 
@@ -53,7 +53,7 @@ def json_messages(batch: Batch) -> list[bytes | Exception]:
         return [*text.splitlines()]
     if not _has_cells(batch, target) and (objects := _objects(batch, target)) is not None:
         return list(map(dumps, objects))
-    return _each(batch, json_text)
+    return each_content(batch, json_text)
 
 
 def json_events(batch: Batch) -> list[bytes | Exception]:
@@ -113,7 +113,7 @@ def plain_contents(batch: Batch) -> list[Any]:
     if (objects := _objects(batch, target)) is not None:
         rows: list[Any] = msgspec.to_builtins(objects)
         return rows
-    return _each(batch, plain)
+    return each_content(batch, plain)
 
 
 def csv_contents(batch: Batch) -> list[Any]:
@@ -133,7 +133,8 @@ def _has_cells(batch: Batch, target: Target) -> bool:
     return target.keeps_cells and batch.columns.column(CELLS).null_count < len(batch)
 
 
-def _each(batch: Batch, encode: Callable[[Any], Any]) -> list[Any]:
+def each_content(batch: Batch, encode: Callable[[Any], Any]) -> list[Any]:
+    """What a function makes of each content, or the error that tells why it cannot."""
     _, events, unreadable = batch.read()
     results: list[Any] = []
     for event in events:

@@ -28,7 +28,7 @@ from activebroker.records.nanoseconds import exact
 from activebroker.records.target import Unfit
 from activebroker.records.verbatim import restore, with_digits
 
-_SAME = frozenset((str, int, bool, type(None)))
+_SAME = frozenset((str, int, bool, type(None), msgspec.Raw))
 _ADDRESSES = (
     *(ipaddress.IPv4Address, ipaddress.IPv6Address),
     *(ipaddress.IPv4Network, ipaddress.IPv6Network),

@@ -93,7 +93,7 @@ def has_secrets(declared: Declared) -> bool:
 
 
 def _identity(each: Declared) -> object:
-    return each.name or (each.kind, each.channel, Url.parse(each.url).identity)
+    return each.name or (each.kind, each.channel, Url.parse(each.url, **each.options).identity)
 
 
 def _declared(kind: str, table: dict[str, Any], folder: Path) -> Declared:

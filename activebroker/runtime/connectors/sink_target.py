@@ -61,11 +61,12 @@ class SinkTarget:
     def warn_of_tombstones(self, batch: Batch) -> None:
         if batch.tombstones is not None and not self._had_tombstone:
             self._had_tombstone = True
-            if self.opened.url.scheme != "kafka":
+            if self.opened.url.scheme not in ("kafka", "postgres", "postgresql"):
                 log.warning(
-                    "%r (%s) gets tombstones. Of the built-in sinks, only Kafka's deletes; others "
-                    "write them as ordinary records. To leave them out, give the Kafka source "
-                    "`tombstones=false`, or filter on `event.tombstone`.",
+                    "%r (%s) gets tombstones. Of the built-in sinks, only Kafka's and "
+                    "PostgreSQL's delete; others write them as ordinary records. To leave them "
+                    "out, give the Kafka source `tombstones=false`, or filter on "
+                    "`event.tombstone`.",
                     self._spec.name,
                     self._spec.url,
                 )
