@@ -75,6 +75,8 @@ class SinkWriter:
         self._pending: list[tuple[Batch, Span | None]] = []  # since the last commit
         self._before: Offsets = {}  # those of the last commit, whose checkpoint may not be stored
         self._commits = 0
+        self._refused: set[tuple[int, int]] = set()  # rows, with their batch's index in `_pending`
+        self._late: list[Failure] = []  # refused only when they were written again
 
     def prepare(self) -> None:
         """Try once to open the sink, so that its user learns of a fault before the first event."""
@@ -92,7 +94,7 @@ class SinkWriter:
         batches = [each for each in items if isinstance(each, Batch)]
         for batch, span in zip_longest(batches, spans):
             result.failures += self._persist(partial(self._write, batch, span)) or ()
-        return result
+        return self._with_late(result)
 
     def commit(self) -> None:
         if self._pending:
@@ -101,7 +103,11 @@ class SinkWriter:
     def finish(self) -> RunResult:
         self.commit()
         self._persist(self.target.finish)
-        return RunResult()
+        return self._with_late(RunResult())
+
+    def _with_late(self, result: RunResult) -> RunResult:
+        result.failures[:0], self._late = self._late, []
+        return result
 
     def close(self) -> None:
         self.target.close()
@@ -135,9 +141,13 @@ class SinkWriter:
                 self._had = later(self._had, known)
             elif mark.number > self._commits:  # a commit has succeeded without an answer
                 self._committed()
-        for batch, span in self._pending:
+        for index, (batch, span) in enumerate(self._pending):
             if (new_rows := self._new(batch, span)) is not None:
-                self.target.write(new_rows)
+                for row, reason in self.target.write(new_rows):
+                    if (place := (index, row + len(batch) - len(new_rows))) not in self._refused:
+                        self._refused.add(place)
+                        self._late.append(self._failure(new_rows.slice(row, 1), reason))
+                        self.target.done(-1, 1)
         self._is_open = True
 
     def _means_the_same(self, mark: Mark, at: Offset) -> bool:
@@ -159,6 +169,7 @@ class SinkWriter:
         if (new := self._new(batch, span)) is None:
             return []
         refused = self.target.write(new)
+        self._refused.update((len(self._pending), row) for row, _ in refused)
         self._pending.append((new, span))
         self.target.done(new.num_rows - len(refused), len(refused))
         return [self._failure(new.slice(row, 1), reason) for row, reason in refused]
@@ -180,6 +191,7 @@ class SinkWriter:
         self._before = self._offsets()
         self._had = {n: at for n, at in self._had.items() if at > self._before.get(n, NOWHERE)}
         self._pending, self._commits = [], self._commits + 1
+        self._refused.clear()
 
     def _failure(self, row: Batch, reason: str) -> Failure:
         _, events, unreadable = row.read()

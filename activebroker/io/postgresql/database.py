@@ -1,0 +1,142 @@
+"""A connection. It keeps no state between transactions, so a pooler may be in between."""
+
+from __future__ import annotations
+
+import math
+import re
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import Annotated, Any, NamedTuple, TypeVar
+from urllib.parse import quote, unquote
+
+import msgspec
+import psycopg
+from psycopg.types.string import StrDumper
+
+from activebroker.core.errors import ConnectorFailed, InvalidOption, shortened
+from activebroker.io.url import Url
+
+T = TypeVar("T", bound="Options")
+_LIBPQ = {each.keyword.decode() for each in psycopg.pq.Conninfo.get_defaults()}
+# SQLSTATEs: connections, a standby, timeouts, deadlocks, resources, locks, shutdowns, disks.
+_TEMPORARY = "08", "25006", "25P03", "25P04", "40", "53", "55006", "55P03", "57", "58", "72"
+# libpq has no SQLSTATE for a refused login. One in another language is retried.
+_LOGIN = re.compile(r"authentication failed|no password|pg_hba|does not exist|permission denied")
+_BEGIN = """BEGIN ISOLATION LEVEL {}; SET LOCAL TimeZone = 'UTC'; SET LOCAL DateStyle = 'ISO, YMD';
+    SET LOCAL IntervalStyle = iso_8601; SET LOCAL extra_float_digits = 3; SET LOCAL jit = off;
+    SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout = {};"""
+_COLUMNS = """SELECT attname, format_type(atttypid, atttypmod),
+        CASE WHEN b.typtype = 'e' THEN 'enum' ELSE coalesce(e.typname, b.typname) END,
+        e.oid IS NOT NULL, attnotnull, atthasdef OR attidentity <> '' OR t.typdefault IS NOT NULL,
+        attgenerated <> '', attidentity = 'a'
+    FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
+    JOIN pg_type b ON b.oid = coalesce(nullif(t.typbasetype, 0), t.oid)
+    LEFT JOIN pg_type e ON e.typarray = b.oid
+    WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped ORDER BY attnum"""
+
+
+class Options(msgspec.Struct):
+    table: str
+    schema: str | None = None
+    timeout: Annotated[float, msgspec.Meta(ge=0.1, le=86_400)] = 60.0
+
+    def qualified(self, other: str | None = None) -> str:
+        """The quoted name of the table, or of another in its schema unless that names its own."""
+        path = [self.schema, self.table] if self.schema else self.table.split(".", 1)
+        if other is not None:
+            path = [*path[:-1], *other.split(".", 1)][-2:]
+        return ".".join(map(quoted, path))
+
+
+class Column(NamedTuple):
+    name: str
+    type: str  # as in SQL
+    base: str  # the type's name in the catalog; that of a domain's base, or of an array's items
+    is_array: bool
+    not_null: bool
+    has_default: bool
+    is_generated: bool
+    is_always_identity: bool
+
+
+def options_of(url: Url, kind: type[T]) -> T:
+    own = {name: value for name, value in url.options.items() if name not in _LIBPQ}
+    return replace(url, options=own).settings(kind)
+
+
+def quoted(*names: str) -> str:
+    """Identifiers, with commas between them. Raises InvalidOption: the server would cut them."""
+    for name in names:
+        if re.search("[\0\ud800-\udfff]", name) or not 0 < len(name.encode()) < 64:
+            text = "A name in PostgreSQL has 1 to 63 bytes of UTF-8, and no NUL"
+            raise InvalidOption(f"{text}: rename {shortened(name, 100)!r}.")
+    return ", ".join('"' + name.replace('"', '""') + '"' for name in names)
+
+
+def described(error: psycopg.Error) -> str:
+    parts = error.diag.message_primary or str(error), error.diag.message_detail, error.diag.context
+    text = "; ".join(" ".join(shortened(part, 300).split()) for part in parts if part)
+    return f"{text} (SQLSTATE {error.sqlstate})" if error.sqlstate else text
+
+
+@contextmanager
+def explaining(action: str, remedy: str = "") -> Iterator[None]:
+    """Raises ConnectionError for what may pass, and ConnectorFailed for other errors."""
+    try:
+        yield
+    except psycopg.Error as error:
+        text, state = f"PostgreSQL cannot {action}: {described(error)}.", error.sqlstate
+        if state.startswith(_TEMPORARY) if state else not _LOGIN.search(str(error)):
+            hint = " If it needs more time, raise the option `timeout`." * (state == "57014")
+            raise ConnectionError(text + hint) from None
+        cause = "denied" if state in (None, "42501") else "invalid"
+        raise ConnectorFailed(f"{text} {remedy}".strip(), cause=cause) from None
+
+
+class Database(psycopg.Connection[Any]):
+    timeout = math.inf
+
+    @classmethod
+    def at(cls, url: Url, timeout: float) -> Database:
+        given = {"user": url.user, "password": url.password, "dbname": url.path or None}
+        settings: dict[str, Any] = {"connect_timeout": math.ceil(min(timeout, 10)), **given}
+        settings |= {name: value for name, value in url.options.items() if name in _LIBPQ}
+        settings |= {"client_encoding": "UTF8", "fallback_application_name": "activebroker"}
+        with explaining("connect", "Check the URL's user, password and database."):
+            hosts = f"postgresql://{quote(unquote(url.host), safe=':,[]')}"
+            database = cls.connect(hosts, autocommit=True, prepare_threshold=None, **settings)
+        # With $1 for parameters, a % in a name means nothing.
+        database.timeout, database.cursor_factory = timeout, psycopg.RawCursor
+        database.adapters.register_dumper(str, StrDumper)  # typed, so a query need not use it
+        return database
+
+    def wait(self, gen: Any, *args: Any, **kwargs: Any) -> Any:
+        return super().wait(self._watched(gen), *args, **kwargs)
+
+    def _watched(self, steps: Any) -> Any:
+        """Neither TCP nor `statement_timeout` ends the wait for a server that hangs."""
+        try:
+            awaited, heard_at = next(steps), time.monotonic()
+            while True:
+                if ready := (yield awaited):
+                    heard_at = time.monotonic()
+                elif time.monotonic() - heard_at > self.timeout + 1:
+                    self.close()
+                    raise psycopg.OperationalError(f"no answer within {self.timeout:g} s")
+                awaited = steps.send(ready)
+        except StopIteration as end:
+            return end.value
+
+    def run(self, query: str, *values: Any) -> list[Any]:
+        cursor = self.execute(query.encode(), values or None)
+        return cursor.fetchall() if cursor.description else []
+
+    def begin(self, mode: str = "READ COMMITTED", then: str = "", may_idle: bool = False) -> None:
+        limit = math.ceil(self.timeout * 1000)
+        self.run(_BEGIN.format(mode, limit, 0 if may_idle else max(limit, 60_000)) + then)
+
+    def columns(self, table: str) -> dict[str, Column]:
+        """Empty if there is no such table."""
+        return {row[0]: Column(*row) for row in self.run(_COLUMNS, table)}

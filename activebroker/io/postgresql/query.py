@@ -1,0 +1,171 @@
+"""The parts of a source's query: a row as JSON, and the predicate as a WHERE clause.
+
+A condition becomes three in SQL: where it may be true, may be false, and may raise in Python. None
+of these is ever negated, so NULL counts as false, and the planner can use indexes.
+"""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC
+from decimal import Decimal
+from types import SimpleNamespace
+from typing import Any
+
+from psycopg import sql
+
+from activebroker.events import EventType
+from activebroker.events.columns.json_text import JsonValue, dumps
+from activebroker.io.postgresql.database import Column, quoted
+from activebroker.records import column_names
+from activebroker.records.natives import item_of
+from activebroker.records.target import target_of
+from predicate_extract.algebra import predicate as p
+from predicate_extract.algebra.schema import can_raise, family, family_of
+from predicate_extract.algebra.terms import Call, Const, Field, leaves
+from predicate_extract.backends.truth import Unfaithful
+
+MOST_LEAVES = 2000  # fields and constants of a predicate that the server gets
+_INVERSE = {"==": "!=", "!=": "==", "<": ">=", "<=": ">", ">": "<=", ">=": "<"}
+_INTEGERS, _FRACTIONS = ("int2", "int4", "int8"), ("float4", "float8", "numeric")
+_TIMES = {"date": "date", "naive": "timestamp", "aware": "timestamptz"}
+# The families of fields that get a column's values unchanged, or rounded to a float.
+_READERS = {
+    **dict.fromkeys(_INTEGERS, ("json", "integer", "float", "decimal")),
+    **dict.fromkeys(("float4", "float8"), ("json", "float")),
+    **dict.fromkeys(("text", "varchar", "bpchar", "enum", "uuid"), ("json", "str")),
+    **dict.fromkeys(("timestamp", "timestamptz"), ("naive", "aware")),
+    "numeric": ("json", "float", "decimal"),
+    "bool": ("json", "integer"),
+    "date": ("date",),
+}
+
+
+class Query:
+    """`values` are the parameters of the parts that were made."""
+
+    def __init__(self, type: EventType, columns: dict[str, Column], is_utf8: bool) -> None:
+        self._target, self._columns, self._is_utf8 = target_of(type), columns, is_utf8
+        self.values: list[str] = []
+
+    def bind(self, value: object, type: str) -> str:
+        self.values.append(str(value))
+        return f"${len(self.values)}::{type}"
+
+    def record(self) -> str:
+        members = []
+        for name in column_names(self._target.type, self._columns):
+            column, value, reader = self._columns[name], quoted(name), self._reader(name)
+            if column.base == "bytea" and not column.is_array:
+                value = f"replace(encode({value}, 'base64'), chr(10), '')"
+            elif column.base == "interval" and not column.is_array:  # it signs each part
+                seconds = f"extract(epoch FROM {value})"
+                value = f"replace('PT' || {seconds} || 'S', 'PT-', '-PT')"
+            elif reader in ("naive", "aware") and reader in _readers(column):
+                value = f"{value}::{_TIMES[reader]}"
+            if not (reader == "float" and reader in _readers(column)):  # else NaN stays a number
+                value = f"to_json({value})"
+            key = sql.quote(dumps(name).decode() + ":")
+            members.append(f"{key} || coalesce({value}::text, 'null')")
+        return f"'{{' || array_to_string(ARRAY[{', '.join(members)}]::text[], ',') || '}}'"
+
+    def where(self, predicate: p.Predicate) -> str:
+        if leaves(predicate) > MOST_LEAVES:
+            return "true"
+        true, _, raises = self._outcomes(predicate)
+        return f"({true} OR {raises})"
+
+    def _reader(self, key: str) -> str | None:
+        """The family of the field that gets a column."""
+        if (name := self._target.names.get(key)) is None:
+            return "json" if self._target.is_json else None
+        if isinstance(kind := item_of(self._target.kinds[name]), JsonValue):
+            return "json"
+        return None if kind.metadata else family(kind.arrow)
+
+    def _outcomes(self, predicate: p.Predicate) -> tuple[str, str, str]:
+        match predicate:
+            case p.Always(value):
+                return str(value), str(not value), "false"
+            case p.Not(part):
+                true, false, raises = self._outcomes(part)
+                return false, true, raises
+            case p.Or(parts):
+                return self._outcomes(p.Not(p.And(tuple(map(p.Not, parts)))))
+            case p.And((part,)):
+                return self._outcomes(part)
+            case p.And(parts):
+                halves = parts[: len(parts) // 2], parts[len(parts) // 2 :]
+                (t1, f1, r1), (t2, f2, r2) = (self._outcomes(p.And(half)) for half in halves)
+                return f"({t1} AND {t2})", f"({f1} OR {f2})", f"({r1} OR {t1} AND {r2})"
+        try:
+            return self._condition(predicate)
+        except Unfaithful:
+            return "true", "true", str(can_raise(predicate, self._target.type.schema))
+
+    def _condition(self, condition: p.Predicate) -> tuple[str, str, str]:
+        target, term = self._target, next(iter(condition.operands()))
+        match term:
+            case Field((str() as field,), keyed) if bool(keyed) == target.is_dict:
+                key = field if target.is_json else target.raw.get(field, "")
+            case Call("get", (Field(()), Const(str() as field), Const())) if target.is_json:
+                key = field
+            case _:
+                raise Unfaithful
+        if not (column := self._columns.get(key)) or self._reader(key) not in _readers(column):
+            raise Unfaithful
+        name, raises = quoted(key), "false"
+        match condition:
+            case p.IsNull():
+                true, false = "false", f"{name} IS NOT NULL"
+            case p.Truthy() if column.base == "bool":
+                true, false = name, f"NOT {name}"
+            case p.Compare(op, _, Const(value)):
+                true, false = (self._compare(column, each, value) for each in (op, _INVERSE[op]))
+            case p.In(_, constants) if 0 < len(constants) < MOST_LEAVES - len(self.values) // 8:
+                true = " OR ".join(self._compare(column, "==", c.value) for c in constants)
+                false = " AND ".join(self._compare(column, "!=", c.value) for c in constants)
+            case _:
+                raise Unfaithful
+        if column.base in _FRACTIONS:  # NaN sorts last. Python decides on it, and on infinities
+            raises = f"{name} NOT BETWEEN -1e300 AND 1e300"
+        elif column.base in _TIMES.values():
+            raises = f"{name} NOT BETWEEN '0001-01-02' AND '9999-12-30'"
+        outcomes = {True: true, False: false, None: raises}
+        takes_none = target.is_json or (target.kinds[field].nullable and not target.is_dict)
+        content = {field: None} if target.is_json else SimpleNamespace(**{field: None})
+        outcomes[condition.evaluate(content) if takes_none else None] += f" OR {name} IS NULL"
+        return f"({outcomes[True]})", f"({outcomes[False]})", f"({outcomes[None]})"
+
+    def _compare(self, column: Column, op: str, value: Any) -> str:
+        """Where a comparison may be true."""
+        name, base, sign = quoted(column.name), column.base, op.replace("==", "=")
+        reader, own = self._reader(column.name), family_of(value)
+        if own == "str" and own in _readers(column) and self._is_utf8:
+            if not re.search("[\0\ud800-\udfff]", value):
+                text = f"concat({name})" if base == "bpchar" else f"{name}::text"  # with padding
+                order = "" if op == "==" else ' COLLATE "C"'  # by code points, as in Python
+                return f"{text}{order} {sign} {self.bind(value, 'text')}"
+        elif base == "bool" and type(value) is bool:
+            return f"{name} {sign} {self.bind(value, 'bool')}"
+        elif own == reader and own in _TIMES:
+            # Python compares in other zones by the wall clock, or never as equal in a fold.
+            kind = item_of(self._target.kinds[self._target.names[column.name]])
+            if own != "aware" or (kind.arrow.tz == "UTC" and value.tzinfo is UTC):
+                return f"{name} {sign} {self.bind(value, _TIMES[own])}"
+        elif own in ("integer", "float", "decimal") and base in _INTEGERS + _FRACTIONS:
+            if not (exact := Decimal(value)).is_finite() or abs(exact.adjusted()) > 200:
+                raise Unfaithful
+            if base in _INTEGERS or reader == "decimal":
+                type_ = "int8" if own == "integer" and abs(value) < 2**63 else "numeric"
+                return f"{name} {sign} {self.bind(exact, type_)}"
+            # Python sees the printed digits, rounded to a double: allow for the error of a real.
+            slack = abs(near := float(value)) * 1e-6 + 1e-37
+            low, high = (self.bind(near + each, "numeric") for each in (-slack, slack))
+            ranges = {"<": f"< {high}", ">": f"> {low}", "=": f"BETWEEN {low} AND {high}"}
+            return f"{name} {ranges.get(op[0], 'IS NOT NULL')}"
+        raise Unfaithful
+
+
+def _readers(column: Column) -> tuple[str, ...]:
+    return () if column.is_array else _READERS.get(column.base, ())

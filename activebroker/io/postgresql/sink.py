@@ -1,0 +1,144 @@
+"""The PostgreSQL sink. Rows and their mark are written in one transaction.
+
+Each `open` makes itself the owner of the mark's row, and only the owner can commit. So the mark
+that `open` returns is final, even if an earlier writer still runs, or its COMMIT is on its way.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, suppress
+from typing import Annotated, Any
+
+import msgspec
+import psycopg
+
+from activebroker.core.errors import Cause, ConnectorFailed
+from activebroker.events import Batch
+from activebroker.io.connector import Context
+from activebroker.io.postgresql import database
+from activebroker.io.postgresql.database import Database, described, explaining
+from activebroker.io.postgresql.table import LOCK, Table
+from activebroker.io.sink import Refused, Sink
+from activebroker.io.url import Url
+from activebroker.records.options import listed
+from activebroker.records.target import Unfit
+
+VERSION = 1
+MARKS = "(sink text PRIMARY KEY, version integer NOT NULL, owner text NOT NULL, mark bytea)"
+# SQLSTATEs: a key twice, data, constraints, a view's check, too large or deep, a trigger's RAISE.
+_OF_A_ROW = "21", "22", "23", "44", "54000", "54001", "P0001"
+# A constraint that fails only at COMMIT would not tell its row.
+_SETTINGS = """SET LOCAL application_name = {}; SET CONSTRAINTS ALL IMMEDIATE;
+    SELECT set_config('synchronous_commit', 'on', true)
+    WHERE current_setting('synchronous_commit') = 'off'; SAVEPOINT part"""
+_EVICT = """SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+    WHERE application_name = $1 AND usename = session_user AND datname = current_database()"""
+
+
+class Options(database.Options):
+    key: str | list[str] = []
+    create: bool = False
+    omit: str | list[str] = []
+    marks_table: str = "activebroker_marks"
+    max_refused: Annotated[int, msgspec.Meta(ge=0)] = 100
+
+
+class PostgresSink(Sink):
+    """Appends each event once; with `key`, it upserts and deletes."""
+
+    guarantee = "exactly once"
+
+    def __init__(self, url: Url) -> None:
+        super().__init__(url)
+        self._options = options = database.options_of(url, Options)
+        self._name, self._marks = options.qualified(), options.qualified(options.marks_table)
+        self._committed_streak = 0
+        self._opened = ExitStack()
+
+    def open(self, context: Context) -> bytes | None:
+        self._id, self._owner, options = context.id, secrets.token_hex(8), self._options
+        self._is_begun, self._streak = False, self._committed_streak  # of refused events
+        self._database = Database.at(self.url, options.timeout)
+        self._opened.callback(self._database.close)
+        remedy = f"It needs SELECT, INSERT and UPDATE on: CREATE TABLE {self._marks} {MARKS}"
+        with explaining("store the sink's progress", remedy):
+            mark = self._take_over()
+        with explaining(f"prepare {self._name}"):
+            self._begin()
+            fields = listed(options.key), listed(options.omit)
+            self._table = Table(self._database, self._name, *fields, options.create)
+            self._table.fit(context.type)
+            self._end()
+        return mark
+
+    def _take_over(self) -> bytes | None:
+        run = self._database.run
+        with suppress(psycopg.errors.InsufficientPrivilege):  # its locks then have to time out
+            run(_EVICT, f"activebroker {self._id}")
+        self._begin()
+        if not self._database.columns(self._marks):  # IF NOT EXISTS alone needs the privilege
+            run(LOCK, self._marks)
+            run(f"CREATE TABLE IF NOT EXISTS {self._marks} {MARKS}")
+        query = f"""INSERT INTO {self._marks} (sink, version, owner) VALUES ($1, $2, $3)
+            ON CONFLICT (sink) DO UPDATE SET owner = $3 RETURNING version, mark"""
+        ((version, mark),) = run(query, self._id, VERSION, self._owner)
+        if version > VERSION:
+            text = f"A newer release has written this sink's mark in {self._marks}. Upgrade."
+            raise ConnectorFailed(text, cause=Cause.NEWER_FORMAT, path=self._marks)
+        self._end()
+        return None if mark is None else bytes(mark)
+
+    def write(self, batch: Batch) -> Sequence[Refused]:
+        with explaining(f"write to {self._name}"):
+            self._begin()
+            self._table.fit(batch.type)
+            if (arrays := self._table.arrays(batch)) is not None:
+                return list(self._bisect(self._table.copy, arrays, 0))
+            return list(self._bisect(self._table.write, self._table.rows(batch), 0))
+
+    def _bisect(self, write: Callable[[Any], None], rows: Any, first: int) -> Iterator[Refused]:
+        """Write rows in their order, and find those that are refused by binary search."""
+        self._database.run("RELEASE part; SAVEPOINT part")
+        try:
+            write(rows)
+            self._streak = 0
+            return
+        except Unfit as unfit:
+            reason = str(unfit)
+        except psycopg.Error as error:
+            if not (error.sqlstate or "").startswith(_OF_A_ROW):
+                raise
+            reason = f"{self._name} refuses it: {described(error)}."
+            self._database.run("ROLLBACK TO part")
+        if half := len(rows) // 2:
+            yield from self._bisect(write, rows[:half], first)
+            yield from self._bisect(write, rows[half:], first + half)
+            return
+        self._streak += 1
+        if self._streak > self._options.max_refused:
+            text = f"{self._streak} consecutive events are refused. Repair the table, or raise "
+            raise ConnectorFailed(f"{text}`max_refused`. The last one: {reason}", cause="invalid")
+        yield Refused(first, reason)
+
+    def commit(self, mark: bytes) -> None:
+        with explaining(f"commit to {self._name}"):
+            self._begin()
+            query = f"UPDATE {self._marks} SET mark = $1 WHERE sink = $2 AND owner = $3 RETURNING 1"
+            if not self._database.run(query, mark, self._id, self._owner):
+                raise ConnectionError("The sink has been opened at another place.")
+            self._end()
+        self._committed_streak = self._streak
+
+    def close(self) -> None:
+        self._opened.close()
+
+    def _begin(self) -> None:
+        if not self._is_begun:
+            self._database.begin(then=_SETTINGS.format(database.quoted(f"activebroker {self._id}")))
+            self._is_begun = True
+
+    def _end(self) -> None:
+        self._database.run("COMMIT")
+        self._is_begun = False

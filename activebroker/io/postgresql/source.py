@@ -1,0 +1,233 @@
+"""The PostgreSQL source. It reads in scans, each by a cursor on one snapshot.
+
+The first scan has the rows without a value in the increasing column: all, if there is no such
+column. Each poll then notes the column's highest value, waits for the transactions that are writing
+to the table, since they may hold lower ones, and scans up to that value.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import ExitStack
+from functools import partial
+from typing import Annotated, Any
+
+import msgspec
+from msgspec.structs import asdict, replace
+
+from activebroker.core.errors import Cause, ConnectorFailed, suggestion
+from activebroker.io.connector import Context
+from activebroker.io.postgresql import database
+from activebroker.io.postgresql.database import Database, explaining, quoted
+from activebroker.io.postgresql.query import Query
+from activebroker.io.source import MeasurableSource, Position, Records
+from activebroker.io.url import Url
+from activebroker.records import JsonMessages
+from predicate_extract import TRUE, Predicate
+
+log = logging.getLogger(__name__)
+VERSION = 1
+FIRST_ROWS, MOST_ROWS, PAGE_BYTES = 20, 5000, 2 << 20  # of a fetch
+MOST_TIES = 1000  # rows with the highest value that a position remembers
+_SNAPSHOT = "REPEATABLE READ READ ONLY"
+_KEY = """SELECT attname, pg_get_serial_sequence($1, attname) IS NOT NULL
+    FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY(conkey)
+    WHERE conrelid = $1::regclass AND contype = 'p' ORDER BY array_position(conkey, attnum)"""
+_WRITERS = """SELECT virtualtransaction, pid FROM pg_locks WHERE mode = 'RowExclusiveLock'
+    AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+    AND relation IN (SELECT $1::regclass UNION SELECT relid FROM pg_partition_tree($1::regclass))"""
+
+
+class Options(database.Options):
+    increasing: str | None = None
+    follow: bool | None = None  # by default, whether there is such a column
+    poll_seconds: Annotated[float, msgspec.Meta(gt=0)] = 1.0
+
+
+class Cursor(msgspec.Struct):
+    """The stored position."""
+
+    version: int
+    order: list[str | None]  # the table, the increasing column and the primary key
+    polling: bool = False  # the first scan is done
+    after: list[str] = []  # the last row's values in the order of the scan
+    # Hashes of rows. If given, all other rows with the same increasing value are unread.
+    seen: list[int] | None = None
+
+
+class PostgresSource(MeasurableSource):
+    """Reads a table or view, and then the rows in which a column has increased."""
+
+    def __init__(self, url: Url) -> None:
+        super().__init__(url)
+        self._options = options = database.options_of(url, Options)
+        self._name = options.qualified()
+        self._follows = bool(options.increasing) if options.follow is None else options.follow
+        self._opened = ExitStack()
+
+    def open(self, context: Context, positions: Mapping[str, Position]) -> None:
+        self._database = Database.at(self.url, self._options.timeout)
+        self._opened.callback(self._database.close)
+        with explaining(f"read {self._name}"):
+            key = dict(self._database.run(_KEY, self._name))
+            self._columns = self._database.columns(self._name)
+            is_utf8 = self._database.run("SHOW server_encoding") == [("UTF8",)]
+        column = self._options.increasing
+        if not column and self._follows and list(key.values()) == [True]:
+            (column,) = key
+            log.warning(
+                "%s is polled by %r; to see updates, give `increasing`.", self._name, column
+            )
+        if (column or self._follows) and column not in self._columns:
+            text = f"To poll {self._name}, name one of its columns in the option `increasing`."
+            raise ConnectorFailed(text + suggestion(column or "", self._columns), cause="invalid")
+        self._column, self._key, self._type = column, list(key), context.type
+        self._cursor = self._restored(positions.get(""), [self._name, column, *key])
+        self._query = partial(Query, context.type, self._columns, is_utf8)
+        self._wanted: Predicate = TRUE
+        self._steps: Iterator[list[Any]] | None = None  # of the poll that is under way
+        self._question: Future[Collection[str]] | None = None
+        self._polled_at, self._is_due, self._has_fitted = 0.0, True, False
+
+    def _restored(self, position: Position, order: list[str | None]) -> Cursor:
+        if position and position["version"] > VERSION:
+            text = "A newer release has stored this source's position. Upgrade."
+            raise ConnectorFailed(text, cause=Cause.NEWER_FORMAT, path=self._name)
+        if position and position["order"] != order:
+            text = "The table, its primary key or `increasing` has changed since the last read."
+            raise ConnectorFailed(f"{text} Close the source, and add it again.", cause="invalid")
+        return Cursor(**position) if position else Cursor(VERSION, order)
+
+    def want(self, predicate: Predicate) -> None:
+        self._wanted = predicate
+
+    def measure(self, partitions: Collection[str]) -> Future[Collection[str]] | None:
+        self._is_due |= self._follows
+        self._question = Future() if self._follows else None
+        return self._question
+
+    def read(self, timeout: float) -> Sequence[Records] | None:
+        if self._steps is None:
+            if not self._is_due and not self._follows:
+                return None
+            left = self._polled_at + self._options.poll_seconds - time.monotonic()
+            if not self._is_due and left > 0:
+                time.sleep(min(left, timeout))
+                return []
+            self._steps, self._polled_at, self._is_due = self._poll(), time.monotonic(), False
+        with explaining(f"read {self._name}"):
+            rows = next(self._steps, None)
+        # Only a poll that has begun after the question shows the end. A long one is a backlog.
+        is_at_end = rows is None and not self._is_due
+        if self._question and (is_at_end or time.monotonic() - self._polled_at > 2):
+            self._question.set_result(() if is_at_end else ("",))
+            self._question = None
+        if rows is None:
+            self._steps = None
+            return []
+        block = JsonMessages([row[0].encode() for row in rows])
+        if rows and not self._has_fitted:
+            if len(bad := block.decode(self._type, TRUE).bad) == len(rows) >= FIRST_ROWS:
+                text = f"The rows of {self._name} do not fit the event type: {bad[0].reason}"
+                raise ConnectorFailed(text, cause="unreadable")
+            self._has_fitted = len(bad) < len(rows)
+        position, is_whole = asdict(self._cursor), self._wanted == TRUE
+        return [Records("", block, position, origin=self._name, complete=is_whole)]
+
+    def close(self) -> None:
+        self._opened.close()
+
+    def _poll(self) -> Iterator[list[Any]]:
+        """Yields pages of rows; `_cursor` is behind each."""
+        if not self._cursor.polling:
+            self._database.begin(_SNAPSHOT, may_idle=not self._key)
+            yield from self._scan(self._key, Cursor(VERSION, self._cursor.order, polling=True))
+        if not self._column:
+            return
+        order, run = list(dict.fromkeys([self._column, *self._key])), self._database.run
+        name, query = f"t.{quoted(self._column)}", self._query()
+        self._database.begin(_SNAPSHOT)
+        unread = f"{self._unread(query, order)} AND {name} IS NOT NULL"
+        found = run(f"SELECT {name}::text {unread} ORDER BY {name} DESC LIMIT 1", *query.values)
+        run("COMMIT")
+        if not found:
+            return
+        yield from self._await_writers()
+        self._database.begin(_SNAPSHOT, may_idle=not self._key)
+        ties = run(
+            f"""SELECT {self._hash(query)}{_each(", {}::text", order)} FROM {self._name} t
+            WHERE {name} = $1::{self._columns[self._column].type}
+            ORDER BY {_each(", {} DESC", order)[1:]} LIMIT {MOST_TIES + 1}""",
+            *found[0],
+        )
+        end = replace(self._cursor, after=list(found[0]), seen=[row[0] for row in ties])
+        if len(ties) > MOST_TIES or (ties and order == self._key[:1] == self._key):
+            end = replace(end, after=list(ties[0][1:]), seen=None)
+        yield from self._scan(order, end)
+
+    def _await_writers(self) -> Iterator[list[Any]]:
+        writers, looks = set(self._database.run(_WRITERS, self._name)), 0
+        while writers:
+            yield []
+            time.sleep(min(0.01 * (looks := looks + 1), 0.2))
+            if looks == 60:
+                pids = [pid for _, pid in writers]
+                log.warning("%s is read once its writers commit: pids %s", self._name, pids)
+            writers &= set(self._database.run(_WRITERS, self._name))
+
+    def _scan(self, order: list[str], end: Cursor) -> Iterator[list[Any]]:
+        run, count = self._database.run, FIRST_ROWS
+        applied: Predicate | None = None
+        while True:
+            # Without a key, a new cursor repeats rows: keep one that has all that is wanted.
+            wanted = self._wanted
+            if applied is None or (applied != wanted and (self._key or not applied.covers(wanted))):
+                self._declare(order, end)
+                applied = wanted
+            if len(rows := run(f"FETCH {count} FROM scan")) < count:
+                break
+            if end.seen is not None and rows[-1][1] == end.after[0]:  # no position is among these
+                rows += run("FETCH ALL FROM scan")
+                break
+            seen: list[int] | None = None if self._key else []
+            self._cursor = replace(self._cursor, after=list(rows[-1][1:]), seen=seen)
+            yield rows
+            fitting = PAGE_BYTES * count // sum(len(row[0]) for row in rows)
+            count = min(fitting + 1, 4 * count, MOST_ROWS)
+        run("COMMIT")
+        self._cursor = end
+        yield rows
+
+    def _declare(self, order: list[str], end: Cursor) -> None:
+        query = self._query()
+        text = f"SELECT {query.record()}{_each(', {}::text', order)} {self._unread(query, order)}"
+        if self._column:
+            type = self._columns[self._column].type
+            limit = f"<= {query.bind(end.after[0], type)}" if end.after else "IS NULL"
+            text += f" AND {quoted(self._column)} {limit}"
+        text += f" AND {query.where(self._wanted)}"
+        text += f" ORDER BY {_each(', {}', order)[1:]}" if order else ""
+        self._database.run("CLOSE ALL")
+        self._database.run(f"DECLARE scan NO SCROLL CURSOR FOR {text}", *query.values)
+
+    def _unread(self, query: Query, order: list[str]) -> str:
+        rows, seen = f"FROM {self._name} t WHERE", self._cursor.seen
+        pairs = zip(self._cursor.after, order, strict=False)
+        if not (after := [query.bind(value, self._columns[name].type) for value, name in pairs]):
+            return f"{rows} true"
+        if seen is None:
+            return f"{rows} ({quoted(*order)}) > ({', '.join(after)})"
+        name, hashes = quoted(order[0]), query.bind(set(seen) or "{}", "int8[]")
+        is_new = f"{name} > {after[0]} OR {self._hash(query)} <> ALL({hashes})"
+        return f"{rows} {name} >= {after[0]} AND ({is_new})"
+
+    def _hash(self, query: Query) -> str:
+        row = f"ROW({query.record()}{_each(', {}', self._key)})::text"
+        return f'hashtextextended({row} COLLATE "C", 0)'
+
+
+def _each(form: str, columns: list[str]) -> str:
+    return "".join(form.format(f"t.{quoted(name)}") for name in columns)

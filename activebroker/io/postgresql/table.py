@@ -1,0 +1,187 @@
+"""The table of a sink: its columns, and the statements that write rows to it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from itertools import chain, groupby
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.csv
+
+from activebroker.core.errors import ConnectorFailed, InvalidOption, shortened
+from activebroker.events import Batch, EventType
+from activebroker.events.columns.json_text import dumps
+from activebroker.io.postgresql import values
+from activebroker.io.postgresql.database import Database, explaining, quoted
+from activebroker.records.target import Unfit, target_of
+
+Row = dict[str, str | None]
+MOST_COLUMNS = 1000  # that events can add; PostgreSQL's limit of 1,600 counts dropped ones too
+COPY_ROWS = 2048  # the server parses so many while the next are encoded
+LOCK = "SELECT pg_advisory_xact_lock(hashtext('activebroker'), hashtext($1))"  # for a CREATE
+_SYSTEM = {"tableoid", "xmin", "cmin", "xmax", "cmax", "ctid"}
+_NO_COPY = "SELECT 1 FROM pg_class WHERE oid = to_regclass($1) AND (relrowsecurity OR relhasrules)"
+_CSV = pyarrow.csv.WriteOptions(include_header=False, batch_size=COPY_ROWS)
+
+
+class Table:
+    def __init__(
+        self, database: Database, name: str, key: list[str], omitted: list[str], creates: bool
+    ) -> None:
+        self._database, self._name, self._key, self._creates = database, name, key, creates
+        self._columns = database.columns(name)
+        self._omitted = {*omitted, *(c.name for c in self._columns.values() if c.is_generated)}
+        self._copies = not key and not database.run(_NO_COPY, name)
+        self._has_refused = False
+        if not self._columns and not creates:
+            text = f"The table {name} does not exist. Create it, or give `create=True`."
+            raise ConnectorFailed(text, cause="invalid")
+        if key and self._columns:
+            with explaining(f"upsert into {name}", "`key` needs a unique index."):
+                conflict = f"ON CONFLICT ({quoted(*key)}) DO NOTHING"
+                database.run(f"EXPLAIN INSERT INTO {name} DEFAULT VALUES {conflict}")
+
+    def fit(self, type: EventType) -> None:
+        """Add the columns of a type. Raises ConnectorFailed if none of its events would fit."""
+        if not (fields := values.fields_of(type)):
+            return
+        required = [c.name for c in self._columns.values() if c.not_null and not c.has_default]
+        try:
+            for name in {*self._key, *required} - (fields.keys() - self._omitted):
+                raise Unfit(f"{self._name} needs a value for {name!r}: add that field to events.")
+            types = {n: values.type_of_field(k) for n, k in fields.items() if self._lacks(n)}
+            if self._columns or all(map(types.get, self._key)):
+                self._add({name: each for name, each in types.items() if each})
+        except (Unfit, InvalidOption) as error:
+            raise ConnectorFailed(str(error), cause="invalid") from None
+
+    def _lacks(self, name: str) -> bool:
+        return name not in self._columns and name not in self._omitted
+
+    def _add(self, types: dict[str, str]) -> None:
+        if not types:
+            return
+        if not self._creates:
+            text = f"{self._name} has no column {shortened(next(iter(types)), 100)!r}"
+            raise Unfit(f"{text}. Add it, give `create=True`, or name the field in `omit`.")
+        for name in types.keys() & _SYSTEM:
+            raise Unfit(f"{name!r} is a system column in PostgreSQL: rename the field.")
+        if len(self._columns) + len(types) > MOST_COLUMNS:
+            raise Unfit(f"{self._name} would have over {MOST_COLUMNS} columns: nest the fields.")
+        new, run = [f"{quoted(name)} {type}" for name, type in types.items()], self._database.run
+        if not self._columns:
+            key = f", PRIMARY KEY ({quoted(*self._key)})" if self._key else ""
+            run(LOCK, self._name)
+            run(f"CREATE TABLE IF NOT EXISTS {self._name} ({', '.join(new)}{key})")
+        run(f"ALTER TABLE {self._name} " + ", ".join(f"ADD IF NOT EXISTS {each}" for each in new))
+        self._columns = self._database.columns(self._name)
+
+    def arrays(self, batch: Batch) -> pa.RecordBatch | None:
+        """The events for `copy`, unless some need a look of their own."""
+        target, fields = target_of(batch.type), values.fields_of(batch.type)
+        if self._copies and fields and batch.tombstones is None and not target.is_dict:
+            with suppress(Exception):  # `rows` tells which event is the cause
+                arrays = zip(fields.items(), batch.columns.columns[2:], strict=True)
+                kept = ((n, kind, array) for (n, kind), array in arrays if n not in self._omitted)
+                made = {
+                    n: values.array_of(kind, array, self._columns[n]) for n, kind, array in kept
+                }
+                return pa.record_batch(made) or None
+        return None
+
+    def copy(self, arrays: pa.RecordBatch) -> None:
+        query = f"COPY {self._name} ({quoted(*arrays.schema.names)}) FROM STDIN (FORMAT csv)"
+        with self._database.cursor().copy(query.encode()) as copy:
+            for first in range(0, len(arrays), COPY_ROWS):
+                text = pa.BufferOutputStream()
+                pyarrow.csv.write_csv(arrays.slice(first, COPY_ROWS), text, _CSV)
+                copy.write(text.getvalue().to_pybytes())
+
+    def rows(self, batch: Batch) -> list[tuple[Row, bool] | str]:
+        """For `write`: each event's row and whether it deletes, or the reason why it has none."""
+        rows: list[tuple[Row, bool] | str] = []
+        if self._has_refused:
+            self._columns = self._database.columns(self._name)  # a person may have added one
+        self._has_refused, tombstones = False, batch.tombstones
+        for index, record in enumerate(values.records_of(batch)):
+            deletes = tombstones is not None and bool(tombstones[index])
+            try:
+                rows.append((self._row(record, deletes), deletes))
+            except (Unfit, InvalidOption) as error:
+                rows.append(str(error))
+                self._has_refused = True
+        return rows
+
+    def _row(self, record: dict[str, Any] | Exception, deletes: bool) -> Row:
+        if isinstance(record, Exception):
+            raise Unfit(str(record))
+        for name in self._key:
+            if record.get(name) is None:
+                raise Unfit(f"Its key {name!r} has no value.")
+        if deletes and not (record := {name: record[name] for name in self._key}):
+            raise Unfit("It is a tombstone, and the sink has no `key` to delete by.")
+        if not record.keys() <= self._columns.keys():
+            new = ((n, v) for n, v in record.items() if v is not None and self._lacks(n))
+            self._add({name: values.type_of_value(value) for name, value in new})
+        row = {
+            name: values.text_of(value, column)
+            for name, value in record.items()
+            if (column := self._columns.get(name)) and name not in self._omitted
+            if not (value is None and column.not_null and column.has_default)
+        }
+        if not row:
+            raise Unfit("It has no value for any column.")
+        return row
+
+    def write(self, rows: Sequence[Any]) -> None:
+        """Raises Unfit if they cannot be written together."""
+        for reason in (each for each in rows if isinstance(each, str)):
+            raise Unfit(reason)
+        if self._key:
+            return self._merge(rows)
+        # For the other columns, NULL is the same as no value. A view does not tell its defaults.
+        defaults = {c.name for c in self._columns.values() if c.has_default or not self._copies}
+        for _, group in groupby((row for row, _ in rows), defaults.intersection):
+            names = list(dict.fromkeys(chain.from_iterable(run := list(group))))
+            if self._copies:
+                arrays = [pa.array([row.get(n) for row in run], pa.string()) for n in names]
+                self.copy(pa.record_batch(arrays, names))
+            else:
+                self._insert(run)
+
+    def _merge(self, rows: Sequence[tuple[Row, bool]]) -> None:
+        """A statement cannot change a row twice, so the changes of each key are combined."""
+        deleted: dict[object, Row] = {}
+        latest: dict[object, Row] = {}
+        for row, deletes in rows:
+            earlier = latest.pop(key := tuple(map(row.get, self._key)), None)
+            (deleted if deletes else latest)[key] = earlier | row if earlier else row
+        shapes: dict[frozenset[str], list[Row]] = {}
+        for row in latest.values():
+            shapes.setdefault(frozenset(row), []).append(row)
+        keys, run = self._select(self._key), self._database.run
+        if len(shapes) + bool(deleted) > 1:  # which changes the order among keys
+            query = f"SELECT 1 FROM ({keys}) k GROUP BY {quoted(*self._key)} HAVING count(*) > 1"
+            if run(query, dumps([*(deleted | latest).values()]).decode()):
+                raise Unfit("One key has several spellings.")
+        if deleted:
+            query = f"DELETE FROM {self._name} WHERE ({quoted(*self._key)}) IN ({keys})"
+            run(query, dumps([*deleted.values()]).decode())
+        for names, group in shapes.items():
+            others = (n for n in names - {*self._key} if not self._columns[n].is_always_identity)
+            changes = ", ".join(f"{name} = excluded.{name}" for name in map(quoted, others))
+            action = f"UPDATE SET {changes}" if changes else "NOTHING"
+            self._insert(group, f"ON CONFLICT ({quoted(*self._key)}) DO {action}")
+
+    def _insert(self, rows: list[Row], conflict: str = "") -> None:
+        into = f"INSERT INTO {self._name} AS t ({quoted(*rows[0])}) OVERRIDING SYSTEM VALUE"
+        self._database.run(f"{into} {self._select(rows[0])} {conflict}", dumps(rows).decode())
+
+    def _select(self, names: Collection[str]) -> str:
+        """Of the rows in $1. It converts as COPY does, where a cast would cut long strings."""
+        columns = {quoted(name): self._columns[name] for name in names}
+        read = (f"{n} {'text' if c.base in values.JSONS else c.type}" for n, c in columns.items())
+        cast = ", ".join(f"{name}::{column.type}" for name, column in columns.items())
+        return f"SELECT {cast} FROM json_to_recordset($1::json) AS r({', '.join(read)})"
