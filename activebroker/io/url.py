@@ -16,6 +16,7 @@ from activebroker.core.errors import InvalidOption, suggestion
 
 T = TypeVar("T", bound=msgspec.Struct)
 FILE = "file"
+BUCKETS = "s3", "gs", "az"
 VARIABLE = "env"  # the scheme of a URL that is wholly `${NAME}`, until it is expanded
 WEB = ("http", "https")
 HIDDEN = "***"

@@ -19,7 +19,7 @@ from activebroker.io.driver.monitor import FIRST_WAIT, LONGEST_WAIT, is_final
 from activebroker.io.files.finisher import FinalSource
 from activebroker.io.schemes import source_at
 from activebroker.io.source import MeasurableSource
-from activebroker.io.url import FILE
+from activebroker.io.url import BUCKETS, FILE
 from activebroker.records import Block, Decoded
 from activebroker.records.inferred import keys_of
 from predicate_extract import TRUE, Field, Predicate
@@ -55,12 +55,12 @@ class Input(MeasurableSource):
 
     @property
     def is_endless(self) -> bool:
-        follow = self.url.options.get("follow", self.url.scheme != FILE)
+        follow = self.url.options.get("follow", self.url.scheme not in (FILE, *BUCKETS))
         return str(follow).lower() not in ("false", "0")
 
     @property
     def is_file(self) -> bool:
-        return self.url.scheme == FILE and self.inner.guarantee == "exactly once"
+        return self.url.scheme in (FILE, *BUCKETS) and self.inner.guarantee == "exactly once"
 
     @property
     def will_end(self) -> bool:

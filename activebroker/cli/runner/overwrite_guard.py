@@ -5,13 +5,12 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Iterable, Iterator
-from fnmatch import fnmatchcase
 from pathlib import Path
 
 from activebroker.core.errors import InvalidOption
 from activebroker.io import Url
-from activebroker.io.files.listing import Listing, is_stream, status
-from activebroker.io.url import FILE
+from activebroker.io.files.listing import Listing, is_found, is_stream, status
+from activebroker.io.url import BUCKETS, FILE
 
 
 def check_apart(inputs: Iterable[Url], flag: str, output: Url, stdout: int) -> None:
@@ -27,6 +26,10 @@ def check_apart(inputs: Iterable[Url], flag: str, output: Url, stdout: int) -> N
 
 
 def _overlap(input: Url, output: Url, stdout: int) -> bool:
+    if input.scheme in BUCKETS and (input.scheme, input.host) == (output.scheme, output.host):
+        is_one_server = input.options.get("endpoint") == output.options.get("endpoint")
+        part = f"part.{output.options.get('format', 'jsonl')}"
+        return is_one_server and is_found(Path(output.path, part).parts, Path(input.path).parts)
     if FILE not in (input.scheme, output.scheme):
         return (input.scheme, input.host, input.path) == (output.scheme, output.host, output.path)
     if input.scheme != output.scheme:
@@ -42,16 +45,7 @@ def _overlap(input: Url, output: Url, stdout: int) -> bool:
         return written.is_relative_to(read) or read.is_relative_to(written)
     if not written.is_relative_to(root := listing.root.resolve()):
         return False
-    return _matches(written.relative_to(root).parts, listing.path.relative_to(listing.root).parts)
-
-
-def _matches(names: tuple[str, ...], pattern: tuple[str, ...]) -> bool:
-    """Whether a path is found by a pattern, or is below a folder that is."""
-    if not pattern or not names:
-        return not pattern
-    if pattern[0] == "**":
-        return _matches(names, pattern[1:]) or _matches(names[1:], pattern)
-    return fnmatchcase(names[0], pattern[0]) and _matches(names[1:], pattern[1:])
+    return is_found(written.relative_to(root).parts, listing.path.relative_to(listing.root).parts)
 
 
 def _files(path: str, descriptor: int) -> Iterator[tuple[int, int]]:

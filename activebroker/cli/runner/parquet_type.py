@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from pathlib import Path
+from typing import Any
 
 import pyarrow as pa
 
@@ -32,7 +34,7 @@ def parquet_shape(
 ) -> Shape | None:
     """None if values have to tell."""
     tables = [each.batch for each in sample.blocks if isinstance(each, Columns)]
-    sources = [each.inner for each in inputs if isinstance(each.inner, FileSource)]
+    sources: list[Any] = [e.inner for e in inputs if e.is_file or isinstance(e.inner, FileSource)]
     if len(sources) < len(inputs) or any(
         len(e) and not isinstance(e, Columns) for e in sample.blocks
     ):
@@ -40,7 +42,14 @@ def parquet_shape(
     from activebroker.io.files.parquet_file import survey, with_integers  # slow to import
     from activebroker.io.files.parquet_folders import keys_of_digits
 
-    schemas, unusual = survey(paths := [path for each in sources for path in each.files()])
+    paths: list[Path] = []
+
+    def files() -> Iterator[Any]:
+        for file in (file for source in sources for file in source.files()):
+            paths.append(file if isinstance(file, Path) else Path(file.name))  # or in a bucket
+            yield file
+
+    schemas, unusual = survey(files())
     if not schemas and any(each.is_file for each in inputs):
         return None
     for table in tables:  # a pipe has no file

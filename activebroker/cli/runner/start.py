@@ -96,7 +96,7 @@ def start(
 def _check_exists(input: Input, reporter: Reporter) -> None:
     """A path that is misspelt must not cost the output its content."""
     source = input.inner
-    if isinstance(source, FileSource) and input.is_file and not source.files():
+    if input.is_file and not (isinstance(source, FileSource) and source.files()):
         input.sample(0, reporter.warn)
         input.end_sample()
 

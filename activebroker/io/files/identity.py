@@ -35,7 +35,7 @@ def reader_of(path: Path, shown: str, cursor: Cursor, options: Options) -> Reade
     try:
         if not matches(file, cursor):
             raise Replaced
-        if not _is_parquet(file, shown, options):
+        if not is_parquet(file, shown, options):
             return TextReader(file, shown, cursor, options)
         from activebroker.io.files.parquet_folders import warn_of_table
         from activebroker.io.files.parquet_reader import ParquetReader  # slow to import
@@ -65,7 +65,7 @@ def first_cursor(path: Path, shown: str, name: str, options: Options) -> Cursor 
         cursor = Cursor(name, inode=str(seen.st_ino), mtime=seen.st_mtime_ns)
         if formats.is_undecided(read_at(file, 0, formats.MAGIC)):
             return None
-        if _is_parquet(file, shown, options):
+        if is_parquet(file, shown, options):
             is_whole = read_at(file, max(4, seen.st_size - 4), 4) == b"PAR1"
             return replace(cursor, head=_footer(file)) if is_whole else None
         head = head_of(file)
@@ -154,7 +154,7 @@ def _extent(file: FileIO, most: int) -> tuple[int, bytes, bool]:
     return size, tail, bool(content.read(1))
 
 
-def _is_parquet(file: FileIO, shown: str, options: Options) -> bool:
+def is_parquet(file: FileIO, shown: str, options: Options) -> bool:
     head = read_at(file, 0, formats.MAGIC)
     if formats.compression_of(head) != "none":
         return False

@@ -7,7 +7,8 @@ import logging
 import os
 import re
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from fnmatch import fnmatchcase
 from functools import lru_cache
 from itertools import takewhile
 from pathlib import Path
@@ -45,11 +46,7 @@ class Listing:
                 found.update(self._below(name.rstrip("/")))
             elif stat.S_ISREG(seen.st_mode):
                 found[name] = seen
-        for name in found:
-            if "=" in name and by_name(name)[1] not in ("parquet", None):
-                keys = (each.partition("=")[0] for each in name.split("/")[:-1] if "=" in each)
-                _warn_of_folders(self.path, ", ".join(keys))
-                break
+        warn_of_folders(self.path, found)
         return found
 
     def _below(self, folder: str) -> Iterator[tuple[str, os.stat_result]]:
@@ -69,8 +66,26 @@ def shown(name: str | Path) -> str:
     return os.fsencode(name).decode(errors="backslashreplace")
 
 
+def is_found(names: tuple[str, ...], pattern: tuple[str, ...]) -> bool:
+    """Whether a path is found by a pattern, or is below a folder that is."""
+    if not pattern or not names:
+        return not pattern
+    if pattern[0] == "**":
+        return is_found(names, pattern[1:]) or is_found(names[1:], pattern)
+    fits = names[0] == pattern[0] or fnmatchcase(names[0], pattern[0])
+    return fits and is_found(names[1:], pattern[1:])
+
+
+def warn_of_folders(path: Path | str, names: Iterable[str]) -> None:
+    for name in names:
+        if "=" in name and by_name(name)[1] not in ("parquet", None):
+            keys = (each.partition("=")[0] for each in name.split("/")[:-1] if "=" in each)
+            _warn_of_folders(path, ", ".join(keys))
+            break
+
+
 @lru_cache(maxsize=256)  # once
-def _warn_of_folders(path: Path, keys: str) -> None:
+def _warn_of_folders(path: Path | str, keys: str) -> None:
     if keys:
         text = "In %s, folders are named by values of %s. Only Parquet gets these as columns."
         log.warning(text, shown(path), shown(keys))

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from typing import IO
+from urllib.parse import unquote
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from activebroker.io.files.parquet_folders import partitions_of
+from activebroker.io.files.parquet_folders import Partition, partitions_of
 from activebroker.records.nanoseconds import has_nanoseconds, in_microseconds
 from activebroker.records.nesting import leaf_types
 from activebroker.records.nesting import leaves as leaves_of
@@ -45,8 +46,15 @@ class ParquetFile:
         fields = map(pa.Field.with_name, schema, distinct(schema.names))
         self.schema: pa.Schema = pa.schema(fields, schema.metadata)
         is_path = isinstance(file.name, str | Path)  # a pipe's spool has a descriptor
-        found = partitions_of(Path(file.name)) if is_path else []
-        self.partitions = [each for each in found if each.key not in self.schema.names]
+        types = getattr(file, "folder_types", None)  # of a `RemoteFile`
+        found = partitions_of(Path(file.name), types) if is_path else []
+        # Our sink notes the keys whose folder for None stands for the empty string.
+        empty = [*map(unquote, (schema.metadata or {}).get(b"activebroker.empty", b"").split(b"/"))]
+        self.partitions = [
+            Partition(e.key, "", pa.string()) if e.text is None and e.key in empty else e
+            for e in found
+            if e.key not in self.schema.names
+        ]
 
     def whole_schema(self) -> pa.Schema:
         """With the columns of `partitions`."""
@@ -92,15 +100,16 @@ def distinct(names: list[str]) -> list[str]:
     return list(found)
 
 
-def survey(paths: Sequence[Path]) -> tuple[list[pa.Schema], dict[str, pa.Array]]:
+def survey(paths: Iterable[Path | IO[bytes]]) -> tuple[list[pa.Schema], dict[str, pa.Array]]:
     """The schemas of some files, and by column some values that `needs_more` finds. There are no
     schemas if a file is not Parquet."""
     schemas: list[pa.Schema] = []
     found: dict[str, pa.Array] = {}
     left = MOST_SEARCHED
     for path in paths:
-        with suppress(*UNREADABLE), path.open("rb") as stream:  # the source reports those
-            if stream.read(4) not in (b"PAR1", b""):
+        # The source reports those errors.
+        with suppress(*UNREADABLE), path.open("rb") if isinstance(path, Path) else path as stream:
+            if not getattr(stream, "is_parquet", False) and stream.read(4) not in (b"PAR1", b""):
                 return [], {}
             file = ParquetFile(stream)
             if (schema := file.whole_schema()) not in schemas:

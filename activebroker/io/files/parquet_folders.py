@@ -63,22 +63,22 @@ class Partition(NamedTuple):
         return pa.array([self.text])
 
 
-def partitions_of(path: Path) -> list[Partition]:
-    """Those of the folders that a file is in."""
+def partitions_of(path: Path, types: Mapping[str, pa.DataType] | None = None) -> list[Partition]:
+    """Those of the folders that a file is in. Without `types`, the folders on disk give them."""
     folders = list(takewhile(lambda each: _PARTITION.fullmatch(each.name), path.parents))
     if not folders:
         return []
-    root = folders[-1].parent
-    types = _types(root, root.stat().st_mtime_ns, len(folders))
+    if types is None:
+        root = folders[-1].parent
+        types = _types(root, root.stat().st_mtime_ns, len(folders))
     found = dict(_pair(each.name) for each in reversed(folders))
     return [Partition(key, text, _type_of({text}, types.get(key))) for key, text in found.items()]
 
 
 def keys_of_digits(paths: Iterable[Path]) -> set[str]:
     """Those whose folders all spell integers, with leading zeros or not."""
-    found = {
-        each for folder in {e.parent: e for e in paths}.values() for each in partitions_of(folder)
-    }
+    one_of_each = {path.parent: path for path in paths}.values()
+    found = {each for path in one_of_each for each in partitions_of(path, {})}
     others = {each.key for each in found if not _DIGITS.fullmatch(each.text or "0")}
     return {each.key for each in found} - others
 
@@ -131,8 +131,18 @@ def _decided(predicate: Predicate, target: Target, values: dict[str, Any]) -> Pr
 
 @lru_cache(maxsize=64)
 def _types(root: Path, _modified: int, depth: int) -> dict[str, pa.DataType]:
+    return _types_of(_pairs(root, depth))
+
+
+def types_in(names: Iterable[str]) -> dict[str, pa.DataType]:
+    """Of the columns in the folders of these files."""
+    folders = {folder for name in names if "=" in name for folder in name.split("/")[:-1]}
+    return _types_of(map(_pair, filter(_PARTITION.fullmatch, folders)))
+
+
+def _types_of(pairs: Iterable[tuple[str, str | None]]) -> dict[str, pa.DataType]:
     texts: dict[str, set[str | None]] = {}
-    for key, text in _pairs(root, depth):
+    for key, text in pairs:
         texts.setdefault(key, set()).add(text)
     return {key: _type_of(own, None) for key, own in texts.items()}
 

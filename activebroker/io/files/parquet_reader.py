@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
-from io import FileIO
+from io import FileIO, IOBase
 
 import pyarrow as pa
 from msgspec.structs import replace
@@ -16,6 +15,7 @@ from activebroker.io.files.parquet_file import UNREADABLE, ParquetFile, distinct
 from activebroker.io.files.parquet_folders import with_values
 from activebroker.io.files.positions import Cursor
 from activebroker.io.files.reader import CHUNK, NO_RECORDS, Demand, Piece, Reader
+from activebroker.io.files.remote import RemoteFile, status_of
 from activebroker.io.files.row_groups import RowGroups
 from activebroker.io.files.text_reader import about
 from activebroker.log.pruning import may_match
@@ -23,12 +23,13 @@ from activebroker.records import Columns, column_names
 from activebroker.records.target import target_of
 
 FIRST_ROWS, MOST_ROWS = 16, 1 << 16  # of a batch
+FETCHED = 16 << 20  # bytes of small row groups that are fetched together
 
 
 class ParquetReader(Reader):
     def __init__(self, file: FileIO, shown: str, cursor: Cursor) -> None:
         super().__init__(file, shown, cursor)
-        self._seen = os.fstat(file.fileno())
+        self._seen = status_of(file)
         with reading(shown), about(shown):
             try:
                 self._file = ParquetFile(file)
@@ -39,6 +40,7 @@ class ParquetReader(Reader):
         self._group, self._end = -1, 0  # the current row group, and the row after it
         self._row = 0  # that its batches have come to
         self._batches: Iterator[pa.RecordBatch] | None = None
+        self._fetched: set[int] = set()  # row groups
 
     def read(self, demand: Demand, final: bool) -> Piece:
         with reading(self.shown), about(self.shown):
@@ -72,6 +74,7 @@ class ParquetReader(Reader):
                 return Piece(NO_RECORDS, 0, True, metadata.num_rows - offset)
             if not self._groups.may_match(self._group, Demand(demand.type, rest)):
                 return Piece(NO_RECORDS, 0, False, self._end - offset)
+            self._fetch(self.file, Demand(demand.type, rest))
             self._batches = self._parquet.reader.iter_batches(
                 FIRST_ROWS, [self._group], self._needed(demand.type), use_threads=False
             )
@@ -92,6 +95,19 @@ class ParquetReader(Reader):
         for key, value in constants.items():
             batch = batch.append_column(key, value.take(pa.repeat(0, len(batch))))
         return Piece(Columns(batch), size, False)
+
+    def _fetch(self, file: IOBase, demand: Demand) -> None:
+        """Tell a remote file the needed columns of this row group, and of the next wanted ones."""
+        if not isinstance(file, RemoteFile) or self._group in self._fetched:
+            return
+        ranges: list[tuple[int, int]] = []
+        self._fetched, leaves, size = set(), self._needed(demand.type), 0
+        for group in range(self._group, self._parquet.num_row_groups):
+            if size < FETCHED and self._groups.may_match(group, demand):
+                ranges += (own := list(self._groups.ranges(group, leaves)))
+                size += sum(end - start for start, end in own)
+                self._fetched.add(group)
+        file.expect(ranges)
 
     def _in_utc(self, batch: pa.RecordBatch, type: EventType) -> pa.RecordBatch:
         """INT96 does not say that it is in UTC, which a field with a time zone needs to know."""

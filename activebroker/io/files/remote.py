@@ -14,6 +14,9 @@ class RemoteFile(RawIOBase):
     seen: os.stat_result
     folder_types: Mapping[str, pa.DataType]  # of the columns in the names of folders
 
+    def readable(self) -> bool:
+        return True
+
     def expect(self, ranges: Iterable[tuple[int, int]]) -> None:
         """These bytes are read next, instead of those that were expected."""
 

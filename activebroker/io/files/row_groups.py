@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -29,6 +30,13 @@ class RowGroups:
         raw = (name for name in demand.type.raw_fields if name in names)
         known = [each for name in raw if (each := self._statistics(group, demand.type, name))]
         return may_match(demand.predicate, demand.type, (), known)
+
+    def ranges(self, group: int, leaves: list[int] | None) -> Iterator[tuple[int, int]]:
+        """Where these columns of a row group begin and end in the file."""
+        stated = self._metadata.row_group(group)
+        for chunk in map(stated.column, leaves or range(stated.num_columns)):
+            start = chunk.dictionary_page_offset or chunk.data_page_offset
+            yield start, start + chunk.total_compressed_size
 
     def _statistics(self, group: int, type: EventType, name: str) -> ColumnStatistics | None:
         """Of a field whose values are those of its column, without any conversion."""

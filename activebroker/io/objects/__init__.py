@@ -8,5 +8,6 @@ if find_spec("obstore") is None:
     raise MissingExtra(f"Object storage needs the package obstore. {with_extra('s3')}")
 
 from activebroker.io.objects.sink import ObjectSink
+from activebroker.io.objects.source import ObjectSource
 
-__all__ = ["ObjectSink"]
+__all__ = ["ObjectSink", "ObjectSource"]

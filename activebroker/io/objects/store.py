@@ -57,6 +57,8 @@ class Bucket:
                 f"Expected {url.scheme}://BUCKET/PREFIX, got {url}. Name a server with endpoint=, "
                 "and keys with access_key_id= and secret_access_key=."
             )
+        if re.search(r"(^|/)\.{0,2}/|(^|/)\.\.?$|[\0-\x1f\x7f]", url.path):
+            raise InvalidOption(f"{url!r}: a key cannot have //, /./, /../ or a control character.")
         own = {k: v for k, v in url.options.items() if k in StoreOptions.__struct_fields__}
         self.url, self._options = url, replace(url, options=own).settings(StoreOptions)
         if not re.match(r"https?://[^/\s]\S*$|\$\{", self._options.endpoint or "${"):

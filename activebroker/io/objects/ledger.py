@@ -1,0 +1,87 @@
+"""Which objects a source has read, and which it reads next.
+
+Keys arrive in any order, and so do modification times, since S3 dates an object from the start of
+its upload. So a position has the id of each recent object, and a time that covers the older ones.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+
+import msgspec
+
+from activebroker.core import decoding
+from activebroker.core.errors import Cause, ConnectorFailed
+from activebroker.io.files.listing import order
+from activebroker.io.files.positions import Cursor
+from activebroker.io.objects.listing import Version
+from activebroker.io.source import Position
+
+VERSION = 1
+ID = 8  # bytes
+PLANNED = 1024  # objects at a time
+STRIDE = 1 << 32  # sequence numbers of an object: one that vanishes changes those of no other
+
+
+class Stored(msgspec.Struct):
+    """An object is taken once it is in a plan."""
+
+    version: int = VERSION
+    plan: bytes = b""  # the ids of the current object and the next ones
+    seq: int = 0  # of the next record
+    cursor: Cursor | None = None  # in the current object
+    floor: int = -1  # seconds: objects that are no newer are taken
+    next_floor: int = -1  # the same for the keys up to `last`
+    last: str = ""
+    recent: bytes = b""  # the ids of the other objects that are taken
+
+
+class Ledger:
+    def __init__(self, position: Position, lateness: float) -> None:
+        if position and position["version"] > VERSION:
+            text = "The position in the bucket was saved by a later release: upgrade activebroker."
+            raise ConnectorFailed(text, cause=Cause.NEWER_FORMAT)
+        self.at, self._lateness = decoding.convert(position or {}, Stored), lateness
+        self.listed: dict[bytes, Version] = {}
+        self.due: deque[Version] = deque()  # not taken yet
+        self.has_listed = False
+        self._recent: list[Version] = []
+
+    def position(self) -> Position:
+        return msgspec.to_builtins(self.at, builtin_types=(bytes,))
+
+    def update(self, listed: dict[bytes, Version]) -> None:
+        """Take in a whole listing: the first, or another when nothing is due."""
+        at, recent = self.at, set(ids(self.at.recent))
+        if self.has_listed:  # exact, however long an upload took
+            new = [listed[id] for id in listed.keys() - self.listed.keys() - recent]
+        else:
+            new = [e for e in listed.values() if e.id not in recent and not self._is_covered(e)]
+        self.listed, self.has_listed = listed, True
+        self._recent = [listed[id] for id in recent if id in listed]
+        self.due = deque(sorted(new, key=lambda each: order(each.key)))
+        if new and not at.last:
+            newest = max(each.modified for each in new)  # in case this clock is ahead
+            at.next_floor = max(at.floor, min(newest, int(time.time() - self._lateness)) - 1)
+
+    def plan(self) -> None:
+        at, taken = self.at, [self.due.popleft() for _ in range(min(PLANNED, len(self.due)))]
+        at.plan, at.last = b"".join(e.id for e in taken), max(at.last, taken[-1].key, key=order)
+        self._recent += [each for each in taken if each.modified > at.next_floor]
+        if not self.due:
+            at.floor, at.last = at.next_floor, ""
+        at.recent = b"".join([each.id for each in self._recent if each.modified > at.floor])
+
+    def advance(self) -> None:
+        """To the next object of the plan."""
+        at = self.at
+        at.plan, at.cursor, at.seq = at.plan[ID:], None, at.seq - at.seq % STRIDE + STRIDE
+
+    def _is_covered(self, version: Version) -> bool:
+        at, time = self.at, version.modified
+        return time <= at.floor or (time <= at.next_floor and order(version.key) <= order(at.last))
+
+
+def ids(joined: bytes) -> list[bytes]:
+    return [joined[at : at + ID] for at in range(0, len(joined), ID)]

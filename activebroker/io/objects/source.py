@@ -1,0 +1,201 @@
+"""The source of objects. It lists them, commits a plan, and reads its objects as files are read.
+
+The plan is committed first, so that records keep their numbers after a crash, whatever has been
+uploaded or deleted since.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing
+from io import FileIO
+from typing import Annotated, cast
+
+from msgspec import Meta
+
+from activebroker.core.errors import ConnectorFailed
+from activebroker.io.connector import Context
+from activebroker.io.failures import reading
+from activebroker.io.files.formats import by_name
+from activebroker.io.files.identity import is_parquet
+from activebroker.io.files.listing import warn_of_folders
+from activebroker.io.files.parquet_folders import types_in
+from activebroker.io.files.parquet_reader import ParquetReader
+from activebroker.io.files.positions import Cursor
+from activebroker.io.files.reader import NO_RECORDS, Demand, Options, Piece, Reader
+from activebroker.io.files.text_reader import TextReader
+from activebroker.io.objects.ledger import ID, Ledger, ids
+from activebroker.io.objects.listing import Version, pages
+from activebroker.io.objects.object_file import ObjectFile
+from activebroker.io.objects.store import Bucket
+from activebroker.io.source import MeasurableSource, Position, Records
+from activebroker.io.url import Url
+from predicate_extract import TRUE, Predicate
+
+log = logging.getLogger(__name__)
+REQUESTS = 16  # at a time, and objects that are fetched ahead
+LISTED = 5000  # objects a second, on average, by a source that follows
+
+
+class ObjectOptions(Options, frozen=True):
+    poll: Annotated[float, Meta(gt=0)] = 5.0
+    lateness: Annotated[float, Meta(ge=0, le=1e12)] = 3600.0
+
+
+class ObjectSource(MeasurableSource):
+    """Reads a key, a prefix or a pattern as one partition; see docs/guide/object-storage.md."""
+
+    guarantee = "exactly once"
+
+    def __init__(self, url: Url) -> None:
+        super().__init__(url)
+        self._bucket = Bucket(url)
+        self._options = self._bucket.settings(ObjectOptions)
+        self._predicate: Predicate = TRUE
+        self._pool: ThreadPoolExecutor | None = None
+        self._files: dict[bytes, ObjectFile] = {}
+        self._reader: Reader | None = None
+
+    def open(self, context: Context, positions: Mapping[str, Position]) -> None:
+        self.close()
+        self._type, self._ledger = context.type, Ledger(positions.get(""), self._options.lateness)
+        self._connect()
+        self._listing: Iterator[bool] | None = self._list()
+        self._listed_at = 0.0
+        self._awaited: Position = None  # has a plan that is not known to be committed
+        self._measured: Future[Collection[str]] | None = None
+
+    def files(self) -> Iterator[ObjectFile]:
+        """Those of the last listing, in turn, for their schemas. The source is closed."""
+        versions = list(self._ledger.listed.values())
+        with closing(self):
+            self._connect()
+            for index in range(len(versions)):
+                yield (file := self._fetch(versions[index : index + REQUESTS]))
+                if file.error is not None:
+                    raise ConnectorFailed(f"{file.error}. Run it again.", cause="unreadable")
+
+    def want(self, predicate: Predicate) -> None:
+        self._predicate = predicate
+
+    def measure(self, partitions: Collection[str]) -> Future[Collection[str]]:
+        self._measured = Future()
+        return self._measured
+
+    def read(self, timeout: float) -> Sequence[Records] | None:
+        ledger, options = self._ledger, self._options
+        if self._measured is not None and (ledger.at.plan or ledger.due or not options.follow):
+            self._measured.set_result(("",))
+            self._measured = None
+        if self._listing is not None:
+            if next(self._listing, False):
+                return [] if options.follow else [Records("", NO_RECORDS, ledger.position())]
+            self._listing = None
+        elif self._awaited is not None:
+            time.sleep(min(timeout, 0.005))
+            return []
+        elif ledger.at.plan:
+            return [self._records()]
+        if ledger.due and not ledger.at.plan:
+            ledger.plan()
+        if ledger.at.plan:
+            self._awaited = ledger.position()
+            return [Records("", NO_RECORDS, self._awaited, urgent=True)]
+        if not options.follow:
+            return None
+        pause = min(options.poll, 1) if self._measured else options.poll
+        pause = max(pause, len(ledger.listed) / LISTED)
+        if (left := self._listed_at + pause - time.monotonic()) <= timeout:
+            self._listing = self._list()
+        time.sleep(max(0, min(left, timeout)))
+        return []
+
+    def commit(self, positions: Mapping[str, Position]) -> None:
+        if positions.get("") == self._awaited:
+            self._awaited = None
+
+    def close(self) -> None:
+        if self._pool is not None:
+            self._pool.shutdown(wait=False, cancel_futures=True)
+        self._pool, self._reader, self._files = None, None, {}
+
+    def _connect(self) -> None:
+        self._store = self._bucket.connect()
+        self._pool = ThreadPoolExecutor(REQUESTS, "activebroker objects")
+
+    def _list(self) -> Iterator[bool]:
+        """A step for each page, so that `read` returns soon."""
+        ledger, asked = self._ledger, self._measured
+        listed: dict[bytes, Version] = {}
+        for number, page in enumerate(pages(self._bucket, self._store)):
+            listed |= {each.id: each for each in page}
+            if listed or number >= 10:  # else the first read reports a pattern that is misspelt
+                yield True
+        if not (listed or ledger.at.seq or self._options.follow):
+            text = f"No object with content matches {self.url}. With follow=true, a source waits."
+            raise ConnectorFailed(text, cause="no_file", path=str(self.url))
+        ledger.update(listed)
+        if gone := sum(id not in listed for id in ids(ledger.at.plan)):
+            log.warning("In %s, %d unread objects were replaced or deleted.", self.url, gone)
+        if ledger.due or ledger.at.plan:
+            self._folder_types = types_in(each.key for each in listed.values())
+            warn_of_folders(str(self.url), (each.key for each in ledger.due))
+        elif asked is not None and asked is self._measured:  # from before the listing began
+            asked.set_result(())
+            self._measured = None
+        self._listed_at = time.monotonic()
+
+    def _records(self) -> Records:
+        ledger, at, first = self._ledger, self._ledger.at, self._ledger.at.seq
+        piece, origin, part = Piece(NO_RECORDS, 0, True), "", 0.0
+        if at.plan[:ID] in ledger.listed:
+            ahead = map(ledger.listed.get, ids(at.plan[: ID * REQUESTS]))
+            origin = (file := self._fetch(list(filter(None, ahead)))).name
+            try:
+                piece = self._piece(file)
+            except (FileNotFoundError, FileExistsError):
+                text = f"{origin} was replaced or deleted before it was read to its end."
+                if not self._options.follow:
+                    text += " Resume the source to continue with the objects that are there now."
+                    raise ConnectorFailed(text, cause="replaced", path=origin) from None
+                log.warning("%s", text)
+        if piece.is_last or self._reader is None:
+            self._reader = None
+            ledger.advance()
+        else:
+            at.seq += len(piece.block) + piece.skipped
+            at.cursor, part = self._reader.cursor, min(1, self._reader.progress())
+        left = (len(at.plan) // ID + len(ledger.due) - part) / max(1, len(ledger.listed))
+        progress = None if self._options.follow else max(0, 1 - left)
+        place = "", piece.block, ledger.position(), first
+        return Records(*place, origin=origin, complete=not piece.skipped, progress=progress)
+
+    def _piece(self, file: ObjectFile) -> Piece:
+        try:
+            with reading(file.name):
+                if self._reader is None:
+                    given = cast(FileIO, file), file.name, self._ledger.at.cursor or Cursor("")
+                    if file.is_parquet or is_parquet(*given[:2], self._options):
+                        self._reader = ParquetReader(*given)
+                    else:
+                        self._reader = TextReader(*given, self._options)
+                return self._reader.read(Demand(self._type, self._predicate), final=True)
+        finally:
+            if file.error is not None:  # whatever the reader has made of it
+                raise file.error from None
+
+    def _fetch(self, versions: list[Version]) -> ObjectFile:
+        """Returns the file of the first."""
+        self._files = {e.id: self._files.get(e.id) or self._file(e) for e in versions}
+        return self._files[versions[0].id]
+
+    def _file(self, version: Version) -> ObjectFile:
+        assert self._pool is not None
+        _, format, compression = by_name(version.key)
+        by_footer = (self._options.format or format) == "parquet" and compression == "none"
+        file = ObjectFile(self._bucket, self._store, self._pool, version, by_footer)
+        file.folder_types = self._folder_types
+        return file
