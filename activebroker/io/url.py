@@ -18,6 +18,7 @@ T = TypeVar("T", bound=msgspec.Struct)
 FILE = "file"
 BUCKETS = "s3", "gs", "az"
 VARIABLE = "env"  # the scheme of a URL that is wholly `${NAME}`, until it is expanded
+POSTGRESQL = ("postgres", "postgresql")
 WEB = ("http", "https")
 HIDDEN = "***"
 _SHORTEST = 6  # characters of what only may be a secret; hiding "1" would garble a message
@@ -125,7 +126,9 @@ class Url:
 
     def _secrets(self) -> Iterable[str]:
         # A user without a password is a token.
-        found = [self.user if self.password is None else self.password]
+        found = [
+            self.user if self.password is None and self.scheme not in POSTGRESQL else self.password
+        ]
         possible = [self.path, *re.split("[/?&=]", self.path)] if self.scheme in WEB else []
         possible += map(unquote, possible.copy())
         for name, value in _leaves(self.options):
@@ -135,13 +138,17 @@ class Url:
         return filter(None, found + [each for each in possible if len(each) >= _SHORTEST])
 
     def __str__(self) -> str:
+        # Connectors and lookup tables are named by this string, and a database has many tables.
+        parts = [str(self.options[name]) for name in ("schema", "table") if name in self.options]
+        has_table = self.scheme in (*POSTGRESQL, VARIABLE) and "table" in self.options
+        table = f"?table={'.'.join(parts)}" * has_table
         if self.scheme in (FILE, VARIABLE):
-            return self.path or self.host
+            return self.path or self.host + table
         login = "" if self.user is None else f"{HIDDEN}@"
         if self.password is not None:
             login = f"{self.user}:{HIDDEN}@"
         path = HIDDEN if self.path and self.scheme in WEB else self.path
-        return f"{self.scheme}://{login}{self.host}/{path}"
+        return f"{self.scheme}://{login}{self.host}/{path}{table}"
 
     def __repr__(self) -> str:
         return f"Url({str(self)!r})"

@@ -19,7 +19,7 @@ from activebroker.io.driver.monitor import FIRST_WAIT, LONGEST_WAIT, is_final
 from activebroker.io.files.finisher import FinalSource
 from activebroker.io.schemes import source_at
 from activebroker.io.source import MeasurableSource
-from activebroker.io.url import BUCKETS, FILE
+from activebroker.io.url import BUCKETS, FILE, POSTGRESQL
 from activebroker.records import Block, Decoded
 from activebroker.records.inferred import keys_of
 from predicate_extract import TRUE, Field, Predicate
@@ -55,7 +55,8 @@ class Input(MeasurableSource):
 
     @property
     def is_endless(self) -> bool:
-        follow = self.url.options.get("follow", self.url.scheme not in (FILE, *BUCKETS))
+        ends = self.url.scheme in (FILE, *BUCKETS, *POSTGRESQL)
+        follow = self.url.options.get("follow", not ends or "increasing" in self.url.options)
         return str(follow).lower() not in ("false", "0")
 
     @property

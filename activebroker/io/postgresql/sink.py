@@ -94,7 +94,7 @@ class PostgresSink(Sink):
         with explaining(f"write to {self._name}"):
             self._begin()
             self._table.fit(batch.type)
-            if (arrays := self._table.arrays(batch)) is not None:
+            if self._table.copies and (arrays := self._table.arrays(batch)):
                 return list(self._bisect(self._table.copy, arrays, 0))
             return list(self._bisect(self._table.write, self._table.rows(batch), 0))
 

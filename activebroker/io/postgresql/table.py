@@ -33,7 +33,7 @@ class Table:
         self._database, self._name, self._key, self._creates = database, name, key, creates
         self._columns = database.columns(name)
         self._omitted = {*omitted, *(c.name for c in self._columns.values() if c.is_generated)}
-        self._copies = not key and not database.run(_NO_COPY, name)
+        self.copies = not key and not database.run(_NO_COPY, name)
         self._has_refused = False
         if not self._columns and not creates:
             text = f"The table {name} does not exist. Create it, or give `create=True`."
@@ -79,9 +79,9 @@ class Table:
         self._columns = self._database.columns(self._name)
 
     def arrays(self, batch: Batch) -> pa.RecordBatch | None:
-        """The events for `copy`, unless some need a look of their own."""
+        """The events by columns, unless some need a look of their own."""
         target, fields = target_of(batch.type), values.fields_of(batch.type)
-        if self._copies and fields and batch.tombstones is None and not target.is_dict:
+        if fields and batch.tombstones is None and not target.is_dict:
             with suppress(Exception):  # `rows` tells which event is the cause
                 arrays = zip(fields.items(), batch.columns.columns[2:], strict=True)
                 kept = ((n, kind, array) for (n, kind), array in arrays if n not in self._omitted)
@@ -101,6 +101,12 @@ class Table:
 
     def rows(self, batch: Batch) -> list[tuple[Row, bool] | str]:
         """For `write`: each event's row and whether it deletes, or the reason why it has none."""
+        if (arrays := self.arrays(batch)) and not any(arrays[n].null_count for n in self._key):
+            names, texts = (
+                arrays.schema.names,
+                (e.cast("string").to_pylist() for e in arrays.columns),
+            )
+            return [(dict(zip(names, e, strict=True)), False) for e in zip(*texts, strict=True)]
         rows: list[tuple[Row, bool] | str] = []
         if self._has_refused:
             self._columns = self._database.columns(self._name)  # a person may have added one
@@ -142,10 +148,10 @@ class Table:
         if self._key:
             return self._merge(rows)
         # For the other columns, NULL is the same as no value. A view does not tell its defaults.
-        defaults = {c.name for c in self._columns.values() if c.has_default or not self._copies}
+        defaults = {c.name for c in self._columns.values() if c.has_default or not self.copies}
         for _, group in groupby((row for row, _ in rows), defaults.intersection):
             names = list(dict.fromkeys(chain.from_iterable(run := list(group))))
-            if self._copies:
+            if self.copies:
                 arrays = [pa.array([row.get(n) for row in run], pa.string()) for n in names]
                 self.copy(pa.record_batch(arrays, names))
             else:

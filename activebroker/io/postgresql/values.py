@@ -17,9 +17,10 @@ import pyarrow as pa
 
 from activebroker.events import Batch, EventType
 from activebroker.events.columns.containers import OptionalKey
-from activebroker.events.columns.json_text import ParsedValue, dumps
+from activebroker.events.columns.json_text import ParsedValue, dumps, loads
 from activebroker.events.columns.kinds import KIND, Kind
 from activebroker.events.columns.scalars import Bool, Dated, Float, Int, Str
+from activebroker.events.columns.temporal import timestamp_of_number
 from activebroker.events.columns.values import Either
 from activebroker.events.match import Match
 from activebroker.io.postgresql.database import Column
@@ -30,6 +31,7 @@ from activebroker.records.target import Unfit, target_of
 from activebroker.records.verbatim import with_digits
 
 JSONS, TIMES = ("json", "jsonb"), ("date", "timestamp", "timestamptz")
+_OFFSET = re.compile(r"[\d-]+[T ][\d:.]+ ?[+-]\d")
 # By the kind that a column's metadata names, or else by its Arrow type.
 _TYPES = {
     "string": "text",
@@ -98,6 +100,8 @@ def _record(content: Any) -> dict[str, Any]:
 
 def text_of(value: Any, column: Column) -> str | None:
     """Raises Unfit."""
+    if type(value) is str and column.base == "text" and value.isprintable():
+        return value
     try:
         text = None if value is None else _text(value, column.base, column.is_array)
         if text and b"\0" in text.encode():
@@ -110,18 +114,20 @@ def text_of(value: Any, column: Column) -> str | None:
 def _text(value: Any, base: str, is_array: bool) -> str:
     if base in JSONS and not is_array:
         return dumps(plain(value)).decode()
-    if isinstance(value, float):  # `plain` has no NaN
-        return float.__repr__(value).removesuffix(".0")
+    if type(value) in (int, float, msgspec.Raw):  # `plain` has no NaN
+        text = bytes(value).decode() if type(value) is msgspec.Raw else repr(value)
+        if base.startswith("timestamp"):
+            return timestamp_of_number(loads(text)).isoformat()
+        return text.removesuffix(".0") if base.startswith("int") else text
     if is_array and isinstance(items := value if type(value) is list else plain(value), list):
         return "{" + ",".join(_item(item, base) for item in items) + "}"
     if not isinstance(value := plain(value), str):
-        text = dumps(value).decode()
-        return text.removesuffix(".0") if base.startswith("int") else text
+        return dumps(value).decode()
     if base == "bytea":
         return "\\x" + base64.b64decode(value, validate=True).hex()
     if base == "interval" and value.startswith("-P"):
         return re.sub(r"[\d.]+", r"-\g<0>", value[1:])
-    if base == "timestamp" and re.search(r":.*[+-][\d:]+$", value):  # it would ignore the offset
+    if base == "timestamp" and _OFFSET.match(value):  # which the server would ignore
         return datetime.fromisoformat(value).astimezone(UTC).isoformat()
     return value
 

@@ -11,6 +11,7 @@ from activebroker.events import Batch, EventType
 from activebroker.io import Context, Sink, Url
 from activebroker.io.driver.monitor import FIRST_WAIT, Monitor, is_final
 from activebroker.io.schemes import sink_at
+from activebroker.io.url import POSTGRESQL
 from activebroker.node.inputs import Input
 from activebroker.protocol.specs import ConnectorSpec
 from activebroker.runtime.connectors.factory import OWN, unpack
@@ -61,7 +62,7 @@ class SinkTarget:
     def warn_of_tombstones(self, batch: Batch) -> None:
         if batch.tombstones is not None and not self._had_tombstone:
             self._had_tombstone = True
-            if self.opened.url.scheme not in ("kafka", "postgres", "postgresql"):
+            if self.opened.url.scheme not in ("kafka", *POSTGRESQL):
                 log.warning(
                     "%r (%s) gets tombstones. Of the built-in sinks, only Kafka's and "
                     "PostgreSQL's delete; others write them as ordinary records. To leave them "
