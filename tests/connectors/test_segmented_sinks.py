@@ -20,14 +20,18 @@ import pydantic
 import pytest
 from brokers_for_tests import until
 from file_calls_for_tests import Row, Writing, read, type_of
+from s3_for_tests import KEYS, READ_ONLY
+from snippets_for_tests import run_recipe
 
 import activebroker as ab
+from activebroker.cli.runner.file_output import file_output
 from activebroker.core.errors import ConnectorFailed, InvalidOption
 from activebroker.io import Context, Url
 from activebroker.io.files import segment_encoder, segmented, staged
 from activebroker.io.files.storage import Folder
 from activebroker.io.objects import sink as objects
 from activebroker.io.schemes import sink_at
+from activebroker.windows import Aggregate, Count, Tumbling
 
 pytestmark = pytest.mark.xdist_group("s3")
 STORED = Path(__file__).with_name("stored") / "segments_1"
@@ -272,6 +276,11 @@ def test_any_value_stays_text_in_one_folder(place):
     rows = sorted(pq.read_table(out).to_pylist(), key=lambda row: row["n"])
     assert [row["text"] for row in rows] == others
     assert sorted((e for _, _, e in read(out, cls=Note).events), key=lambda e: e.n) == notes
+    if place.s3:
+        with ab.Fabric() as fabric, (channel := fabric.channel("n", Note)).subscribe() as events:
+            channel.add_source(place.url()).wait()
+            channel.close()
+            assert sorted((e.content for e in events), key=lambda e: e.n) == notes
 
 
 @pytest.mark.parametrize("key", ["../a", "_a", ".", "a=b,c", "\0\n'\";"])
@@ -353,3 +362,51 @@ def test_a_run_partitions_an_inferred_type(place, tmp_path, source, format):
     folders = sorted(place.copy().glob("out.*/Sale*"))
     assert [each.name for each in folders] == [f"Sale Day=2025-01-0{day}" for day in (1, 2)]
     assert [read(each).numbers for each in folders] == [[2, 4], [1, 3]]
+
+
+@in_a_bucket
+def test_an_interrupted_run_publishes_what_it_has_committed(place):
+    with place.open() as writer:
+        writer.commit(1)
+    held = file_output(Url.parse(place.url()), resumes=True)
+    held.open(Context("out", "one", writer.type))
+    held.complete()
+    assert place.numbers() == [1]
+    with pytest.raises(InvalidOption, match="Make it a folder"):
+        file_output(Url.parse(place.url("out.csv")), resumes=True)
+
+
+@in_a_bucket
+def test_keys_that_cannot_write_fail_the_sink_at_once(place):
+    with pytest.raises(ConnectorFailed) as raised:
+        place.open(**READ_ONLY)
+    assert raised.value.cause == "access_denied"
+
+
+@pytest.mark.slow
+def test_windows_are_partitioned_by_their_key(place):
+    with ab.Fabric() as fabric:
+        rows = fabric.channel("rows", Row)
+        windows = rows.derive(Aggregate(Tumbling(60), key="text", time="n", n=Count()))
+        sink = windows.add_sink(place.url(), format="parquet", partition_by="key")
+        with rows.supplier() as supplier:
+            for row in map(Row, count(), "aba"):
+                supplier.publish(row)
+        rows.close()
+        sink.wait()
+    found = pq.read_table(place.copy(), columns=["key", "n"])
+    assert found.to_pydict() == {"key": ["a", "b"], "n": [2, 1]}
+
+
+@in_a_bucket
+def test_the_recipe(place, tmp_path, monkeypatch):
+    s3, states = place.s3, ["paid", "open", "paid"]
+    for name, value in KEYS.items():
+        monkeypatch.setenv(f"AWS_{name.upper()}", value)
+    for day in (1, 2):
+        orders = [{"status": each, "at": f"2025-01-0{day}T10:00Z"} for each in states]
+        s3.store.put(f"raw/{day}.json", json.dumps(orders).encode())
+    actual = {"http://127.0.0.1:8333": s3.endpoint, "s3://lake/": f"s3://lake/{s3.root}/"}
+    run_recipe("Turn a bucket of JSON into partitioned Parquet", tmp_path, actual)
+    days = pq.read_table(place.copy() / "orders")["day"].to_pylist()
+    assert days == ["2025-01-01"] * 2 + ["2025-01-02"] * 2

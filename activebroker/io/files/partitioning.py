@@ -6,7 +6,7 @@ import logging
 import re
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 from urllib.parse import quote
 
@@ -38,8 +38,8 @@ class Partitioning:
                 text = f"The events have no field {key!r}.{suggestion(key, list(target.names))}"
             elif is_closed and options.format == "parquet" and self._unseen >= set(target.names):
                 text = "Parquet needs a field that is not in the names of the folders."
-            elif len(key.encode()) > 200 or len(_name(key, "").encode()) > 200:
-                text = f"The field {key[:40]!r}… has too long a name for a folder."
+            elif len(_name(key, None).encode()) > min(MOST_NAME, self._room):
+                text = f"The path of a folder for {key[:40]!r} would be too long."
             else:
                 continue
             raise ConnectorFailed(f"{text} Change partition_by.", cause="cannot_write")
@@ -48,10 +48,13 @@ class Partitioning:
         """By row. An empty string is still `key=/` in them."""
         if not self.keys:
             return dict.fromkeys(range(len(batch)), ""), []
+        columns, folder = self._columns(batch), partial(_folder, self._room, *self.keys)
+        with suppress(TypeError, ValueError):
+            return dict(enumerate(map(folder, *columns))), []
         folders, refused = {}, []
-        for row, values in enumerate(zip(*self._columns(batch), strict=True)):
+        for row, values in enumerate(zip(*columns, strict=True)):
             try:
-                folders[row] = _folder(self._room, *self.keys, *values)
+                folders[row] = folder(*values)
             except (TypeError, ValueError) as error:
                 why = "a value is a list or an object" if isinstance(error, TypeError) else error
                 reason = f"No folder can be named by its {', '.join(self.keys)}: {why}."
