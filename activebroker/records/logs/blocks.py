@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
-from itertools import repeat
+from itertools import compress, repeat
 from typing import Any
 
 import msgspec
@@ -25,9 +25,10 @@ from activebroker.records.logs.literal_search import LiteralSearch
 from activebroker.records.logs.timestamps import Calendar
 from activebroker.records.natives import item_of, native_classes
 from activebroker.records.plain import plain
+from activebroker.records.pushdown import Judge, judge_of
 from activebroker.records.spans import Ints
-from activebroker.records.target import Target, Unfit, target_of
-from predicate_extract import Predicate
+from activebroker.records.target import MISSING, Target, Unfit, Values, target_of
+from predicate_extract import TRUE, Predicate
 
 _encode_lines = msgspec.json.Encoder().encode_lines
 
@@ -56,8 +57,10 @@ class LogRecords(Block):
         search = LiteralSearch(self.data, self.starts, self.grammar, target)
         mask = search.candidates(wanted).mask | (self.ends - self.starts > spans.MOST_BYTES)
         mask[0] |= self.checks_first
-        json, places, bad = self._parsed(np.flatnonzero(mask & filled), target)
-        found = json.decode(type, wanted)
+        json, places, bad = self._parsed(
+            np.flatnonzero(mask & filled), target, judge_of(target, wanted)
+        )
+        found = json.decode(type, TRUE)
         bad += [replace(self._bad(places[e.row], e.reason), field=e.field) for e in found.bad]
         bad.sort(key=lambda each: each.row)
         return Decoded(self.rows[places[found.rows]], found.columns, bad, int(filled.sum()))
@@ -67,29 +70,45 @@ class LogRecords(Block):
         """All records that fit."""
         return self._parsed(np.flatnonzero(self.ends > self.starts), target_of(JSON))[0]
 
-    def _parsed(self, places: Ints, target: Target) -> tuple[JsonLines, Ints, list[BadRecord]]:
-        """The records that fit, their places, and the others."""
+    def _parsed(
+        self, places: Ints, target: Target, judge: Judge | None = None
+    ) -> tuple[JsonLines, Ints, list[BadRecord]]:
+        """The wanted records, their places, and the records that do not fit."""
         reasons: dict[int, str] = {}
         records: dict[int, dict[str, Any]] = {}
+        misfits = np.ones(len(places), np.bool_)
         for some, cells in self.grammar.parse(self._strings(places, reasons)):
-            own = places[some].tolist()
-            cells = {key: self._values(key, texts, target) for key, texts in cells.items()}
-            times = zip(own, cells.get("time", ()), strict=False)
-            reasons |= {place: str(time) for place, time in times if isinstance(time, Unfit)}
-            for key, defaults in self.defaults.items():
-                given = zip(own, cells.get(key, repeat(None)), strict=False)
-                cells[key] = [value or defaults[place] for place, value in given]
-            if "time" in cells and _is_naive(target):  # in UTC, as for an epoch number
-                cells["time"] = [
-                    e.removesuffix("Z") if type(e) is str else e for e in cells["time"]
-                ]
-            rows = map(zip, repeat(tuple(cells)), zip(*cells.values(), strict=True))
-            records.update(zip(own, map(dict, rows), strict=True))
+            misfits[some], own = False, places[some].tolist()
+            if judge is not None:
+                read = {
+                    k: self._column(k, cells, own, target, reasons) for k in judge.keys.values()
+                }
+                keep = judge.keeps({k: Values(v) for k, v in read.items()}, len(own)).tolist()
+                if not (own := list(compress(own, keep))):
+                    continue
+                cells = {key: list(compress(texts, keep)) for key, texts in cells.items()}
+            keys = tuple(cells | self.defaults)
+            rows = zip(*(self._column(k, cells, own, target, reasons) for k in keys), strict=True)
+            records.update(zip(own, map(dict, map(zip, repeat(keys), rows)), strict=True))
+        reasons = dict.fromkeys(places[misfits].tolist(), self.grammar.misfit) | reasons
         good = sorted(records.keys() - reasons.keys())
-        others = set(places.tolist()).difference(good)
-        bad = [self._bad(place, reasons.get(place, self.grammar.misfit)) for place in others]
+        bad = [self._bad(place, reason) for place, reason in reasons.items()]
         json = JsonLines(_encode_lines([records[place] for place in good]))
         return json, np.array(good, np.int64), [each for each in bad if each.data.strip()]
+
+    def _column(
+        self, key: str, cells: Cells, places: list[int], target: Target, reasons: dict[int, str]
+    ) -> list[Any]:
+        values = self._values(key, cells[key], target) if key in cells else [MISSING] * len(places)
+        if defaults := self.defaults.get(key):
+            values = [each or defaults[at] for at, each in zip(places, values, strict=True)]
+        if key == "time":
+            reasons |= {
+                at: str(e) for at, e in zip(places, values, strict=True) if type(e) is Unfit
+            }
+            if _is_naive(target):  # in UTC, as for an epoch number
+                return [each.removesuffix("Z") if type(each) is str else each for each in values]
+        return values
 
     def _strings(self, places: Ints, reasons: dict[int, str]) -> pa.Array:
         starts, ends = self.starts[places], self.ends[places]

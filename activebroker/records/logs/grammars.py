@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from json import JSONDecoder
@@ -18,12 +19,13 @@ from activebroker.records.logs.timestamps import APACHE, BSD, ISO
 from activebroker.records.spans import Bools, Ints
 
 Cells = dict[str, list[Any]]  # by key, a value for each of some records
+_BOM = "\ufeff"
 _QUOTED = r'[^"\\]*(?:\\.[^"\\]*)*'
 _NUMBER = re.compile(r"-?(?:0|[1-9][0-9]{0,17})(\.[0-9]+)?").fullmatch
 
 
 class Grammar:
-    """A record has the named groups of the first pattern that is found in it."""
+    """A record has the named groups of a pattern that is found in it."""
 
     misfit = "it does not match the pattern"
     has_escapes = False  # which begin with a backslash
@@ -54,22 +56,33 @@ class Grammar:
 
     def parse(self, records: pa.Array) -> Iterator[tuple[Ints, Cells]]:
         """The places of the records that fit, in groups that have the same keys."""
-        places = np.arange(len(records))
-        for pattern in self._patterns:
-            found = pc.extract_regex(records, pattern)
-            fits = found.is_valid().to_numpy(zero_copy_only=False)
-            if fits.any():
-                columns = zip(found.type, found.drop_null().flatten(), strict=True)
-                yield places[fits], self._fields({f.name: spans.as_list(c) for f, c in columns})
-            if fits.all():
-                return
-            places, records = places[~fits], records.filter(found.is_null())
-
-    def _fields(self, groups: Cells) -> Cells:
-        return groups
+        found = pc.extract_regex(records, self._patterns[0])
+        if len(places := np.flatnonzero(found.is_valid().to_numpy(zero_copy_only=False))):
+            columns = zip(found.type, found.drop_null().flatten(), strict=True)
+            yield places, {field.name: spans.as_list(column) for field, column in columns}
 
 
-class Syslog(Grammar):
+class _Fixed(Grammar, ABC):
+    """The first of its patterns that matches counts. They backtrack little, so Python's `re` is
+    safe for them, and it captures several times as fast as RE2."""
+
+    def parse(self, records: pa.Array) -> Iterator[tuple[Ints, Cells]]:
+        places, texts = np.arange(len(records)), records.to_numpy(zero_copy_only=False)
+        for pattern in (re.compile(each, re.ASCII) for each in self._patterns):
+            rows = [each and each.groups("") for each in map(pattern.match, texts[places])]
+            if (fits := np.fromiter(map(bool, rows), np.bool_)).any():
+                columns = map(list, zip(*filter(None, rows), strict=True))
+                yield (
+                    places[fits],
+                    self._fields(dict(zip(pattern.groupindex, columns, strict=True))),
+                )
+            places = places[~fits]
+
+    @abstractmethod
+    def _fields(self, groups: Cells) -> Cells: ...
+
+
+class Syslog(_Fixed):
     misfit = "it is not a syslog message, which begins with a timestamp or a priority such as <13>"
     _PARAMETER = rf' ([^\s="\]]+)="({_QUOTED})"'
     _ELEMENT = rf"\[([^\s\]]+)((?:{_PARAMETER})*)\]"
@@ -82,7 +95,7 @@ class Syslog(Grammar):
         super().__init__(
             rf"^(?:{priority})?(?P<time>{BSD}|{ISO}) +(?:(?P<host>[^\s\[]*[^\s:])(?: +|$))?{rest}",
             rf"^(?:{priority})?1 (?P<time>-|{ISO}) (?P<host>\S+) (?P<program>\S+) (?P<pid>\S+) "
-            rf"(?P<msgid>\S+) (?P<data>-|(?:{self._ELEMENT})+)(?: \x{{feff}}?(?P<message>.*))?$",
+            rf"(?P<msgid>\S+) (?P<data>-|(?:{self._ELEMENT})+)(?: {_BOM}?(?P<message>.*))?$",
             # As Python's SysLogHandler sends it; but not a damaged message of RFC 5424.
             rf"^{priority}(?P<message>(?:[^1]|1[^ ]|1 [^\d-]).*)",
         )
@@ -112,7 +125,7 @@ class Syslog(Grammar):
         return data or None
 
 
-class Combined(Grammar):
+class Combined(_Fixed):
     misfit = "it is not in the combined or common log format; for another, give the option pattern"
     has_escapes = True
     codes: Mapping[str, bytes] = {"status": b'" '}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -19,7 +20,6 @@ from predicate_extract import And, Call, Compare, Const, Field, In, Not, Or, Pre
 from predicate_extract.algebra.schema import can_raise
 
 MOST_LITERALS = 64  # each takes a pass over the bytes
-_CODES = list(range(1000))
 _ASCII = re.compile(r"[ -~]{0,64}").findall  # which no encoding or line end changes
 
 
@@ -60,18 +60,25 @@ class LiteralSearch:
         )
 
     def _of_code(self, condition: Predicate) -> Candidates | None:
-        """A condition on a status is tried on all that there are."""
         match condition:
             case Compare(_, term, Const(int() | float())) | In(term):
                 if (key := self._key(term, int)) is None or key not in self._grammar.codes:
                     return None
             case _:
                 return None
-        codes = np.flatnonzero(self._keeps(condition, key, _CODES))
-        digits = {b"%03d" % each for each in codes[:4]}
-        if len(codes) > 3:
-            digits = {b"%d" % each for each in set((codes // 100).tolist())}
-        return Candidates(self._having(digits, self._grammar.codes[key]), False)
+        wanted, prefix = _codes(self._target, condition, key), self._grammar.codes[key]
+        if not len(codes := np.flatnonzero(wanted)):
+            return Candidates(~self._all, False)
+        # One pass finds the prefix's first byte, with a first digit in range at its distance.
+        low, high = (ord("0") + int(each) // 100 for each in codes[[0, -1]])
+        octets, gap, found = spans.octets(self._data), len(prefix), [spans.NO_ROWS]
+        for start in range(gap, len(octets), spans.CACHED):
+            hits = octets[start : start + spans.CACHED] - low <= high - low
+            hits &= octets[start - gap : start - gap + len(hits)] == prefix[0]
+            found.append(hits.nonzero()[0] + start)
+        places = np.concatenate(found)
+        digits = spans.bytes_at(self._data, places[:, None] + np.arange(3)) - ord("0")
+        return Candidates(self._at(places[wanted.take(digits @ [100, 10, 1], mode="clip")]), False)
 
     def _of_string(self, condition: Predicate) -> Candidates | None:
         term, constants = _sought(condition)
@@ -82,7 +89,10 @@ class LiteralSearch:
         mask = self._having({max(_ASCII(each), key=len).encode() for each in texts})
         if self._grammar.has_escapes:
             mask = mask | self._at(spans.positions(self._data, b"\\"))
-        if self._grammar.is_open and self._keeps(condition, key, [MISSING, 0, 0.5, True]).any():
+        if (
+            self._grammar.is_open
+            and _keeps(self._target, condition, key, [MISSING, 0, 0.5, True]).any()
+        ):
             odd = self._grammar.odd(key, spans.tails(self._data, self._starts))
             return Candidates(mask | odd, bool(odd.any()))
         return Candidates(mask, False)
@@ -97,30 +107,27 @@ class LiteralSearch:
                         return target.raw.get(name, name)
         return None
 
-    def _keeps(self, condition: Predicate, key: str, values: list[Any]) -> Bools:
-        if (judge := judge_of(self._target, condition)) is None:
-            return np.ones(len(values), np.bool_)
-        return judge.keeps({key: Values(values)}, len(values))
-
-    def _having(self, literals: Collection[bytes], prefix: bytes = b"") -> Bools:
+    def _having(self, literals: Collection[bytes]) -> Bools:
         if b"" in literals or self._passes + len(literals) > MOST_LITERALS:
             return self._all
         self._passes += len(literals)
-        data, found = self._data, [spans.NO_ROWS]
-        if prefix:  # one pass for all
-            starts = occurrences(data, prefix) + len(prefix)
-            firsts = spans.bytes_at(data, starts)
-            for literal in literals:
-                places = starts[firsts == literal[0]]
-                for at in range(1, len(literal)):
-                    places = places[spans.bytes_at(data, places + at) == literal[at]]
-                found.append(places)
-        else:
-            found += [occurrences(data, each) for each in literals]
-        return self._at(np.concatenate(found))
+        found = [occurrences(self._data, each) for each in literals]
+        return self._at(np.concatenate([spans.NO_ROWS, *found]))
 
     def _at(self, places: Ints) -> Bools:
         return spans.marked(len(self._starts), np.searchsorted(self._starts, places, "right") - 1)
+
+
+@lru_cache(maxsize=256)
+def _codes(target: Target, condition: Predicate, key: str) -> Bools:
+    """Which codes are wanted. The condition is tried on all that there are."""
+    return _keeps(target, condition, key, list(range(1000)))
+
+
+def _keeps(target: Target, condition: Predicate, key: str, values: list[Any]) -> Bools:
+    if (judge := judge_of(target, condition)) is None:
+        return np.ones(len(values), np.bool_)
+    return judge.keeps({key: Values(values)}, len(values))
 
 
 def _sought(condition: Predicate) -> tuple[Term, tuple[Term, ...]]:

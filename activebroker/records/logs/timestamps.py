@@ -16,6 +16,7 @@ BSD = rf"({_NAMES}) +(\d\d?) (?:(\d{{4}}) )?(\d\d:\d\d:\d\d(?:\.\d+)?)"
 ISO = r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(?:[.,]\d+)?(?:Z|[+-]\d\d:?\d\d)?"
 APACHE = rf"\d\d/(?:{_NAMES})/\d{{4}}:\d\d:\d\d:\d\d [+-]\d{{4}}"
 _BSD, _ISO, _APACHE = (re.compile(each, re.ASCII) for each in (BSD, ISO, APACHE))
+_SECONDS = {f":{each:02}" for each in range(60)}
 _SLACK = timedelta(days=1)  # for time zones, wrong clocks, and lines that are out of order
 log = logging.getLogger(__name__)
 
@@ -27,6 +28,7 @@ class Calendar:
 
     def __init__(self, zone: str | None, written: float, first: str | None = None) -> None:
         self._zone = ZoneInfo(zone) if zone else None
+        self._minutes: dict[str, str | None] = {}
         self._guesses_year = first is None
         edge = datetime.fromtimestamp(written, UTC) + _SLACK
         if first is not None:
@@ -35,6 +37,13 @@ class Calendar:
 
     def iso(self, text: str) -> str | None:
         """In UTC; None for an unknown form. Raises `Unfit`."""
+        if len(text) == 26 and text[17:20] in _SECONDS and text[2] == "/":  # Apache's, by minute
+            if (minute := f"{text[:17]}:00{text[20:]}") not in self._minutes:
+                self._minutes[minute] = self._converted(text)
+            return (known := self._minutes[minute]) and f"{known[:16]}{text[17:20]}Z"
+        return self._converted(text)
+
+    def _converted(self, text: str) -> str | None:
         remedy = ""
         if _APACHE.fullmatch(text):
             whole = f"{text[7:11]}-{_MONTHS[text[3:6]]}-{text[:2]}T{text[12:20]}{text[21:]}"
