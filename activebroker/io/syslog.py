@@ -25,8 +25,9 @@ from activebroker.io.source import Position, Records, Source
 from activebroker.io.url import Url
 from activebroker.records.logs.blocks import LogRecords
 from activebroker.records.logs.grammars import grammar_of
-from activebroker.records.logs.timestamps import Calendar
-from activebroker.records.options import check_zone
+from activebroker.records.logs.patterns import group_names
+from activebroker.records.logs.timestamps import HALF_YEAR, Calendar
+from activebroker.records.options import ReadOptions
 from activebroker.records.plain import plain
 
 MOST_BYTES = 1 << 16  # of a message
@@ -40,9 +41,12 @@ _TRAILER = re.compile(rb"[\n\0]").search
 class Options(msgspec.Struct, frozen=True):
     protocol: Literal["udp", "tcp"] = "udp"
     zone: str | None = None
+    pattern: str | None = None
 
     def __post_init__(self) -> None:
-        check_zone(self.zone)
+        ReadOptions(zone=self.zone, pattern=self.pattern)  # checks them
+        if self.pattern and "peer" in group_names(self.pattern):
+            raise ValueError("pattern: the field peer is the sender's address; rename the group")
 
 
 class Frames:
@@ -131,10 +135,9 @@ class SyslogSource(Source):
         times = {e: plain(datetime.fromtimestamp(e, UTC)) for e in {e.time for e in messages}}
         given = {"peer": [e.topic for e in messages], "time": [times[e.time] for e in messages]}
         ranges = b"".join(texts), edges[:-1], edges[1:], np.arange(len(texts)), len(texts)
-        # A message that arrives now is from the nearest year, which is no guess worth a warning.
-        first = datetime.fromtimestamp(time.time() - 182 * 86_400, UTC).isoformat()
-        calendar = Calendar(self._options.zone, 0, first)
-        return LogRecords(*ranges, grammar_of("syslog"), calendar, defaults=given)
+        calendar = Calendar(self._options.zone, datetime.now(UTC) + HALF_YEAR)
+        grammar = grammar_of(None if self._options.pattern else "syslog", self._options.pattern)
+        return LogRecords(*ranges, grammar, calendar, defaults=given)
 
     def _bind(self, family: int) -> None:
         self._socket = self._stack.enter_context(socket.socket(family, socket.SOCK_DGRAM))

@@ -3,6 +3,8 @@
 import csv
 import json
 import os
+import subprocess
+import sys
 import time
 from dataclasses import dataclass, make_dataclass
 from datetime import datetime, timedelta
@@ -16,6 +18,8 @@ import pytest
 from file_calls_for_tests import Reading, append, packed, read, type_of
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from snippets_for_tests import run_recipe
+from webhook_for_tests import Receiver
 
 import activebroker as ab
 from activebroker.core.errors import ConnectorFailed, InvalidOption
@@ -179,6 +183,7 @@ def test_samples_have_the_fields_of_their_tables(sample, encoding, end, name, tm
     [
         ("2026-12-31T23:30", {}, ["Dec 31", "Jan  1"], [2026, 2027]),
         ("2027-06-01T00:00", {}, ["Dec 31", "Jan  1", "Dec 31"], [2026, 2027, 2026]),
+        ("2026-07-01T00:00", {}, ["Jun 14", "Jul 27", "Jun  1"], [2026] * 3),
         ("2025-01-05T00:00", {}, ["Feb 29"], [2024]),
         ("2026-12-31T00:00", {}, ["Feb 29"], []),
         ("2026-12-31T00:00", {"year": 2003}, ["Dec 31", "Dec 30", "Feb 29"], [2003, 2003, 2004]),
@@ -214,6 +219,7 @@ class Model(pydantic.BaseModel):
     repeats: int
 
 
+@pytest.mark.slow
 def test_the_time_is_that_of_a_window_with_any_type():
     with ab.Fabric() as fabric:
         for number, cls in enumerate([Naive, Zoned, Model, ab.Json]):
@@ -341,7 +347,9 @@ TREES = st.recursive(
 )
 
 
-@pytest.mark.parametrize("kind", ["json", "declared", "inferred"])
+@pytest.mark.parametrize(
+    "kind", ["json", *(pytest.param(e, marks=pytest.mark.slow) for e in ("declared", "inferred"))]
+)
 @pytest.mark.parametrize("format", SEARCHED)
 def test_the_search_keeps_all_that_parsing_everything_finds(format, kind):
     keys, lines = SEARCHED[format]
@@ -390,3 +398,24 @@ def test_the_search_keeps_all_that_parsing_everything_finds(format, kind):
 def test_only_the_first_line_and_those_with_the_literals_are_parsed(format, filter):
     block = block_of('first\nother\nsshd /x" 503', format)
     assert [each.line for each in decode(block, JSON, extract(filter).predicate)[1]] == [1, 3]
+
+
+@pytest.mark.slow(ci=True)
+def test_the_recipe_reports_five_failed_logins(tmp_path):
+    failed = "Failed password for invalid user a from b from {} port 22 ssh2".format
+    messages = [failed("203.0.113.1"), failed("2001:db8::1"), "Accepted publickey for ann"]
+    messages += [f"message repeated 5 times: [ {failed('203.0.113.9')}]"]
+    lines = (f"2026-01-01T10:00:0{n}.5+01:00 h sshd[1]: {e}\n" for n, e in enumerate(messages))
+    (tmp_path / "auth.log").write_text("".join(lines))
+    with Receiver() as receiver:
+        actual = {"https://hooks.example.org/ssh": receiver.url, "/var/log": str(tmp_path)}
+        run_recipe("Report five failed logins from one network", tmp_path, actual)
+        assert [each.json for each in receiver.accepted] == [{"text": "Attack from 203.0.113.0/24"}]
+
+
+@pytest.mark.slow
+def test_run_infers_the_type_of_a_log():
+    command = [Path(sys.executable).with_name("activebroker"), "run", "--where", "ms > 5"]
+    command += ["--from-option", "format=logfmt"]
+    done = subprocess.run(command, input=b"ms=1\nms=10 a=b\n", capture_output=True, check=True)
+    assert json.loads(done.stdout) == {"ms": 10, "a": "b"}

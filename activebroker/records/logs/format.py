@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Mapping
+from datetime import UTC, datetime
 from typing import Any
 
 import numpy as np
@@ -17,9 +18,10 @@ from activebroker.records.json_formats import LinesFormat
 from activebroker.records.logs.blocks import LogRecords
 from activebroker.records.logs.grammars import Grammar
 from activebroker.records.logs.patterns import for_arrow
-from activebroker.records.logs.timestamps import Calendar, first_date
+from activebroker.records.logs.timestamps import calendar_of, first_date
 from activebroker.records.options import ReadOptions
 from activebroker.records.spans import Bools, Ints
+from activebroker.records.text_lines import BANNER_LINES
 
 VERSION = 1
 _FIRST_END = re.compile(rb"[^\r\n]*+(?:\r*+\n|(\r++).)", re.DOTALL).match
@@ -45,7 +47,9 @@ class LogFormat(LinesFormat):
         self._grammar, self._options, self._guesses = grammar, options, guesses
         self._start = options.multiline and f"^(?:{for_arrow(options.multiline)})"
         self._cr: bool | None = saved.get("cr")  # whether a lone CR ends a line, as the first
-        self._first: str | None = saved.get("first")  # the first date, with the option `year`
+        self._first: str | None = saved.get(
+            "first"
+        )  # the date of its first line, if that has no year
 
     @property
     def state(self) -> dict[str, Any]:
@@ -87,9 +91,10 @@ class LogFormat(LinesFormat):
             rows = np.flatnonzero(begins)
             filled = np.maximum.reduceat(np.where(ends > starts, ends, 0), rows)
             starts, ends = starts[rows], np.maximum(filled, starts[rows])
-        if options.year and self._first is None:
-            self._first = first_date(text, options.year)
-        calendar = Calendar(options.zone, self.written or time.time(), self._first)
+        written = datetime.fromtimestamp(self.written or time.time(), UTC)
+        if self._first is None and self._line <= BANNER_LINES:
+            self._first = first_date(text, written, options.year) or None
+        calendar = calendar_of(options.zone, written, options.year, self._first)
         ranges = text, starts, ends, rows, len(lines)
         return LogRecords(*ranges, self._grammar, calendar, self._line, self._guesses, is_suspect)
 

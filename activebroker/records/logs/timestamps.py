@@ -17,23 +17,20 @@ ISO = r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(?:[.,]\d+)?(?:Z|[+-]\d\d:?\d\d)?"
 APACHE = rf"\d\d/(?:{_NAMES})/\d{{4}}:\d\d:\d\d:\d\d [+-]\d{{4}}"
 _BSD, _ISO, _APACHE = (re.compile(each, re.ASCII) for each in (BSD, ISO, APACHE))
 _SECONDS = {f":{each:02}" for each in range(60)}
+HALF_YEAR = timedelta(days=183)
 _SLACK = timedelta(days=1)  # for time zones, wrong clocks, and lines that are out of order
 log = logging.getLogger(__name__)
 
 
 class Calendar:
-    """Completes timestamps. One without a year is in the twelve months that begin about the date
-    `first`, or else end about the time `written`: it depends on no other line, so it is the same
-    whichever lines are parsed."""
+    """Completes timestamps. One without a year is in the twelve months before `end`: it depends on
+    no line near it, so it is the same whichever lines are parsed."""
 
-    def __init__(self, zone: str | None, written: float, first: str | None = None) -> None:
+    def __init__(self, zone: str | None, end: datetime, guesses_year: bool = False) -> None:
         self._zone = ZoneInfo(zone) if zone else None
         self._minutes: dict[str, str | None] = {}
-        self._guesses_year = first is None
-        edge = datetime.fromtimestamp(written, UTC) + _SLACK
-        if first is not None:
-            edge = datetime.fromisoformat(first) - _SLACK
-        self._last_year, self._edge = edge.year + (first is not None), f"{edge:%m-%dT%H:%M:%S}"
+        self._guesses_year = guesses_year
+        self._last_year, self._edge = end.year, f"{end:%m-%dT%H:%M:%S}"
 
     def iso(self, text: str) -> str | None:
         """In UTC; None for an unknown form. Raises `Unfit`."""
@@ -67,12 +64,27 @@ class Calendar:
             raise Unfit(f"there is no time {text!r}{remedy}", "time") from None
 
 
-def first_date(text: bytes, year: int) -> str | None:
-    """The date of the first timestamp in the form of RFC 3164."""
-    if not (found := re.search(BSD.encode(), text)):
-        return None
-    month = datetime(year, int(_MONTHS[found[1].decode()]), 1, tzinfo=UTC)
-    return f"{month + timedelta(days=int(found[2]) - 1):%Y-%m-%d}"
+def first_date(text: bytes, written: datetime, year: int | None) -> str:
+    """The date of the first timestamp in the form of RFC 3164; empty if there is none."""
+    if not (found := re.search(BSD.encode(), text[: 1 << 12])):
+        return ""
+    month, day, end = int(_MONTHS[found[1].decode()]), int(found[2]), written + _SLACK
+    year = year or end.year - ((month, day) > (end.month, end.day))
+    return f"{datetime(year, month, 1, tzinfo=UTC) + timedelta(days=day - 1):%Y-%m-%d}"
+
+
+def calendar_of(
+    zone: str | None, written: datetime, year: int | None, first: str | None
+) -> Calendar:
+    """That of a log with this first date, which was last `written` then."""
+    start = datetime.fromisoformat(f"{first}T00:00Z") if first else None
+    if year:
+        end = (
+            start + timedelta(days=365) - _SLACK if start else datetime(year + 1, 1, 1, tzinfo=UTC)
+        )
+        return Calendar(zone, end)
+    # A copy may be written on any day of the year, which must not divide its lines.
+    return Calendar(zone, max(written + _SLACK, start + HALF_YEAR if start else written), True)
 
 
 @lru_cache(maxsize=64)  # once
