@@ -22,7 +22,7 @@ def systems(tmp_path_factory):
 
 
 def case(name):
-    marks = [pytest.mark.slow(ci=True)] if name in DEAR else []  # a test's own mark comes first
+    marks = [pytest.mark.slow(ci=DEAR[name])] if name in DEAR else []  # a test's own comes first
     return pytest.param(name, marks=[pytest.mark.xdist_group(name), *marks])
 
 

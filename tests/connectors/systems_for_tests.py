@@ -26,9 +26,11 @@ SYSTEMS = {
     "s3": ("s3_for_tests", "S3"),
     "webhook": ("webhook_for_tests", "Webhook"),
     "delta": ("delta_for_tests", "Delta"),
+    "lakehouse": ("delta_for_tests", "DeltaOnS3"),
     "syslog": ("syslog_for_tests", "Syslog"),
 }
-DEAR = {"postgresql", "s3", "delta"}  # to start: their quickest contract test needs --ci
+# To start, so that even their quickest test is slow; and whether CI runs that.
+DEAR = {"postgresql": True, "s3": True, "delta": True, "lakehouse": False}
 _given: set[int] = set()
 
 

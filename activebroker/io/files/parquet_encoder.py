@@ -43,10 +43,7 @@ class ParquetEncoder(Encoder):
     ) -> None:
         super().__init__(layout)
         self._spool, self._spooled, self._omitted = spool, spooled or self._on_disk, omitted
-        empty = [pa.nulls(0, each) for each in type.schema.types]
-        self._own = self._schema = (
-            self._kept(_table(empty, type)).schema if _has_columns(type) else pa.schema([])
-        )
+        self._own = self._schema = declared_columns(type, omitted).schema
         if layout.schema is not None:
             self._schema = pa.ipc.read_schema(pa.py_buffer(layout.schema))
 
@@ -58,16 +55,10 @@ class ParquetEncoder(Encoder):
         """The rows that fit, in their order."""
         refused: list[Refused] = []
         admitted: list[pa.RecordBatch] = []
-        rows = None if _has_columns(batch.type) else plain_rows(batch)
-        if rows and self._omitted:
-            rows = [{k: v for k, v in row.items() if k not in self._omitted} for row in rows]
+        rows = slicer(batch, self._omitted)
 
         def admit(some: Sequence[int]) -> None:
-            if rows is None:
-                part = _table(batch.columns.slice(some[0], len(some)).columns[2:], batch.type)
-                part = self._kept(part)
-            else:
-                part = _columns_of(rows[some[0] : some[-1] + 1])
+            part = rows(some)
             self._admit(part, admitted)
             admitted.append(part)
 
@@ -128,11 +119,6 @@ class ParquetEncoder(Encoder):
     def conformed(self, batch: pa.RecordBatch) -> pa.RecordBatch:
         return _conformed(batch, self._schema)
 
-    def _kept(self, part: pa.RecordBatch) -> pa.RecordBatch:
-        omitted = [name for name in self._omitted if name in part.schema.names]
-        # The metadata of Spark and pandas would still list them.
-        return part.drop_columns(omitted).replace_schema_metadata() if omitted else part
-
     def _admit(self, part: pa.RecordBatch, unspooled: list[pa.RecordBatch]) -> None:
         """Widen the schema, unless a value would change or Parquet has no such column."""
         schema = (
@@ -163,6 +149,30 @@ def stream_of(rows: pa.RecordBatch | pa.Table, *, compress: bool = True) -> byte
     with pa.ipc.new_stream(stream, rows.schema, options=_SPOOLING if compress else None) as writer:
         writer.write(rows)
     return bytes(stream.getvalue().to_pybytes())
+
+
+def declared_columns(type: EventType, omitted: Sequence[str] = ()) -> pa.RecordBatch:
+    """Without rows; and without columns if only the events tell them."""
+    empty = [pa.nulls(0, each) for each in type.schema.types]
+    return _without(_table(empty, type), omitted) if _has_columns(type) else pa.record_batch({})
+
+
+def slicer(batch: Batch, omitted: Sequence[str] = ()) -> Callable[[Sequence[int]], pa.RecordBatch]:
+    """Gives the columns of a range of its rows."""
+    if _has_columns(batch.type):
+        return lambda some: _without(
+            _table(batch.columns.slice(some[0], len(some)).columns[2:], batch.type), omitted
+        )
+    rows = plain_rows(batch)
+    if omitted:
+        rows = [{k: v for k, v in row.items() if k not in omitted} for row in rows]
+    return lambda some: _columns_of(rows[some[0] : some[-1] + 1])
+
+
+def _without(part: pa.RecordBatch, omitted: Sequence[str]) -> pa.RecordBatch:
+    names = [name for name in omitted if name in part.schema.names]
+    # The metadata of Spark and pandas would still list them.
+    return part.drop_columns(names).replace_schema_metadata() if names else part
 
 
 def _has_columns(type: EventType) -> bool:

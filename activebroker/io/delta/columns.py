@@ -1,0 +1,147 @@
+"""Fits rows to a Delta table beforehand: at the commit, one bad row would hold up all others."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from tempfile import TemporaryDirectory
+from urllib.parse import quote
+
+import pyarrow as pa
+import pyarrow.compute as pc
+from deltalake import DeltaTable, write_deltalake
+from deltalake.exceptions import DeltaError
+from pyarrow import types
+
+from activebroker.io.files.parquet_encoder import MOST_COLUMNS
+
+UNFIT = pa.ArrowException, ValueError, TypeError, OverflowError
+_CHECK = "delta.constraints."
+_STAND_INS = {
+    pa.uint8(): pa.int16(),
+    pa.uint16(): pa.int32(),
+    pa.uint32(): pa.int64(),
+    pa.uint64(): pa.decimal128(20, 0),
+    pa.float16(): pa.float32(),
+    pa.date64(): pa.date32(),
+}
+
+
+class Columns:
+    """Those of a table, if it exists, and those that the next commit adds."""
+
+    def __init__(self, table: DeltaTable | None, partition_by: list[str]) -> None:
+        self.schema = pa.schema(table.schema().to_arrow() if table else [])
+        self.partition_by = table.metadata().partition_columns if table else partition_by
+        properties = table.metadata().configuration if table else {}
+        self._checks = {k[len(_CHECK) :]: v for k, v in properties.items() if k.startswith(_CHECK)}
+        self._has_rules = bool(self._checks) or any(
+            "not null" in str(each.type) or b"delta.invariants" in (each.metadata or ())
+            for each in self.schema
+        )
+
+    def fit(self, rows: pa.RecordBatch) -> pa.Table:
+        """Raises one of UNFIT, and adds no column then."""
+        rows = rows.select([n for n, each in enumerate(rows.schema) if each.type != pa.null()])
+        own = [pa.field(each.name, _stored(each.type)) for each in rows.schema]
+        schema = pa.schema(_united(self.schema, own))
+        if len(schema) > max(MOST_COLUMNS, len(self.schema)):
+            raise ValueError(f"more than {MOST_COLUMNS} columns")
+        if not set(self.partition_by) < set(schema.names):
+            raise ValueError(f"a new table needs values for {self.partition_by} and another field")
+        given = {
+            each.name.lower(): pc.cast(
+                column, options=pc.CastOptions(each.type, allow_time_truncate=True)
+            )
+            for each, column in zip(own, rows.columns, strict=True)
+        }
+        columns = [given.get(each.name.lower(), pa.nulls(len(rows), each.type)) for each in schema]
+        fitted = pa.table(columns, schema.names).cast(schema)  # which checks NOT NULL
+        self._check(fitted)
+        self.schema = schema
+        return fitted
+
+    def _check(self, rows: pa.Table) -> None:
+        for name in self.partition_by:
+            if types.is_nested(rows[name].type) or types.is_binary(rows[name].type):
+                raise TypeError(f"{name!r} is {rows[name].type}, which cannot name a partition")
+            for value in rows[name].unique().to_pylist():
+                if value == "" and not rows.field(name).nullable:
+                    raise ValueError(f"{name!r} is NOT NULL, and an empty partition value is null")
+                if len(f"{name}={quote(str(value), safe='')}".encode()) > 255:
+                    raise ValueError(f"the value of {name!r} is too long for a folder's name")
+        if self._has_rules and len(rows):  # deltalake evaluates them only while it writes
+            try:
+                with TemporaryDirectory() as folder:
+                    trial = DeltaTable.create(folder, rows.schema)
+                    if self._checks:
+                        trial.alter.add_constraint(self._checks)
+                    write_deltalake(trial, rows, mode="append")
+            except DeltaError as error:
+                if "Invalid data found" not in str(error):
+                    raise
+                raise ValueError(" ".join(str(error).partition("Preview")[0].split())) from None
+
+
+def _stored(type: pa.DataType) -> pa.DataType:
+    """The nearest type that Delta has. All fields are nullable, for later types may lack them."""
+    if isinstance(type, pa.BaseExtensionType):
+        return _stored(type.storage_type)
+    if types.is_dictionary(type):
+        return _stored(type.value_type)
+    if types.is_struct(type):
+        if not type.num_fields:
+            raise TypeError("a struct has no fields")
+        return pa.struct(_united([], [pa.field(each.name, _stored(each.type)) for each in type]))
+    if types.is_map(type):
+        return pa.map_(_stored(type.key_type), _stored(type.item_type))
+    if hasattr(type, "value_type"):  # any kind of list
+        return pa.list_(_stored(type.value_type))
+    if types.is_timestamp(type):
+        return pa.timestamp("us", type.tz and "UTC")
+    if types.is_duration(type):
+        return pa.int64()
+    if types.is_decimal(type) and 0 <= type.scale <= type.precision <= 38:
+        return pa.decimal128(type.precision, type.scale)
+    if types.is_primitive(type) and not (types.is_time(type) or types.is_null(type)):
+        return _STAND_INS.get(type, type)
+    return pa.binary() if "binary" in str(type) else pa.string()
+
+
+def _united(old: Iterable[pa.Field], new: list[pa.Field]) -> list[pa.Field]:
+    fields, names = {each.name.lower(): each for each in old}, {each.name.lower() for each in new}
+    if len(names) < len(new):
+        raise ValueError("the names of two fields differ only in case")
+    for name, each in fields.items():
+        if name not in names and not each.nullable:
+            raise ValueError(f"{each.name!r} is NOT NULL, and has no value")
+    for each in new:
+        if not each.name or "\0" in each.name:  # Arrow's C interface would cut it there
+            raise ValueError("the name of a field is empty, or has NUL")
+        had = fields.get(each.name.lower(), each)
+        fields[each.name.lower()] = _extended(had, each.type)
+    return list(fields.values())
+
+
+def _extended(field: pa.Field, new: pa.DataType) -> pa.Field:
+    """Structs gain fields. Other types stay, and take only values that keep their meaning."""
+    if (old := field.type) == new:
+        return field
+    if types.is_struct(old) and types.is_struct(new):
+        both = pa.struct(_united(old, list(new)))
+        if set(new.names) <= set(both.names):  # a cast would drop those in another case
+            return field.with_type(both)
+    elif types.is_map(old) and types.is_map(new):
+        return field.with_type(pa.map_(old.key_field, _extended(old.item_field, new.item_type)))
+    elif types.is_list(old) and types.is_list(new):
+        return field.with_type(pa.list_(_extended(old.value_field, new.value_type)))
+    elif (
+        (types.is_string(new) and (types.is_temporal(old) or types.is_decimal(old)))
+        or (_is_number(old) and _is_number(new))
+        or old.id == new.id
+    ):
+        return field
+    raise TypeError(f"{field.name!r} is {old} in the table, not {new}")
+
+
+def _is_number(type: pa.DataType) -> bool:
+    return bool(types.is_integer(type) or types.is_floating(type) or types.is_decimal(type))

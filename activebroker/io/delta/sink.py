@@ -1,0 +1,202 @@
+"""The sink of Delta tables.
+
+An application transaction holds only a number. So the mark is written first, to a file, and the
+number names that file. A hash in it keeps apart the files of a writer and of one that was declared
+dead; the transaction lets only one of them commit.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import time
+import zlib
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Annotated
+
+import msgspec
+import pyarrow as pa
+from deltalake import (
+    CommitProperties,
+    DeltaTable,
+    PostCommitHookProperties,
+    Transaction,
+    write_deltalake,
+)
+from deltalake.exceptions import DeltaError, TableNotFoundError
+
+from activebroker.core.errors import Cause, ConnectorFailed, InvalidOption, error_line
+from activebroker.events import Batch, piecewise
+from activebroker.io.connector import Context
+from activebroker.io.delta.columns import UNFIT, Columns
+from activebroker.io.delta.storage import S3, Disk
+from activebroker.io.files.parquet_encoder import declared_columns, slicer
+from activebroker.io.sink import Refused, Sink
+from activebroker.io.url import Url
+
+log = logging.getLogger(__name__)
+VERSION = 1
+STEP = 10**9  # a transaction's number is the count of commits times this, plus the mark's hash
+MAINTAINED = "activebroker.maintain"  # a property of the table
+MAINTAIN_EVERY, COMPACT_BYTES = 100, 8 << 20  # commits; larger files are not rewritten
+_NO_HOOKS = PostCommitHookProperties(create_checkpoint=False, cleanup_expired_logs=False)
+_LASTING = re.compile(  # deltalake has few classes of errors, so their text decides
+    "Unsupported|not supported|Invalid data found|403 Forbidden|501 Not Implemented"
+    "|Permission denied|Read-only file system|Not a directory|File exists|File name too long"
+)
+
+
+@contextmanager
+def _writing() -> Iterator[None]:
+    try:
+        yield
+    except (DeltaError, OSError) as error:
+        if not _LASTING.search(str(error)):
+            raise
+        text = f"The table cannot be written ({error_line(error)}). Repair it, or use another."
+        raise ConnectorFailed(text, cause="cannot_write") from None
+
+
+class Options(msgspec.Struct, frozen=True):
+    partition_by: str | list[str] = ""
+    history_seconds: Annotated[int, msgspec.Meta(ge=0)] = 3600
+    shared: bool = False
+
+
+class DeltaSink(Sink):
+    """Appends to a Delta table; see docs/guide/delta.md."""
+
+    guarantee = "exactly once"
+
+    def __init__(self, url: Url) -> None:
+        super().__init__(url)
+        if not (url.host or url.path) or re.search("%[0-9a-fA-F]{2}", url.host + url.path):
+            raise InvalidOption(f"Expected the path of a table, without % in its names, got {url}.")
+        self._storage = Disk(url) if url.scheme == "delta" else S3(url)
+        self._options = self._storage.settings(Options)
+        self.portable = self._options.shared or isinstance(self._storage, S3)
+        names = self._options.partition_by or []
+        self._partition_by = re.split(r"\s*,\s*", names) if isinstance(names, str) else names
+        if not all(re.fullmatch(r"\w[\w .-]*", each) for each in self._partition_by):
+            raise InvalidOption(f"{url}: partition_by takes names of letters, digits and ' ._-'.")
+        self._rows: list[pa.Table] = []
+
+    @_writing()
+    def open(self, context: Context) -> bytes | None:
+        self._app, self._marks = f"activebroker-{context.id}", f"_activebroker/{context.id}"
+        self._config = self._storage.connect()
+        stored = self._storage.names(self._marks)  # first, for the store's errors name a remedy
+        table = self._load()
+        self._number = (table.transaction_version(self._app) if table else None) or 0
+        self._columns = Columns(table, self._partition_by)
+        try:
+            if self._partition_by not in ([], self._columns.partition_by):
+                raise ValueError(f"it is partitioned by {self._columns.partition_by}")
+            if (declared := declared_columns(context.type)).num_columns:
+                self._columns.fit(declared)
+        except UNFIT as error:
+            text = f"{self.url} cannot take these events: {error}. Change their type or the table."
+            raise ConnectorFailed(text, cause="cannot_write") from None
+        if table is None or not self._number:
+            return None
+        self._storage.sync(table.version(), table.version())  # its writer may have died before
+        path = f"{self._marks}/{self._number}"
+        if str(self._number) not in stored or not (data := self._storage.get(path)):
+            text = f"{self.url} lacks the sink's mark, {path}. Restore it, or add the sink again."
+            raise ConnectorFailed(text, cause="damaged", path=path)
+        if data[0] > VERSION:
+            text = f"A newer release has written this sink's mark in {self.url}. Upgrade."
+            raise ConnectorFailed(text, cause=Cause.NEWER_FORMAT, path=path)
+        return data[1:]
+
+    def write(self, batch: Batch) -> Sequence[Refused]:
+        refused: list[Refused] = []
+        rows, fit = slicer(batch), self._columns.fit
+
+        def refuse(row: int, error: BaseException) -> None:
+            if not isinstance(error, UNFIT) or isinstance(error, MemoryError):
+                raise error
+            reason = f"It does not fit the Delta table ({str(error)[:500]})."
+            refused.append(Refused(row, f"{reason} Declare an event type, or change the table."))
+
+        if len(batch):
+            self._rows += piecewise(range(len(batch)), lambda some: fit(rows(some)), refuse)
+        return refused
+
+    @_writing()
+    def commit(self, mark: bytes) -> None:
+        if not self._rows:  # the stored mark still covers all that is in the table
+            return
+        # Loaded anew: a table that is kept ignores later checkpoints, and gets ever slower.
+        table = self._load() or self._create()
+        if (table.transaction_version(self._app) or 0) != self._number:
+            raise ConnectionError("The sink has committed at another place, or its table is new.")
+        rows = pa.concat_tables(self._rows, promote_options="permissive").combine_chunks()
+        columns = Columns(table, [])  # others may have changed them, and deltalake casts with loss
+        rows = pa.concat_tables(map(columns.fit, rows.to_batches()))
+        least, before = (self._number // STEP + 1) * STEP, table.version()
+        number = least + zlib.crc32(mark) % STEP
+        self._storage.put(f"{self._marks}/{number}", bytes([VERSION]) + mark)
+        is_maintained = table.metadata().configuration.get(MAINTAINED) == "true"
+        transaction = Transaction(self._app, number, int(time.time() * 1000))
+        write_deltalake(
+            table,
+            rows,
+            mode="append",
+            schema_mode=None if rows.schema == pa.schema(table.schema().to_arrow()) else "merge",
+            commit_properties=CommitProperties(app_transactions=[transaction]),
+            post_commithook_properties=_NO_HOOKS if is_maintained else None,
+        )
+        self._storage.sync(before, table.version())
+        self._number, self._rows, self._columns = number, [], columns
+        for name in self._storage.names(self._marks):
+            if name.isdecimal() and int(name) < least - STEP:
+                self._storage.delete(f"{self._marks}/{name}")
+        if is_maintained and least // STEP % MAINTAIN_EVERY == 0:
+            self._maintain(table)
+
+    def finish(self) -> None:
+        if len(self._columns.schema) and self._load() is None:
+            self._create()
+            self._storage.sync(0, 0)
+
+    def close(self) -> None:
+        self._rows = []
+
+    def _load(self) -> DeltaTable | None:
+        try:
+            return DeltaTable(self._storage.uri, storage_options=self._config)
+        except TableNotFoundError:
+            return None
+
+    def _create(self) -> DeltaTable:
+        kept = f"interval {self._options.history_seconds} seconds"
+        history = {f"delta.{what}RetentionDuration": kept for what in ("log", "deletedFile")}
+        return DeltaTable.create(
+            self._storage.uri,
+            self._columns.schema,
+            partition_by=self._columns.partition_by,
+            configuration=history | {MAINTAINED: "true"},
+            storage_options=self._config,
+            commit_properties=CommitProperties(max_commit_retries=0),  # another may be first
+            raise_if_key_not_exists=False,
+        )
+
+    def _maintain(self, table: DeltaTable) -> None:
+        """Each step is durable before the next one deletes what it replaces."""
+        before = table.version()
+        try:
+            table.optimize.compact(
+                target_size=COMPACT_BYTES,
+                max_concurrent_tasks=1,
+                post_commithook_properties=_NO_HOOKS,
+            )
+            self._storage.sync(before, table.version())
+            # Before the checkpoint, which forgets the files that have expired.
+            table.vacuum(dry_run=False, post_commithook_properties=_NO_HOOKS)
+        except Exception as error:  # noqa: BLE001 - a conflict, say; the next time makes up for it
+            log.warning("%s was not compacted: %s", self.url, self.url.scrubbed(error_line(error)))
+        table.create_checkpoint()
+        self._storage.sync(before, table.version())
+        table.cleanup_metadata()

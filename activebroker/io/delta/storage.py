@@ -1,0 +1,94 @@
+"""Where a Delta table is, and the folders in it that have the marks of sinks."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from dataclasses import replace
+from pathlib import Path
+from urllib.parse import quote, unquote
+
+from activebroker.io.files.sidecar import make_folder, sync
+from activebroker.io.url import Url
+
+
+class Disk:
+    def __init__(self, url: Url) -> None:
+        self._root = Path(f"{url.host}/{url.path}").expanduser().absolute()
+        self.uri, self.settings = self._root.as_uri(), url.settings
+
+    def connect(self) -> dict[str, str]:
+        """Returns the storage options of deltalake."""
+        make_folder(self._root)
+        return {}
+
+    def names(self, folder: str) -> list[str]:
+        return [each.name for each in self._root.glob(f"{folder}/*")]
+
+    def get(self, name: str) -> bytes:
+        return (self._root / name).read_bytes()
+
+    def put(self, name: str, data: bytes) -> None:
+        make_folder((self._root / name).parent)
+        (self._root / name).write_bytes(data)
+        self._sync([name])
+
+    def delete(self, name: str) -> None:
+        (self._root / name).unlink(missing_ok=True)
+
+    def sync(self, first: int, last: int) -> None:
+        """Make these versions durable: deltalake never calls fsync."""
+        for stem in (f"_delta_log/{version:020}" for version in range(first, last + 1)):
+            actions = map(json.loads, self.get(f"{stem}.json").splitlines())
+            self._sync([unquote(each["add"]["path"]) for each in actions if "add" in each])
+            self._sync(
+                [f"{stem}.json", f"{stem}.checkpoint.parquet", "_delta_log/_last_checkpoint"]
+            )
+
+    def _sync(self, names: list[str]) -> None:
+        is_windows = sys.platform == "win32"
+        folders = () if is_windows else {str(up) for name in names for up in Path(name).parents}
+        for path in filter(Path.exists, (self._root / each for each in (*names, *folders))):
+            descriptor = os.open(path, os.O_RDWR if is_windows else os.O_RDONLY)
+            try:
+                sync(descriptor)
+            finally:
+                os.close(descriptor)
+
+
+class S3:
+    def __init__(self, url: Url) -> None:
+        from activebroker.io.objects.store import Bucket  # another extra
+
+        self._bucket = Bucket(replace(url, scheme="s3"))
+        self._root = f"{url.path.rstrip('/')}/".lstrip("/")
+        self.uri, self.settings = self._bucket.shown(quote(self._root)), self._bucket.settings
+
+    def connect(self) -> dict[str, str]:
+        self._store = self._bucket.connect()
+        config = {k.removeprefix("aws_"): v for k, v in self._bucket.config().items()}
+        if endpoint := config.pop("endpoint", os.environ.get("AWS_ENDPOINT_URL")):
+            config |= {"endpoint_url": endpoint, "allow_http": str(endpoint[:5] == "http:").lower()}
+            # Without a region, the AWS SDK would ask the cloud's metadata service.
+            config.setdefault("region", os.environ.get("AWS_REGION", "us-east-1"))
+        return {f"AWS_{k.upper()}": v for k, v in config.items()} | {"max_retries": "3"}
+
+    def names(self, folder: str) -> list[str]:
+        with self._bucket.requesting(key := self._root + folder):
+            return [each["path"].rpartition("/")[2] for each in self._store.list(key).collect()]
+
+    def get(self, name: str) -> bytes:
+        with self._bucket.requesting(key := self._root + name):
+            return bytes(self._store.get(key).bytes())
+
+    def put(self, name: str, data: bytes) -> None:
+        with self._bucket.requesting(key := self._root + name):
+            self._store.put(key, data)
+
+    def delete(self, name: str) -> None:
+        with self._bucket.requesting(key := self._root + name):
+            self._store.delete(key)
+
+    def sync(self, first: int, last: int) -> None:
+        """An object is durable once it exists."""
