@@ -15,6 +15,7 @@ from pathlib import Path
 
 import duckdb
 import msgspec
+import pyarrow as pa
 import pyarrow.parquet as pq
 import pydantic
 import pytest
@@ -388,14 +389,14 @@ def test_windows_are_partitioned_by_their_key(place):
     with ab.Fabric() as fabric:
         rows = fabric.channel("rows", Row)
         windows = rows.derive(Aggregate(Tumbling(60), key="text", time="n", n=Count()))
-        sink = windows.add_sink(place.url(), format="parquet", partition_by="key")
+        sink = windows.add_sink(place.url(), format="parquet", partition_by="text")
         with rows.supplier() as supplier:
             for row in map(Row, count(), "aba"):
                 supplier.publish(row)
         rows.close()
         sink.wait()
-    found = pq.read_table(place.copy(), columns=["key", "n"])
-    assert found.to_pydict() == {"key": ["a", "b"], "n": [2, 1]}
+    found = pq.read_table(place.copy(), columns=["text", "n"])
+    assert found.to_pydict() == {"text": ["a", "b"], "n": [2, 1]}
 
 
 @in_a_bucket
@@ -410,3 +411,33 @@ def test_the_recipe(place, tmp_path, monkeypatch):
     run_recipe("Turn a bucket of JSON into partitioned Parquet", tmp_path, actual)
     days = pq.read_table(place.copy() / "orders")["day"].to_pylist()
     assert days == ["2025-01-01"] * 2 + ["2025-01-02"] * 2
+
+
+@pytest.mark.slow
+@locally
+def test_a_run_keeps_the_column_types_of_parquet(place, tmp_path):
+    columns = {
+        "view": pa.array(["x" * 20, None], pa.string_view()),
+        "views": pa.array([[b"x"], None], pa.list_(pa.binary_view())),
+        "coded": pa.array(["p", "q"]).dictionary_encode(),
+        "nanos": pa.array([1, 2], pa.timestamp("ns")),
+        "nested": [{"a": [1]}, None],
+    }
+    pq.write_table(pa.table(columns | {"k": ["a", "b"]}), source := tmp_path / "in.parquet")
+    command = [Path(sys.executable).with_name("activebroker"), "run", "--from", source, "--to"]
+    subprocess.run([*command, f"file://{place.url()}?format=parquet&partition_by=k"], check=True)
+    found, given = pq.read_table(place.path), pq.read_table(source)
+    assert found.to_pylist() == given.to_pylist()
+    assert found.schema.types[:-1] == given.schema.types[:-1]
+
+
+@pytest.mark.slow
+@pytest.mark.spark
+@locally
+def test_spark_reads_the_folders_and_nothing_staged(place, spark):
+    texts = ["../x", "é 日本+", "a:b=%", "\0\n", "NULL", None, ""]
+    place.write(*map(Note, count(), texts), cls=Note, **BY_TEXT)
+    with place.open(cls=Note, **BY_TEXT) as writer:
+        writer.commit(Note(99, "staged"))
+    rows = sorted(spark.read.parquet(str(place.path)).collect())
+    assert [row.text for row in rows] == [*texts[:-1], None]
