@@ -51,7 +51,7 @@ class Table:
         try:
             for name in {*self._key, *required} - (fields.keys() - self._omitted):
                 raise Unfit(f"{self._name} needs a value for {name!r}: add that field to events.")
-            types = {n: values.type_of_field(k) for n, k in fields.items() if self._lacks(n)}
+            types = {n: values.type_of_field(k, type) for n, k in fields.items() if self._lacks(n)}
             if self._columns or all(map(types.get, self._key)):
                 self._add({name: each for name, each in types.items() if each})
         except (Unfit, InvalidOption) as error:

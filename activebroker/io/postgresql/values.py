@@ -17,7 +17,7 @@ import pyarrow as pa
 
 from activebroker.events import Batch, EventType
 from activebroker.events.columns.containers import OptionalKey
-from activebroker.events.columns.json_text import ParsedValue, dumps, loads
+from activebroker.events.columns.json_text import JsonValue, dumps, loads
 from activebroker.events.columns.kinds import KIND, Kind
 from activebroker.events.columns.scalars import Bool, Dated, Float, Int, Str
 from activebroker.events.columns.temporal import timestamp_of_number
@@ -59,10 +59,10 @@ def fields_of(type: EventType) -> dict[str, Kind]:
     return {key: target.kinds[name] for name, key in output_keys(type.cls).items()}
 
 
-def type_of_field(kind: Kind) -> str | None:
-    """None if only its values tell."""
+def type_of_field(kind: Kind, owner: EventType) -> str | None:
+    """None if only its values tell: in a generated class, as of a window, Json means unknown."""
     kind = item_of(kind.item if isinstance(kind, OptionalKey) else kind)
-    if isinstance(kind, ParsedValue):
+    if isinstance(kind, JsonValue) and owner.cls.__module__ == "types":
         return None
     if isinstance(kind, Either) and {*map(type, kind.alternatives.values())} == {Int, Float}:
         return "numeric"
