@@ -19,6 +19,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, make_dataclass
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -48,12 +49,14 @@ def flights() -> Any:
     return table.drop_columns("time_hour").sort_by([("month", "ascending"), ("day", "ascending")])
 
 
-def ours(url: str, type: Any, where: str | None) -> int:
+def ours(url: str, type: Any, where: str | None, count: int) -> int:
     with ab.Fabric() as fabric:
         channel = fabric.channel("flights", type)
-        with channel.subscribe(where=where) as events:
-            channel.add_source(url)
-            return sum(1 for _ in events)
+        with channel.subscribe(where=where, timeout=30) as events:
+            source = channel.add_source(url)
+            found = sum(1 for _ in islice(events, count))
+            source.wait()
+            return found
 
 
 def main() -> None:
@@ -93,21 +96,26 @@ def main() -> None:
         s3.store.put("flights.parquet", data := file.getvalue())
         url = s3.url("flights.parquet", endpoint=relay.endpoint)
         every = make_dataclass("Whole", [(e.name, KINDS[str(e.type)]) for e in table.schema])
-        ours(url, Flight, where)  # imports
+        ours(url, Flight, where, wanted)  # imports
         for name, type in ("all columns", every), ("3 columns", Flight):
-            measure(f"a day, {name}", partial(ours, url, type, where), wanted, len(data))
+            measure(f"a day, {name}", partial(ours, url, type, where, wanted), wanted, len(data))
             measure(
                 "  download, then pyarrow",
                 partial(peer, list(type.__annotations__)),
                 wanted,
                 len(data),
             )
-        measure("the year, 3 columns", partial(ours, url, Flight, None), len(table), len(data))
+        measure(
+            "the year, 3 columns",
+            partial(ours, url, Flight, None, len(table)),
+            len(table),
+            len(data),
+        )
         record, count = b'{"month": 1, "day": 1, "dest": "MSY"}\n', options.objects
         with ThreadPoolExecutor(8) as pool:
             list(pool.map(lambda n: s3.store.put(f"small/{n}.jsonl", record), range(count)))
         url = s3.url("small/", endpoint=relay.endpoint)
-        measure(f"{count:,} objects of one record", partial(ours, url, Flight, None), count)
+        measure(f"{count:,} objects of one record", partial(ours, url, Flight, None, count), count)
     columns = "query", "requests", "bytes", "of the file", "wall s", "CPU s"
     Figures("Reading from S3", columns, rows).show()
 

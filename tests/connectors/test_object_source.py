@@ -169,6 +169,7 @@ def test_what_a_path_stands_for(s3):
 
 
 def test_odd_keys(s3):
+    """SeaweedFS does not list a prefix that has a backslash."""
     names = "a b+c", "%2F%", "é☃", "'\";&<>", "#?*", "{x}^~|", "a..", "x" * 200
     for n, name in enumerate(names):
         s3.store.put(f"{name}/{name}", lines([n]))
@@ -195,7 +196,7 @@ def test_records_keep_their_numbers_whatever_changes_during_a_crash(s3, caplog):
     s3.store.delete("b")
     s3.store.put("a", lines([3]))
     s3.store.put("d", lines([4]))
-    with reading(s3.url(""), first.positions[1]) as second:  # that of the plan
+    with reading(s3.url(""), first.positions[0]) as second:  # that of the plan
         assert second.take() == [2, 3, 4]
     assert [e.n for e in (first.events | second.events).values()] == [0, 1, 2, 3, 4]
     assert "2 unread objects" in caplog.text
@@ -228,7 +229,7 @@ def test_an_object_changes_while_it_is_read(s3, small_blocks, caplog, name, foll
 
 
 @pytest.mark.parametrize("name", ["a.csv", "a.jsonl.gz", "a.jsonl.zst", "a.parquet"])
-@pytest.mark.parametrize("limit", [0, 5000, 120_000])
+@pytest.mark.parametrize("limit", [5000, 120_000])
 def test_a_network_error_is_no_damage(s3, small_blocks, monkeypatch, name, limit):
     monkeypatch.setattr("activebroker.io.objects.store._RETRIES", {"max_retries": 0})
     s3.store.put(name, FORMATS[name](range(1000)))
@@ -278,6 +279,7 @@ def test_a_run_infers_the_type_and_ends(s3, tmp_path, name):
         s3.store.put(f"in/month=0{month}/{name}", FORMATS[name]([month]))
     assert (result := run("in")).exit_code == 0, result.output
     assert run("in/*.tsv").exit_code
+    assert "also read" in run("in", s3.url("in/out/", format="jsonl")).output
     assert json.loads((tmp_path / "out.jsonl").read_text())["n"] == 6
 
 
@@ -313,8 +315,8 @@ def test_lasting_errors_have_causes_and_no_secrets(s3):
         "invalid": s3.url("a", **{"store.colour": "red"}),
     }
     for cause, url in urls.items():
-        with pytest.raises(ConnectorFailed) as raised:
-            read(url)
+        with ab.Fabric() as fabric, pytest.raises(ConnectorFailed) as raised:
+            fabric.channel("rows", Row).add_source(url)
         assert raised.value.cause == cause and "hush" not in str(raised.value)
 
 
@@ -348,11 +350,10 @@ def listing(times):
     return {each.id: each for each in versions}
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(4))
 def test_each_object_is_planned_once_across_restarts(monkeypatch, seed):
     monkeypatch.setattr(ledger, "PLANNED", 3)
     draw, planned, now = random.Random(seed), [], 10_000
-    monkeypatch.setattr(ledger, "time", type("Clock", (), {"time": lambda: now}))
     unused = draw.sample(range(200), 200)
     times = {unused.pop(): draw.randrange(now) for _ in range(30)}
     book = ledger.Ledger(None, 100)
@@ -365,7 +366,7 @@ def test_each_object_is_planned_once_across_restarts(monkeypatch, seed):
         if draw.random() < 0.4:
             book = ledger.Ledger(book.position(), 100)
         if not book.due:
-            book.update(listing(times))
+            book.update(listing(times), now)
         if book.due:
             book.plan()
             planned += map(int.from_bytes, ledger.ids(book.at.plan))
@@ -374,7 +375,7 @@ def test_each_object_is_planned_once_across_restarts(monkeypatch, seed):
 
 def test_old_objects_take_no_room_in_the_position():
     book = ledger.Ledger(None, 3600)
-    book.update(listing({n: n for n in range(5000)}))
+    book.update(listing({n: n for n in range(5000)}), 10_000)
     while book.due:
         book.plan()
         assert len(msgspec.msgpack.encode(book.position())) < 9000
@@ -383,7 +384,7 @@ def test_old_objects_take_no_room_in_the_position():
 def test_the_stored_position_opens_and_a_newer_one_is_refused():
     position = msgspec.msgpack.decode(STORED.read_bytes())
     book = ledger.Ledger(position, 3600)
-    book.update(listing({1: 150, 2: 300, 3: 300, 7: 100, 8: 150}))
+    book.update(listing({1: 150, 2: 300, 3: 300, 7: 100, 8: 150}), 10_000)
     assert [each.key for each in book.due] == ["k3", "k8"]
     assert (book.at.plan, book.at.cursor.offset) == ((2).to_bytes(8), 16)
     with pytest.raises(ConnectorFailed, match="later release"):

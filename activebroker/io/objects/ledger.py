@@ -6,7 +6,6 @@ its upload. So a position has the id of each recent object, and a time that cove
 
 from __future__ import annotations
 
-import time
 from collections import deque
 
 import msgspec
@@ -51,7 +50,7 @@ class Ledger:
     def position(self) -> Position:
         return msgspec.to_builtins(self.at, builtin_types=(bytes,))
 
-    def update(self, listed: dict[bytes, Version]) -> None:
+    def update(self, listed: dict[bytes, Version], began: float) -> None:
         """Take in a whole listing: the first, or another when nothing is due."""
         at, recent = self.at, set(ids(self.at.recent))
         if self.has_listed:  # exact, however long an upload took
@@ -63,7 +62,7 @@ class Ledger:
         self.due = deque(sorted(new, key=lambda each: order(each.key)))
         if new and not at.last:
             newest = max(each.modified for each in new)  # in case this clock is ahead
-            at.next_floor = max(at.floor, min(newest, int(time.time() - self._lateness)) - 1)
+            at.next_floor = max(at.floor, min(newest, int(began - self._lateness)) - 1)
 
     def plan(self) -> None:
         at, taken = self.at, [self.due.popleft() for _ in range(min(PLANNED, len(self.due)))]

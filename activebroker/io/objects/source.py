@@ -67,6 +67,7 @@ class ObjectSource(MeasurableSource):
         self._listed_at = 0.0
         self._awaited: Position = None  # has a plan that is not known to be committed
         self._measured: Future[Collection[str]] | None = None
+        next(self._listing, None)  # for `add_source` to raise if the keys or the path are wrong
 
     def files(self) -> Iterator[ObjectFile]:
         """Those of the last listing, in turn, for their schemas. The source is closed."""
@@ -128,16 +129,16 @@ class ObjectSource(MeasurableSource):
 
     def _list(self) -> Iterator[bool]:
         """A step for each page, so that `read` returns soon."""
-        ledger, asked = self._ledger, self._measured
+        ledger, asked, began = self._ledger, self._measured, time.time()
         listed: dict[bytes, Version] = {}
         for number, page in enumerate(pages(self._bucket, self._store)):
             listed |= {each.id: each for each in page}
-            if listed or number >= 10:  # else the first read reports a pattern that is misspelt
+            if listed or number >= 10:  # else `open` reports a pattern that is misspelt
                 yield True
         if not (listed or ledger.at.seq or self._options.follow):
             text = f"No object with content matches {self.url}. With follow=true, a source waits."
             raise ConnectorFailed(text, cause="no_file", path=str(self.url))
-        ledger.update(listed)
+        ledger.update(listed, began)
         if gone := sum(id not in listed for id in ids(ledger.at.plan)):
             log.warning("In %s, %d unread objects were replaced or deleted.", self.url, gone)
         if ledger.due or ledger.at.plan:
