@@ -25,10 +25,10 @@ from activebroker.io.source import Position, Records, Source
 from activebroker.io.url import Url
 from activebroker.records.logs.blocks import LogRecords
 from activebroker.records.logs.grammars import grammar_of
-from activebroker.records.logs.patterns import group_names
 from activebroker.records.logs.timestamps import HALF_YEAR, Calendar
 from activebroker.records.options import ReadOptions
 from activebroker.records.plain import plain
+from activebroker.records.regexes import group_names
 
 MOST_BYTES = 1 << 16  # of a message
 MOST_CONNECTIONS = 512

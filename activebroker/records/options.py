@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from activebroker.records.logs.patterns import group_names
+from activebroker.records.regexes import group_names
 
 NULLS = ("NA", "N/A", "n/a", "#N/A", "null", "NULL", "None", "NaN", "nan", "\\N")
 LOG_FORMATS = "syslog", "combined", "logfmt"

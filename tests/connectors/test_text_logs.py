@@ -419,3 +419,15 @@ def test_run_infers_the_type_of_a_log():
     command += ["--from-option", "format=logfmt"]
     done = subprocess.run(command, input=b"ms=1\nms=10 a=b\n", capture_output=True, check=True)
     assert json.loads(done.stdout) == {"ms": 10, "a": "b"}
+
+
+@pytest.mark.slow
+@pytest.mark.xdist_group("s3")
+def test_a_log_in_a_bucket_is_parsed_and_joined(systems):
+    server, now = systems("s3"), time.gmtime()
+    text = time.strftime("%b %d %H:%M:%S h a: b\n  c\n", now)
+    server.store.put("in/a.gz", packed(text.encode(), "a.gz"))
+    with ab.Fabric() as fabric, (logs := fabric.channel("logs", ab.Json)).subscribe() as events:
+        logs.add_source(server.url("in/"), format="syslog", multiline=r"\S", follow=True)
+        record = next(iter(events)).content
+    assert (record["message"], record["time"][:4]) == ("b\n  c", str(now.tm_year))

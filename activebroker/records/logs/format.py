@@ -17,9 +17,9 @@ from activebroker.records.block import Block
 from activebroker.records.json_formats import LinesFormat
 from activebroker.records.logs.blocks import LogRecords
 from activebroker.records.logs.grammars import Grammar
-from activebroker.records.logs.patterns import for_arrow
 from activebroker.records.logs.timestamps import calendar_of, first_date
 from activebroker.records.options import ReadOptions
+from activebroker.records.regexes import for_arrow
 from activebroker.records.spans import Bools, Ints
 from activebroker.records.text_lines import BANNER_LINES
 

@@ -14,8 +14,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from activebroker.records import spans
-from activebroker.records.logs.patterns import for_arrow, group_names, numeric_groups
 from activebroker.records.logs.timestamps import APACHE, BSD, ISO
+from activebroker.records.regexes import for_arrow, group_names, numeric_groups
 from activebroker.records.spans import Bools, Ints
 
 Cells = dict[str, list[Any]]  # by key, a value for each of some records
