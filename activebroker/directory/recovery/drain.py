@@ -12,6 +12,7 @@ from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Channel, Derived, Inlet
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.output_progress import unrepeated
+from activebroker.directory.model.roles import Sink
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.orders import CloseInlet, CloseOutlet, FinishFlow, ReportSent
 from activebroker.protocol.specs import Offsets
@@ -44,7 +45,8 @@ def drain(context: Context, wiring: Wiring, tops: Sequence[Channel]) -> Change[N
 
 def _flush(context: Context, wiring: Wiring, top: Channel) -> Change[None]:
     """Let what was published pass the filters above a channel."""
-    if isinstance(top, Derived) and isinstance(top.parent, Derived) and top.inlets:
+    is_read = top.inlets or any(isinstance(each, Sink) for each in context.graph.subtree(top))
+    if isinstance(top, Derived) and isinstance(top.parent, Derived) and is_read:
         flushed = yield from wiring.pushdown.flush(top.parent, context.now + CHANNEL_DRAIN_TIMEOUT)
         if not flushed:
             log.warning("channel %r ends without what is held up in filters above it", top.name)
