@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from typing import assert_never
+from weakref import WeakValueDictionary
 
 from msgspec import structs
 
@@ -53,6 +54,7 @@ class EffectDispatcher:
     ) -> None:
         self._driver, self._transport, self._key = driver, driver.transport, key
         self._on_failures = on_failures
+        self._sinks = WeakValueDictionary[str, SinkTarget]()  # the latest of each id
         registry, post = driver.registry, driver.post
         engines = {**engines, SINK: self._sink_writer}
         if helpers:  # their work is divided by a runner that asks this node
@@ -156,7 +158,9 @@ class EffectDispatcher:
     def _sink_writer(self, payload: Payload, envelope: Envelope, stage: StageSpec) -> SinkWriter:
         assert isinstance(stage.role, SinkRole)
         place = self._key, self._driver.name
-        target = SinkTarget(
+        if (earlier := self._sinks.get(stage.role.sink.id)) is not None:
+            earlier.mute()
+        target = self._sinks[stage.role.sink.id] = SinkTarget(
             stage.role.sink, payload.input, place, self._driver.post, stage.role.is_new
         )
         return (SinkWriter if envelope.calls is None else PacedWriter)(stage, target)

@@ -37,7 +37,8 @@ class SinkTarget:
         self._spec = spec
         self._context = Context(spec.name, spec.id, type)
         self._key = (*place, spec.name)
-        self._monitor = Monitor(spec, post, time.monotonic)
+        self._post, self._posting = post, threading.Lock()
+        self._monitor = Monitor(spec, self._report, time.monotonic)
         self._gone = threading.Event()
         self._sink: Sink | None = None
         self._is_open = False
@@ -104,6 +105,15 @@ class SinkTarget:
 
     def interrupt(self) -> None:
         self._gone.set()
+
+    def mute(self) -> None:
+        """A later stage of the sink reports at this node, while this one may still be writing."""
+        with self._posting:
+            self._post = lambda report: None
+
+    def _report(self, report: Input) -> None:
+        with self._posting:
+            self._post(report)
 
     def close(self) -> None:
         self._shut()
