@@ -2,6 +2,7 @@
 
 import json
 import random
+import select
 import socket
 import struct
 import threading
@@ -35,6 +36,14 @@ def reset(handler):
 
 def hang(handler):
     handler.rfile.read(1)  # until the client gives up
+
+
+def tunnel(handler):
+    near = handler.connection
+    with socket.create_connection(("127.0.0.1", int(handler.path.rpartition(":")[2]))) as far:
+        near.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
+        while data := (ready := select.select([near, far], [], [])[0][0]).recv(65536):
+            (far if ready is near else near).sendall(data)
 
 
 class Handler(BaseHTTPRequestHandler):

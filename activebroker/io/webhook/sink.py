@@ -51,6 +51,7 @@ class _Cursor:
     suspects: int = 0  # those of them that the server has refused
     sizes: list[int] = field(default_factory=list)  # of the next requests, last first
     crashes: int = 0  # answers of 500 to the next request
+    has_failed: bool = False  # for too many suspects at this position
 
 
 class WebhookSink(PacedSink):
@@ -96,6 +97,10 @@ class WebhookSink(PacedSink):
             cursor.sizes = cursor.sizes or [_alike(ready[:most])]
             if (found := self._attempt(ready[: cursor.sizes[-1]])) is None:
                 continue
+            if cursor.has_failed and cursor.held and "" in found:
+                # The server may have been repaired since it refused the suspects.
+                self._cursor, self._error = _Cursor(), None
+                break
             del ready[: cursor.sizes.pop()]
             cursor.held += found
             if limit and cursor.suspects:
@@ -106,7 +111,7 @@ class WebhookSink(PacedSink):
                     continue
                 self._tolerated -= cursor.suspects
             outcomes += cursor.held
-            cursor.held, cursor.suspects, self._error = [], 0, None
+            cursor.held, cursor.suspects, cursor.has_failed, self._error = [], 0, False, None
             cursor.first = ids[len(outcomes)] if ready else ""
             if not ready:
                 break
@@ -170,7 +175,7 @@ class WebhookSink(PacedSink):
             f"The server refuses one event after another. {self._cursor.held[-1]} Correct `body` "
             "or `headers`, or set max_refused=0 to make dead letters of them all."
         )
-        self._cursor = _Cursor()
+        self._cursor = _Cursor(self._cursor.first, has_failed=True)
         self._back_off(ConnectorFailed(text, cause="refused"))
 
     def _back_off(self, error: Exception, retry_after: float = 0.0) -> None:

@@ -10,7 +10,6 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 import msgspec
-from msgspec.json import encode
 
 from activebroker.core.errors import ConnectorFailed, InvalidOption, suggestion
 from activebroker.events import EventType
@@ -61,6 +60,7 @@ class Template:
         self.has_fixed_url = not _names(self._target)
         self._names = _names(self._target, self._body or [], *self._headers.values())
         self._is_typed = False
+        self._fixed = None if _names(self._target, *self._headers.values()) else self._head({})
 
     def check(self, type: EventType) -> None:
         """Raise ConnectorFailed if events of this type lack a field."""
@@ -73,16 +73,21 @@ class Template:
 
     def request(self, key: str, json: bytes) -> Request:
         """The request for one event. Raises ValueError, RecursionError."""
-        content = _DECODER.decode(json) if self._names else None
-        values = {name: value_at(content, name) for name in self._names}
-        values |= {KEY: key, EVENT: content}
+        values = {}
+        if self._names:
+            content = _DECODER.decode(json)
+            values = {name: value_at(content, name) for name in self._names}
+            values |= {KEY: key, EVENT: content}
+        body = json if self._body is None else self._filled(self._body, values).encode()
+        return Request(key, *(self._fixed or self._head(values)), body)
+
+    def _head(self, values: Mapping[str, Any]) -> tuple[str, dict[str, str]]:
         target = quote(self._filled(self._target, values), safe="%/?:@!$&'()*+,;=[]|")
         headers = {name: self._filled(parts, values) for name, parts in self._headers.items()}
-        for name, text in (("URL", target), *headers.items()) if self._names else ():
+        for name, text in (("URL", target), *headers.items()) if values else ():
             if len(text.encode()) > LONGEST:
                 raise Unfit(f"Its {name} is over {LONGEST:,} bytes: put long values in the body.")
-        body = json if self._body is None else self._filled(self._body, values).encode()
-        return Request(key, target, headers, body)
+        return target, headers
 
     def joined(self, bodies: Sequence[bytes]) -> bytes:
         """The body of a batch: an array, or a line for each event."""
@@ -136,7 +141,7 @@ def _json_body(body: Any) -> Parts:
 
 
 def _json(value: Any) -> str:
-    return encode(value).decode()
+    return msgspec.json.encode(value).decode()
 
 
 def _text(value: Any) -> str:

@@ -89,7 +89,9 @@ class PacedWriter(SinkWriter):
             counts = batch.seqs if by_seq else Chunk(batch, upto=upto).rows
             for first in range(skip, len(batch), ENCODED):
                 texts = json_messages(batch.slice(first, min(ENCODED, len(batch) - first)))
-                for count, text in zip(counts[first:], texts, strict=False):
+                for count, text in zip(
+                    counts[first : first + ENCODED].tolist(), texts, strict=True
+                ):
                     yield f"{name!a} {upto[0]} {count}", text
             skip = max(0, skip - len(batch))
 
