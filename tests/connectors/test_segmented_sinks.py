@@ -441,3 +441,11 @@ def test_spark_reads_the_folders_and_nothing_staged(place, spark):
         writer.commit(Note(99, "staged"))
     rows = sorted(spark.read.parquet(str(place.path)).collect())
     assert [row.text for row in rows] == [*texts[:-1], None]
+
+
+def test_dictionaries_that_cannot_be_merged_are_sorted_apart():
+    texts = [[f"{letter}{n}" for n in range(100)] for letter in "ab"]
+    columns = [pa.array(each, pa.dictionary(pa.int8(), pa.string())) for each in texts]
+    run = [(pa.record_batch({"c": each}), pa.array(["x", "y"] * 50)) for each in columns]
+    found = [rows for folder, rows in segment_encoder._by_folder(run) if folder == "x"]
+    assert pa.concat_tables(found)["c"].to_pylist() == texts[0][::2] + texts[1][::2]

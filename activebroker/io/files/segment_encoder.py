@@ -124,8 +124,35 @@ class SegmentEncoder(Encoder):
 def _by_folder(run: list[tuple[pa.RecordBatch, pa.Array]]) -> Iterator[tuple[str, pa.Table]]:
     """The rows of a folder keep their order."""
     folders = pa.concat_arrays([names for _, names in run]).dictionary_encode()
-    rows = pa.Table.from_batches([rows for rows, _ in run]).take(pc.sort_indices(folders.indices))
+    rows = pa.Table.from_batches([rows for rows, _ in run])
+    rows = rows.cast(pa.schema(map(_without_views, rows.schema)))
+    try:
+        rows = rows.take(pc.sort_indices(folders.indices))
+    except pa.ArrowInvalid:  # together, their dictionaries are too large for the type of index
+        if len(run) == 1:
+            raise
+        for batch in run:
+            yield from _by_folder([batch])
+        return
     offset, counts = 0, folders.indices.value_counts().field("counts").to_pylist()
     for folder, count in zip(folders.dictionary.to_pylist(), counts, strict=True):
         yield folder, rows.slice(offset, count)
         offset += count
+
+
+def _without_views(field: pa.Field) -> pa.Field:
+    """Arrow cannot take rows of views. The Parquet encoder casts them back."""
+    type = field.type
+    if "_view" not in str(type):
+        return field
+    if pa.types.is_struct(type):
+        type = pa.struct([_without_views(each) for each in type])
+    elif pa.types.is_map(type):
+        type = pa.map_(_without_views(type.key_field), _without_views(type.item_field))
+    elif pa.types.is_list(type) or pa.types.is_large_list(type):
+        type = pa.large_list(_without_views(type.value_field))
+    elif pa.types.is_fixed_size_list(type):
+        type = pa.list_(_without_views(type.value_field), type.list_size)
+    elif type in (pa.string_view(), pa.binary_view()):
+        type = pa.string() if type == pa.string_view() else pa.binary()
+    return field.with_type(type)
