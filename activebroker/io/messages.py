@@ -5,12 +5,13 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 import pyarrow as pa
 
 from activebroker.events import Batch, EventType
+from activebroker.io.payloads import Transcoded
 from activebroker.io.sink import Refused
 from activebroker.io.topics import Template, Unfit
 from activebroker.records import (
@@ -21,7 +22,11 @@ from activebroker.records import (
     json_messages,
     plain_rows,
 )
+from activebroker.records.encoders import plain_contents
 from predicate_extract import Predicate
+
+if TYPE_CHECKING:
+    from activebroker.io.protobuf import Protobuf
 
 BUFFER = 64 << 20  # bytes of messages that wait to be read
 READ = 4 << 20  # bytes that one `read` returns
@@ -40,23 +45,34 @@ class Message(NamedTuple):
         return len(self.topic) + len(self.payload) + _OVERHEAD
 
 
-def block_of(messages: Sequence[Message], template: Template, field: str | None = None) -> Block:
+def block_of(
+    messages: Sequence[Message],
+    template: Template,
+    field: str | None = None,
+    protobuf: Protobuf | None = None,
+) -> Block:
     """With `field`, a payload is the value of that field, instead of a JSON object."""
     if field is not None:
         values = [{field: each.payload, **template.fields(each.topic)} for each in messages]
         return JsonMessages([None] * len(messages), values)
     payloads = [each.payload for each in messages]
-    if not template.places:
-        return JsonMessages(payloads)
-    fields = {topic: template.fields(topic) for topic in {each.topic for each in messages}}
-    return JsonMessages(payloads, [fields[each.topic] for each in messages])
+    fields = None
+    if template.places:
+        known = {topic: template.fields(topic) for topic in {each.topic for each in messages}}
+        fields = [known[each.topic] for each in messages]
+    if protobuf is not None:
+        return Transcoded(list(map(protobuf.decode, payloads)), fields, payloads)
+    return JsonMessages(payloads, fields)
 
 
-def messages_of(batch: Batch, template: Template) -> tuple[list[Message], list[Refused]]:
+def messages_of(
+    batch: Batch, template: Template, protobuf: Protobuf | None = None
+) -> tuple[list[Message], list[Refused]]:
     """The messages of events, numbered by their rows, and the events that cannot be one."""
     rows = plain_rows(batch) if template.places else None
     messages, refused = [], []
-    for row, payload in enumerate(json_messages(batch)):
+    payloads = map(protobuf.encode, plain_contents(batch)) if protobuf else json_messages(batch)
+    for row, payload in enumerate(payloads):
         if isinstance(payload, Exception):
             refused.append(Refused(row, str(payload)))
             continue

@@ -78,6 +78,10 @@ class Target:
         reads_record = model is not None and model.reads_record
         self.parsing = {name for name, f in self._declared.items() if f.parses or reads_record}
 
+    def requires(self, key: str) -> bool:
+        """Whether a record without this key is bad."""
+        return self._declared[self.names[key]].required
+
     def spellings(self, name: str) -> list[str]:
         """What the column of a field may be called, the best first."""
         aliases = (str(key[0]) for key in self._declared[name].keys if len(key) == 1)

@@ -1,10 +1,13 @@
-"""Avro against a real Kafka and a real registry, with Confluent's serializers at the other end."""
+"""Schemas in a real registry, with Kafka, and with Confluent's serializers at the other end."""
 
 import json
 import random
+import subprocess
+import sys
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, date, datetime
 from decimal import Decimal
+from pathlib import Path
 from typing import Annotated
 from uuid import UUID
 
@@ -13,9 +16,12 @@ import pytest
 from brokers_for_tests import until
 from confluent_kafka import schema_registry as sr
 from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
+from confluent_kafka.schema_registry.json_schema import JSONSerializer
+from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, ProtobufSerializer
 from confluent_kafka.serialization import SerializationContext
 from kafka_calls_for_tests import batch_of
 from kafka_for_tests import Registry
+from protobuf_for_tests import SHOP, classes, compiled
 
 from activebroker.core.errors import ConnectorFailed
 from activebroker.events import Zone
@@ -182,3 +188,99 @@ def test_the_sink_takes_the_subjects_latest_schema(kafka, calls, registry):
     assert [each.row for each in refused] == [2]
     at = datetime(2024, 2, 29, tzinfo=UTC)
     assert decoded(kafka, registry, 2) == [{"n": 1, "at": at}, {"n": 2, "at": None}]
+
+
+def framed(registry, topic, message):
+    serializer = ProtobufSerializer(type(message), registry.client, NAMES)
+    return serializer(message, SerializationContext(topic, "value"))
+
+
+def relayed(kafka, calls, rows, **options):
+    """The values that a sink writes, and the events that it refuses."""
+    sink, _ = calls.sink(topic := kafka.topic(), transactions=False, **options)
+    refused = sink.write(batch_of(rows))
+    sink.commit(b"")
+    return [each.value() for each in kafka.messages(topic)], refused
+
+
+@pytest.mark.parametrize("name", ["Reading", "Order", "Line"])
+def test_protobuf_agrees_with_confluents_serializer(kafka, calls, registry, tmp_path, name):
+    known = classes(path := compiled(tmp_path))
+    order = known["shop.Order"](n=2**60, parts={1: {"size": 2}}, at=AT, lines=[{"item": "tea"}])
+    message = {"Reading": known["shop.Reading"](), "Order": order, "Line": order.lines[0]}[name]
+    value = framed(registry, kafka.input, message)
+    kafka.put([value[:5], value[:5] + b"\2\x7e", value])
+    local, remote = {"descriptor": str(path), "message": name}, {"registry": registry.url}
+    read = calls.source(kafka.input, **remote).take(1)
+    rows, bare = read.contents, message.SerializeToString()
+    assert ["indexes" in each.reason for _, each in read.bad] == [True, True]
+    assert calls.source(kafka.input, **remote, **local).take(1).contents == rows
+    assert relayed(kafka, calls, rows, subject=f"{kafka.input}-value", message=name, **remote) == (
+        [value],
+        [],
+    )
+    [own], _ = relayed(kafka, calls, rows, **remote, **local)
+    decode = ProtobufDeserializer(type(message), NAMES, registry.client)
+    assert decode(own, SerializationContext(kafka.output, "value")) == message
+    assert relayed(kafka, calls, rows, **local) == ([bare], [])
+    kafka.send(kafka.output, [bare, None])
+    assert calls.source(kafka.output, **local).take(2).contents == [*rows, {}]
+
+
+def test_run_infers_a_type_that_takes_a_later_schema(kafka, registry, tmp_path):
+    first = classes(compiled(tmp_path))["shop.Reading"]
+    second = classes(compiled(tmp_path, SHOP.replace("/* later */", "bytes more = 3;")))[
+        "shop.Reading"
+    ]
+    kafka.put([framed(registry, kafka.input, first(n=n)) for n in (0, 1)])
+    command = [Path(sys.executable).with_name("activebroker"), "run", "--where", "n > 0"]
+    command += ["--from", f"{kafka.source_url()}&registry={registry.url}"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as run:
+        try:
+            assert json.loads(run.stdout.readline()) == {"n": 1, "note": ""}
+            kafka.put([framed(registry, kafka.input, second(n=2, more=b"a"))])
+            assert json.loads(run.stdout.readline()) == {"n": 2, "note": "", "more": "YQ=="}
+        finally:
+            run.kill()
+
+
+def test_json_schema_agrees_with_confluents_serializer(kafka, calls, registry):
+    draft = {"$schema": "http://json-schema.org/draft-07/schema#"}  # Apicurio 2 needs it
+    schema = draft | {"title": "N", "type": "object", "properties": {"n": {"type": "integer"}}}
+    serializer = JSONSerializer(json.dumps(schema), registry.client, conf=NAMES)
+    value = serializer({"n": 1}, SerializationContext(kafka.input, "value"))
+    avro = encoded(registry, kafka.output, record("V", n="int"), {"n": 2})
+    kafka.send(kafka.input, [value, value[:-1], avro], key=value)
+    read = calls.source(kafka.input, registry=registry.url, key="k", key_format="registry").take(2)
+    assert read.contents == [{"n": n, "k": {"n": 1}} for n in (1, 2)]
+    assert [each.data for _, each in read.bad] == [value[:-1]]
+    subject = f"{kafka.input}-value"
+    references = [sr.SchemaReference("n.json", subject, 1)]
+    registry.client.register_schema(
+        kafka.input, sr.Schema(json.dumps(draft | {"$ref": "n.json"}), "JSON", references)
+    )
+    for options in (
+        {"subject": kafka.input},
+        {"schema": schema, "format": "json-schema"},
+        {"subject": subject},
+    ):
+        [own], [refused] = relayed(
+            kafka, calls, [{"n": 1}, {"n": "a"}], registry=registry.url, **options
+        )
+        assert "$.n does not fit" in refused.reason
+    assert own == value[:5] + value[5:].replace(b" ", b"")
+    with pytest.raises(ConnectorFailed, match="is not protobuf"):
+        calls.sink(kafka.input, registry=registry.url, format="protobuf")
+
+
+def test_debezium_in_avro(kafka, calls, registry):
+    day = {"type": "int", "connect.name": "io.debezium.time.Date"}
+    amount = SCHEMA["fields"][2]["type"] | {"connect.name": "org.apache.kafka.connect.data.Decimal"}
+    row = record("Value", id="int", due=["null", day], amount=amount)
+    schema = record("db.t.Envelope", before=["null", row], after=["null", "Value"], op="string")
+    event = {"before": None, "after": {"id": 1, "due": 1, "amount": Decimal("1.50")}, "op": "c"}
+    key = encoded(registry, kafka.input, record("Key", id="int"), {"id": 1}, "key")
+    kafka.send(kafka.input, [encoded(registry, kafka.input, schema, event), None], key=key)
+    read = calls.source(kafka.input, registry=registry.url, unwrap="debezium").take(2)
+    assert read.contents == [{"id": 1, "due": "1970-01-02", "amount": "1.50"}, {"id": 1}]
+    assert sum(len(each.tombstones) for each in read.records) == 1

@@ -169,7 +169,7 @@ def test_invalid_defaults_are_ignored(kafka, calls, registry, field, encoded, va
     ("answer", "problem"),
     [
         (None, "has no schema 7"),
-        ({"schema": "syntax = 'proto3';", "schemaType": "PROTOBUF"}, "not Avro"),
+        ({"schema": "syntax = 'proto3';", "schemaType": "PROTOBUF"}, "option `descriptor`"),
         ({"schema": record({"name": "n", "type": "Missing"})}, "cannot be used"),
         ({"schema": record(N, {"name": "more", "type": "double"})}, "does not fit"),
         (

@@ -1,6 +1,12 @@
 """TLS, SASL, and the rights that the manual lists, against a real server."""
 
+import inspect
 import logging
+import os
+import subprocess
+import sys
+from datetime import UTC, datetime
+from pathlib import Path
 from urllib.parse import quote
 
 import kafka_calls_for_tests as fixtures
@@ -8,8 +14,9 @@ import pytest
 from brokers_for_tests import until
 from confluent_kafka import admin
 from kafka_calls_for_tests import batch_of
-from kafka_for_tests import PASSWORD, WAIT
+from kafka_for_tests import PASSWORD, WAIT, free_port
 
+import activebroker as ab
 from activebroker.core.errors import ConnectorFailed
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("kafka")]
@@ -111,3 +118,93 @@ def test_the_sinks_rights_suffice_and_each_is_needed(kafka, calls):
         allow(kafka, *rule)
     write()
     until(lambda: kafka.written() == [{"n": 1}], "it is written once")
+
+
+@pytest.mark.parametrize("options", [{}, {"enable.idempotence": "false"}])
+def test_a_sink_without_transactions_needs_only_to_write(kafka, calls, options):
+    allow(kafka, "TOPIC", kafka.output, "WRITE")
+    options = options | {"host": login("limited", kafka.sasl), "transactions": False}
+    sink, mark = calls.sink(kafka.output, **options)
+    sink.write(batch_of(rows := [{"n": n} for n in range(1000)]))
+    sink.commit(b"mark")
+    assert (sink.guarantee, mark, kafka.written()) == ("at least once", None, rows)
+
+
+def token(seconds):
+    """An unsigned one, which the test's server takes."""
+    import base64
+    import json
+    import time
+
+    expiry = time.time() + float(seconds or 600)
+    parts = {"alg": "none"}, {"sub": "admin", "exp": expiry}
+    encoded = (base64.urlsafe_b64encode(json.dumps(part).encode()) for part in parts)
+    return "".join(part.decode().rstrip("=") + "." for part in encoded), expiry
+
+
+def test_tokens_are_renewed_while_idle_and_never_shown(kafka, calls, caplog, capfd):
+    caplog.set_level(logging.DEBUG, "activebroker")
+    made = []
+
+    def flaky(config):
+        made.append(token(config))
+        if 2 <= len(made) <= 3:  # until the first has expired
+            raise OSError(f"cannot renew {made[0][0]}")
+        return made[-1]
+
+    options = {"host": kafka.sasl, "sasl.oauthbearer.config": "3"}
+    read = calls.source(kafka.output, oauth_cb=token, **options)
+    sink, _ = calls.sink(kafka.output, oauth_cb=flaky, **options)
+    until(lambda: len(made) >= 5, "the token is renewed")
+    sink.write(batch_of([{"n": 1}]))
+    sink.commit(b"")
+    assert read.take(1).contents == [{"n": 1}]
+    calls.close()
+    assert "cannot renew ***" in caplog.text
+    assert "eyJ" not in caplog.text
+    assert capfd.readouterr() == ("", "")
+
+
+@pytest.mark.parametrize(
+    ("function", "kind", "said"),
+    [
+        (lambda _: 1 / 0, ConnectionError, "ZeroDivisionError"),
+        (lambda _: "hunter2", ConnectorFailed, "must return"),
+        (lambda _: ("hunter2", 3600), ConnectorFailed, "since 1970"),
+        (lambda _: ("hunter2", 4e9), ConnectorFailed, "invalid_token"),
+        ("no_such_module:token", ConnectorFailed, "cannot be loaded"),
+    ],
+)
+def test_a_faulty_callback_is_explained(kafka, calls, function, kind, said):
+    with pytest.raises(kind, match=said) as caught:
+        calls.source(kafka.input + "*", host=kafka.sasl, oauth_cb=function, timeout=2)
+    assert "hunter2" not in str(caught.value)
+
+
+def test_callbacks_at_a_broker_survive_its_restart(kafka, tmp_path):
+    (tmp_path / "login.py").write_text(inspect.getsource(token))
+    (tmp_path / "broker.toml").write_text(
+        f'[[sink]]\nchannel = "c"\ntype = "json"\nurl = "kafka://{kafka.sasl}/{kafka.output}"\n'
+        'options = { oauth_cb = "login.py:token", transactions = false }\n'
+    )
+    address, key, fixed = f"tcp://127.0.0.1:{free_port()}", ab.generate_key(), token(600)
+    command = [Path(sys.executable).with_name("activebroker"), "broker", "--config", "broker.toml"]
+    command += ["--name", "a", "--listen", address, "--data", "data"]
+    env, log = os.environ | {"ACTIVEBROKER_KEY": key}, tmp_path / "log"
+    for n in range(2):
+        with (
+            log.open("w") as file,
+            subprocess.Popen(command, cwd=tmp_path, env=env, stdout=file, stderr=file) as broker,
+        ):
+            try:
+                until(lambda: "listens at" in log.read_text(), "it listens")
+                if n == 0:
+                    with ab.connect(address, key) as fabric:
+                        url = f"kafka://{kafka.sasl}/{kafka.input}"
+                        options = {"oauth_cb": lambda _: fixed, "start": datetime.now(UTC)}
+                        fabric.channel("c", ab.Json).add_source(url, at="a", **options)
+                kafka.put([b'{"n": %d}' % n])
+                until(lambda n=n: {"n": n} in kafka.written(), "it is relayed")
+            finally:
+                broker.kill()
+        assert "eyJ" not in log.read_text()

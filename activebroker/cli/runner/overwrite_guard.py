@@ -26,6 +26,11 @@ def check_apart(inputs: Iterable[Url], flag: str, output: Url, stdout: int) -> N
 
 
 def _overlap(input: Url, output: Url, stdout: int) -> bool:
+    if input.scheme == output.scheme == "kafka":
+        from activebroker.io.kafka.settings import selects
+
+        shares_server = not set(input.host.split(",")).isdisjoint(output.host.split(","))
+        return shares_server and selects(input, output.path)
     if input.scheme in BUCKETS and (input.scheme, input.host) == (output.scheme, output.host):
         is_one_server = input.options.get("endpoint") == output.options.get("endpoint")
         part = f"part.{output.options.get('format', 'jsonl')}"

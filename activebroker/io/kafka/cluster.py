@@ -25,11 +25,13 @@ from confluent_kafka.admin import (  # type: ignore[attr-defined]
 )
 
 from activebroker.core.errors import ConnectorFailed
+from activebroker.io.kafka.oauth import Tokens
 from activebroker.io.kafka.settings import Options, client_config
 from activebroker.io.url import Url
 
 log = logging.getLogger(__package__)
 T = TypeVar("T")
+Part = tuple[str, int]  # a topic and one of its partitions
 
 _DENIED = {
     KafkaError.CLUSTER_AUTHORIZATION_FAILED,
@@ -89,13 +91,13 @@ class NoTopic(ConnectionError):
 class Reports:
     """Takes what librdkafka logs and reports in the background, which it would print."""
 
-    def __init__(self, url: Url) -> None:
-        self._url = url
+    def __init__(self, scrubbed: Callable[[str], str]) -> None:
+        self.scrubbed = scrubbed
         self.last: KafkaError | None = None  # of a connection
 
     def log(self, level: int, message: str, *args: object) -> None:
         if log.isEnabledFor(logging.DEBUG):
-            log.debug("%s", self._url.scrubbed(message % args))
+            log.debug("%s", self.scrubbed(message % args))
 
     def error(self, error: KafkaError) -> None:
         if error.code() != KafkaError._ALL_BROKERS_DOWN:  # which does not say why
@@ -108,7 +110,9 @@ class Cluster:
     def __init__(self, url: Url, options: Options) -> None:
         self.url, self.timeout = url, options.timeout
         self._config = client_config(url, options)
-        self._reports = Reports(url)
+        if options.oauth_cb is not None:
+            self._config["oauth_cb"] = Tokens(url, options.oauth_cb)
+        self._reports = Reports(self._config.get("oauth_cb", url).scrubbed)
         self._reached = False
         with self.explaining("configure the client"):
             self.admin = self.client(AdminClient, {"allow.auto.create.topics": False})
@@ -125,8 +129,17 @@ class Cluster:
 
     def describe(self, topic: str) -> Future[Any]:
         """Ask for a topic's id and partitions. This never creates it."""
-        asked = TopicCollection([topic])
-        return self.admin.describe_topics(asked, request_timeout=self.timeout)[topic]
+        return self.describe_all([topic])[topic]
+
+    def describe_all(self, topics: list[str]) -> dict[str, Future[Any]]:
+        asked = TopicCollection(topics)
+        return self.admin.describe_topics(asked, request_timeout=self.timeout) if topics else {}
+
+    def topics(self) -> list[str]:
+        try:
+            return list(self.admin.list_topics(timeout=self.timeout).topics)
+        finally:
+            self.admin.poll(0)  # reports a refused login
 
     def answer(self, future: Future[T]) -> T:
         while not wait([future], 0.1).done:
@@ -137,16 +150,24 @@ class Cluster:
         return result
 
     def offsets(
-        self, topic: str, partitions: Iterable[int], *, end: bool, committed: bool = True
-    ) -> dict[int, int]:
+        self,
+        parts: Iterable[Part],
+        *,
+        end: bool = False,
+        committed: bool = True,
+        since: int | None = None,
+    ) -> dict[Part, int]:
         """The first offset of each partition, or its end. The `committed` end lies before the
-        first transaction that is open."""
+        first transaction that is open. With `since`, in ms, the first from then on, or -1."""
         spec = OffsetSpec.latest() if end else OffsetSpec.earliest()  # type: ignore[no-untyped-call]
+        spec = spec if since is None else OffsetSpec.for_timestamp(since)
         level = IsolationLevel.READ_COMMITTED if committed else IsolationLevel.READ_UNCOMMITTED
-        if not (asked := {TopicPartition(topic, each): spec for each in partitions}):
+        if not (asked := {TopicPartition(*part): spec for part in parts}):
             return {}
         found = self.admin.list_offsets(asked, isolation_level=level, request_timeout=self.timeout)
-        return {each.partition: self.answer(future).offset for each, future in found.items()}
+        return {
+            (at.topic, at.partition): self.answer(future).offset for at, future in found.items()
+        }
 
     def topic_config(self, topic: str) -> dict[str, str]:
         asked = ConfigResource(ResourceType.TOPIC, topic)
@@ -183,7 +204,7 @@ class Cluster:
 
     def _explained(self, error: KafkaError, doing: str) -> Exception:
         code, last = error.code(), self._reports.last
-        text = self.url.scrubbed(f"Cannot {doing} at {self.url}: {error.str().rstrip('.')}.")
+        text = self._reports.scrubbed(f"Cannot {doing} at {self.url}: {error.str().rstrip('.')}.")
         if code in _DENIED:
             remedy = "Grant the rights that docs/guide/kafka.md lists."
             return ConnectorFailed(f"{text} {remedy}", cause="access_denied", code=error.name())
@@ -194,7 +215,7 @@ class Cluster:
         if code in _MISSING:
             return NoTopic(f"{text} Check the topic's name, or create it.")
         if last is not None:
-            text += self.url.scrubbed(f" The last connection error: {last.str()}")
+            text += self._reports.scrubbed(f" The last connection error: {last.str()}")
             # These codes also come from a server that is shutting down in a handshake.
             if last.code() in _LOGIN and not self._reached:
                 return ConnectorFailed(text, cause="login_refused", code=last.name())

@@ -1,15 +1,18 @@
-"""The fields of events that a sink writes as keys and headers."""
+"""The fields of events that a sink writes as keys, headers and timestamps."""
 
 from __future__ import annotations
 
+import time
+from datetime import UTC
 from typing import Any
 
 import pyarrow as pa
 
 from activebroker.core.errors import ConnectorFailed, suggestion
 from activebroker.events import ANY, Batch, EventType
+from activebroker.events.columns import temporal
 from activebroker.events.columns.generated import ABSENT
-from activebroker.events.columns.json_text import dumps
+from activebroker.events.columns.json_text import dumps, loads
 from activebroker.events.paths import find_path, value_at
 from activebroker.io.url import Url
 from activebroker.records.plain import output_keys
@@ -39,6 +42,26 @@ class EventField:
         if (value := value_at(row, self.key)) is None or value is ABSENT:
             return None
         return value.encode() if isinstance(value, str) else dumps(value)
+
+    def millis(self, row: Any, before: float, after: float) -> int:
+        """As a record's timestamp, at most so many ms from now. Raises ValueError."""
+        try:
+            value = loads(dumps(value_at(row, self.key)))
+            is_text = isinstance(value, str)
+            stamp = (
+                temporal.timestamp_of_text(value)
+                if is_text
+                else temporal.timestamp_of_number(value)
+            )
+            millis = int(round(stamp.replace(tzinfo=stamp.tzinfo or UTC).timestamp() * 1000, 3))
+        except (ValueError, TypeError, ArithmeticError) as error:
+            raise ValueError(f"The field {self.key!r} has no timestamp: {error}") from None
+        if millis <= 0 or not -before <= millis - time.time() * 1000 <= after:
+            raise ValueError(
+                f"Kafka refuses the timestamp {stamp}. It must be after 1970, and within the "
+                "topic's message.timestamp.before.max.ms and message.timestamp.after.max.ms."
+            )
+        return millis
 
 
 def contents_of(batch: Batch) -> dict[int, Any]:

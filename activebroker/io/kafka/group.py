@@ -9,7 +9,7 @@ from typing import Any
 
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
 
-from activebroker.io.kafka.cluster import Cluster, code_of, log, timed_out
+from activebroker.io.kafka.cluster import Cluster, Part, code_of, log, timed_out
 
 LAST_WAIT = 3.0  # seconds that `close` waits for the last offsets to be stored
 AGAIN = 1.0  # seconds after a failure
@@ -31,20 +31,20 @@ class Group:
     for offsets that is not the group's coordinator.
     """
 
-    def __init__(self, cluster: Cluster, name: str, topic: str) -> None:
-        self.name, self._cluster, self._topic = name, cluster, topic
+    def __init__(self, cluster: Cluster, name: str) -> None:
+        self.name, self._cluster = name, cluster
         answers: list[Any] = []  # not through `self`: the client is freed when its last name is
         reports = {"on_commit": lambda *answer: answers.append(answer)}
         self._consumer, self._answers = cluster.consumer(name, reports), answers
         self._denial: KafkaError | None = None
-        self._unsent: dict[int, int] = {}
+        self._unsent: dict[Part, int] = {}
         self._closed = False
         self._changed = threading.Condition()
         self._thread = threading.Thread(target=self._run, name="activebroker group", daemon=True)
         self._thread.start()
 
-    def offsets(self, partitions: Iterable[int]) -> dict[int, int]:
-        asked = [TopicPartition(self._topic, each) for each in partitions]
+    def offsets(self, partitions: Iterable[Part]) -> dict[Part, int]:
+        asked = [TopicPartition(*each) for each in partitions]
         deadline, patience = time.monotonic() + self._cluster.timeout, 0.25
         while True:
             try:
@@ -59,9 +59,9 @@ class Group:
                 patience = max(0.25, min(2 * patience, deadline - time.monotonic()))
         self._denial = None
         _check(stored)
-        return {each.partition: each.offset for each in stored if each.offset >= 0}
+        return {(each.topic, each.partition): each.offset for each in stored if each.offset >= 0}
 
-    def mirror(self, offsets: Mapping[int, int]) -> None:
+    def mirror(self, offsets: Mapping[Part, int]) -> None:
         with self._changed:
             self._unsent.update(offsets)
             self._changed.notify()
@@ -96,18 +96,18 @@ class Group:
                 self._changed.wait_for(lambda: self._closed, AGAIN)
         del self._consumer  # its `close` would wait for commits that get no answer
 
-    def _take(self) -> dict[int, int]:
+    def _take(self) -> dict[Part, int]:
         """Wait for offsets. None come after `close`."""
         with self._changed:
             self._changed.wait_for(lambda: self._unsent or self._closed)
             offsets, self._unsent = self._unsent, {}
         return offsets
 
-    def _store(self, offsets: Mapping[int, int], probe: bool) -> None:
+    def _store(self, offsets: Mapping[Part, int], probe: bool) -> None:
         if probe:  # without a coordinator, commits would be queued for ever
             self.offsets([min(offsets)])
         self._answers.clear()
-        self._consumer.commit(offsets=[TopicPartition(self._topic, *e) for e in offsets.items()])
+        self._consumer.commit(offsets=[TopicPartition(*part, at) for part, at in offsets.items()])
         deadline = time.monotonic() + self._cluster.timeout
         while not self._answers:
             if time.monotonic() > deadline:

@@ -129,12 +129,13 @@ class Marks:
         # has to be reached is that of the log, not that of what is committed.
         cluster = self._cluster
         cluster.patiently(lambda: cluster.answer(cluster.describe(self.topic)))  # names a denial
-        end = cluster.patiently(lambda: cluster.offsets(self.topic, [0], end=True, committed=False))
+        part = self.topic, 0
+        end = cluster.patiently(lambda: cluster.offsets([part], end=True, committed=False))
         consumer = cluster.consumer(group)
         try:
             consumer.assign([TopicPartition(self.topic, 0, OFFSET_BEGINNING)])
             reached, deadline = 0, time.monotonic() + cluster.timeout
-            while reached < end[0]:
+            while reached < end[part]:
                 if time.monotonic() > deadline:
                     raise timed_out("Another sink's transaction is open, or Kafka does not answer")
                 for message in consumer.consume(10_000, 0.02):

@@ -5,21 +5,30 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Sequence
+from datetime import datetime, timedelta
+from functools import cached_property
 from itertools import chain, islice
 from operator import itemgetter, methodcaller
 from typing import Any
 
+import pyarrow as pa
 from confluent_kafka import Message
 
 from activebroker.core.errors import ConnectorFailed
 from activebroker.events import EventType
-from activebroker.io.kafka.avro import Reader, Undecodable, UnusableSchema
+from activebroker.events.columns.json_text import dumps, loads
+from activebroker.io.kafka.debezium import Debezium
+from activebroker.io.kafka.registry import Reader
 from activebroker.io.kafka.settings import SourceOptions
+from activebroker.io.payloads import Transcoded, Undecodable, UnusableSchema, protobuf_of
 from activebroker.io.url import Url
 from activebroker.records import BadRecord, Block, JsonMessages, Mappings
+from activebroker.records.message_fields import with_members
+from activebroker.records.target import target_of
 from predicate_extract import TRUE
 
 _LATEST = (2**63 - 1) // 1_000_000  # the last millisecond that an event's time can have
+_EPOCH = datetime(1970, 1, 1)
 _NOT_UTF8 = b"\xff"  # as a field's value, it makes a bad record
 # For a name that is not UTF-8, the client sets an error and returns a broken list. A direct call,
 # once Python has specialised it, misses the error, and reading the list ends the process.
@@ -46,14 +55,40 @@ class Times(Sequence[int]):
         return millis * 1_000_000 if 0 <= millis <= _LATEST else self._now
 
 
+class Format:
+    """What decodes the messages of a source."""
+
+    def __init__(self, url: Url, options: SourceOptions, type: EventType) -> None:
+        self.options = options
+        self.registry = Reader(url, options) if options.registry else None
+        self.protobuf = None if self.registry else protobuf_of(url)
+        self.debezium = Debezium(url, type, self.registry) if options.unwrap else None
+        self.is_json = not (self.registry or self.protobuf or self.debezium)
+        target = target_of(type)
+        kind = target.kinds.get(target.names.get(options.timestamp or "", ""))
+        self._in_millis = kind is not None and pa.types.is_integer(kind.arrow)
+
+    def timestamp(self, millis: int) -> int | str | None:
+        """The value of the field that the option `timestamp` names."""
+        if not 0 <= millis <= _LATEST:
+            return None
+        if self._in_millis:
+            return millis
+        return (_EPOCH + timedelta(milliseconds=millis)).isoformat(timespec="milliseconds") + "Z"
+
+
 class Run:
     """What one read takes from a partition. It keeps no `Message`: thousands of these would make
     the garbage collector go through the whole heap several times a second."""
 
-    def __init__(self, options: SourceOptions, after: int, end: int | None) -> None:
+    def __init__(self, format: Format, after: int, end: int | None, deleted: bytes | None) -> None:
         self.after = after  # the partition's next offset
         self._end = end
-        self._options, self._headers = options, options.header_fields
+        self.deleted = deleted  # the key of the last record, if that is a deletion of Debezium's
+        self._format, self._options = format, format.options
+        self._headers = format.options.header_fields
+        self._keys: list[bytes | None] = []
+        self._deletions: list[int] = []
         self._values: list[bytes | None] = []
         self._millis: list[int] = []
         self._offsets: list[Sequence[int]] = []
@@ -74,7 +109,9 @@ class Run:
         self._offsets.append(span if len(span) == len(messages) else [e.offset() for e in messages])
         self._values += map(Message.value, messages)
         self._millis += map(itemgetter(1), map(Message.timestamp, messages))
-        if self._options.key or self._headers:
+        if (options := self._options).unwrap:
+            self._keys += map(Message.key, messages)
+        if options.key or self._headers or options.timestamp or options.topic_field:
             self._fields += map(self._fields_of, messages)
 
     @property
@@ -91,49 +128,69 @@ class Run:
 
     @property
     def tombstones(self) -> list[int]:
-        """The indices of the messages without a value."""
+        """The indices of the messages that delete their keys. Read it after `block`."""
+        if self._options.unwrap:
+            return self._deletions
         if None not in self._values:
             return []
         return [row for row, value in enumerate(self._values) if value is None]
 
-    def block(self, avro: Reader | None) -> Block:
+    @cached_property
+    def block(self) -> Block:
         """Raises ConnectorFailed for a schema that cannot be used."""
-        return self._block(avro, self._values, self._fields)
+        if self._format.is_json:
+            return JsonMessages(self._values, self._fields or None)
+        return self._block(range(len(self._values)))
 
-    def faults(self, avro: Reader | None, type: EventType) -> Sequence[BadRecord] | None:
+    def faults(self, type: EventType) -> Sequence[BadRecord] | None:
         """The messages that have values, as bad records; None if one of them is good."""
         live = (row for row, value in enumerate(self._values) if value is not None)
         found: list[BadRecord] = []
         count = 1  # nearly always, the first one is good
         while rows := list(islice(live, count)):
-            fields = [self._fields[row] for row in rows] if self._fields else []
-            block = self._block(avro, [self._values[row] for row in rows], fields)
-            if len((decoded := block.decode(type, TRUE)).rows):
+            if len((decoded := self._block(rows).decode(type, TRUE)).rows):
                 return None
             found += decoded.bad
             count *= 8
         return found
 
-    def _block(
-        self, avro: Reader | None, values: list[bytes | None], fields: list[dict[str, Any]]
-    ) -> Block:
-        if avro is None:
-            return JsonMessages(values, fields or None)
-        avro.forget_unknown()
-        records: list[Any] = []
-        fields = list(map(dict, fields))  # an Avro key moves from there into its record
-        for row, value in enumerate(values):
+    def _block(self, rows: Sequence[int]) -> Block:
+        values = [self._values[row] for row in rows]
+        records = [] if self._format.is_json else [self._records[row] for row in rows]
+        fields = [self._fields[row] for row in rows] if self._fields else None
+        if self._format.is_json:
+            return JsonMessages(values, fields)
+        if not self._format.registry or self._options.unwrap or bytes in map(type, records):
+            return Transcoded([dumps(e) if type(e) is dict else e for e in records], fields, values)
+        avro = [
+            BadRecord(0, value or b"", str(record)) if isinstance(record, Undecodable) else record
+            for record, value in zip(records, values, strict=True)
+        ]
+        return Mappings(avro, fields, values)
+
+    @cached_property
+    def _records(self) -> list[Any]:
+        """Of each message a dict, JSON text, why it is bad, or None to leave it out."""
+        format, records = self._format, list[Any]()
+        if format.protobuf:
+            return [{} if data is None else format.protobuf.decode(data) for data in self._values]
+        if format.registry:
+            format.registry.forget_unknown()
+        for row, value in enumerate(self._values):
+            fields = self._fields[row] if self._fields else {}
             try:
-                records.append(self._avro_record(avro, value, fields[row] if fields else {}))
+                if format.debezium:
+                    records.append(self._change(format.debezium, row, fields))
+                elif format.registry:
+                    records.append(self._registered(format.registry, value, fields))
             except Undecodable as error:
                 if isinstance(error, UnusableSchema) and self._options.on_unreadable == "fail":
-                    text = f"{error} Repair it in the registry, and resume the source. {_SKIP}"
-                    raise ConnectorFailed(text, cause="unreadable") from None
-                records.append(BadRecord(row, value or b"", str(error)))
-        return Mappings(records, fields or None, values)
+                    raise ConnectorFailed(f"{error} {_SKIP}", cause="unreadable") from None
+                records.append(Undecodable(str(error)))
+        return records
 
     def _fields_of(self, message: Any) -> dict[str, Any]:
-        fields = {}
+        fields: dict[str, Any] = {}
         if wanted := self._headers:
             try:
                 fields = {wanted[n]: v for n, v in _headers_of(message) or () if n in wanted}
@@ -141,18 +198,43 @@ class Run:
                 fields = dict.fromkeys(wanted.values(), _NOT_UTF8)
         if self._options.key and (key := message.key()) is not None:
             fields[self._options.key] = key
+        if self._options.timestamp:
+            fields[self._options.timestamp] = self._format.timestamp(message.timestamp()[1])
+        if self._options.topic_field:
+            fields[self._options.topic_field] = message.topic()
         return fields
 
-    def _avro_record(
-        self, avro: Reader, value: bytes | None, fields: dict[str, Any]
-    ) -> dict[str, Any]:
-        key = self._options.key
-        record = {} if value is None else avro.decode(value, "value")
-        if not isinstance(record, dict):
+    def _registered(self, registry: Reader, value: bytes | None, fields: dict[str, Any]) -> Any:
+        avro, record = (None, {}) if value is None else registry.decode(value, "value")
+        if avro and not isinstance(record, dict):
             raise Undecodable(f"Expected an Avro record, got {type(record).__name__}.")
-        if self._options.key_format == "avro" and key and key in fields:
-            record[key] = avro.decode(fields.pop(key), "key")
-        return record
+        if self._options.key_format == "string" or (name := self._options.key or "") not in fields:
+            return record
+        avro, key = registry.decode(fields.pop(name), "key")
+        try:
+            added = {name: key if avro else loads(key)}
+            return record | added if type(record) is dict else with_members(record, dumps(added))
+        except (ValueError, TypeError, RecursionError) as error:
+            raise Undecodable(f"The key or value is not the JSON of its schema: {error}") from None
+
+    def _change(self, debezium: Debezium, row: int, fields: dict[str, Any]) -> bytes | None:
+        value, key = self._values[row], self._keys[row]
+        deleted, self.deleted = self.deleted, None
+        # A null record repeats the deletion before it, unless compaction has removed that.
+        if value is None and key == deleted:
+            return None
+        record, deletes = debezium.change(value, key)
+        if record is None or (deletes and not self._options.tombstones):
+            return None
+        if deletes:
+            self._deletions.append(row)
+            self.deleted = None if value is None else key
+        if self._options.key and self._options.key in record:  # a column, not the key's JSON
+            fields.pop(self._options.key, None)
+        try:
+            return dumps(record)
+        except (ValueError, RecursionError) as error:  # a lone surrogate, say
+            raise Undecodable(f"The row is not valid JSON: {error}") from None
 
 
 class Readability:
@@ -164,13 +246,13 @@ class Readability:
         self._bad = 0  # in a row
         self._was_good = False
 
-    def check(self, runs: Collection[Run], avro: Reader | None) -> None:
+    def check(self, topic: str, runs: Collection[Run]) -> None:
         """Call it before any of the runs is returned. Raises ConnectorFailed."""
         if self._options.on_unreadable == "skip":
             return
         bad: list[BadRecord] = []
         for run in runs:
-            if (faults := run.faults(avro, self._type)) is None:
+            if (faults := run.faults(self._type)) is None:
                 self._bad, self._was_good = 0, True
                 return
             bad += faults
@@ -178,10 +260,11 @@ class Readability:
         is_framed = all(each.data[:1] == b"\0" for each in bad)
         most = LATER_BAD if self._was_good else FIRST_BAD_FRAMED if is_framed else FIRST_BAD
         if bad and self._bad >= most:
-            hint = " For Avro, give the option `registry`." if is_framed and avro is None else ""
+            hint = " If they have schema ids, give the option `registry`."
+            hint *= is_framed and self._options.registry is None
             raise ConnectorFailed(
-                f"{self._url}: {self._bad:,} records in a row cannot be read as {self._type.name}: "
-                f"{bad[0].reason.rstrip('.')}.{hint} Check the options and the channel's type. "
-                + _SKIP,
+                f"{self._url}: {self._bad:,} records in a row of {topic!r} cannot be read as "
+                f"{self._type.name}: {bad[0].reason.rstrip('.')}.{hint} Check the options and the "
+                f"channel's type. {_SKIP}",
                 cause="unreadable",
             )

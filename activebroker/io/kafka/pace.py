@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import Future
 from typing import Any
+
+from activebroker.io.kafka.cluster import Part
 
 FETCH_BYTES = 8 << 20  # of all partitions
 SHARES = 8  # of a fetch, by which a partition may be ahead
@@ -29,20 +31,20 @@ class Pace:
     """`lead`: the bytes that may be read of a partition beyond the time of the slowest."""
 
     def __init__(self, lead: int) -> None:
-        self.paused: set[int] = set()
+        self.paused: set[Part] = set()
         self._lead = lead
-        self._behind: dict[int, float] = {}  # the time reached in each that has unread records
-        self._ahead: dict[int, deque[tuple[float, int]]] = {}  # the time and bytes of its runs
+        self._behind: dict[Part, float] = {}  # the time reached in each that has unread records
+        self._ahead: dict[Part, deque[tuple[float, int]]] = {}  # the time and bytes of its runs
         self._empty_since = math.inf
 
-    def begin(self, partition: int) -> None:
+    def begin(self, partition: Part) -> None:
         self._behind.setdefault(partition, -math.inf)
 
-    def read(self, partition: int, time: float, nbytes: int) -> None:
+    def read(self, partition: Part, time: float, nbytes: int) -> None:
         self._behind[partition], self._empty_since = time, math.inf
         self._ahead.setdefault(partition, deque()).append((time, nbytes))
 
-    def caught_up(self, partition: int) -> None:
+    def caught_up(self, partition: Part) -> None:
         self._behind.pop(partition, None)
         self._ahead.pop(partition, None)
 
@@ -54,7 +56,7 @@ class Pace:
             for each in self._behind.keys() - self.paused:
                 self.caught_up(each)
 
-    def review(self) -> tuple[set[int], set[int]]:
+    def review(self) -> tuple[set[Part], set[Part]]:
         """The partitions to pause now, and those to resume."""
         slowest, before = min(self._behind.values(), default=math.inf), self.paused
         self.paused = set()
@@ -73,18 +75,18 @@ class Pace:
 class Measurement:
     """Finds the partitions that are not read to their `ends`, which the cluster was asked for."""
 
-    def __init__(self, ends: Mapping[int, Future[Any]]) -> None:
+    def __init__(self, ends: Mapping[Part, Future[Any]], name: Callable[[Part], str] = str) -> None:
         self.unread: Future[Collection[str]] = Future()
-        self._ends = ends
+        self._ends, self._name = ends, name
         self._until = math.inf
 
-    def look(self, offsets: Mapping[int, int], now: float) -> None:
+    def look(self, offsets: Mapping[Part, int], now: float) -> None:
         """`offsets`: the next of each partition that has not ended."""
         if self.unread.done() or not all(each.done() for each in self._ends.values()):
             return
         self._until = min(self._until, now + GRACE)
         unread = [
-            str(partition)
+            self._name(partition)
             for partition, end in self._ends.items()
             if end.exception() is not None or offsets.get(partition, math.inf) < end.result().offset
         ]

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import fnmatch
+import math
 import re
+from contextlib import suppress
+from datetime import datetime
 from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
 
 from activebroker.core.errors import InvalidOption
+from activebroker.io.payloads import check_protobuf
 from activebroker.io.url import Url
+from activebroker.records.options import listed
 
 REGISTRY = "registry."  # the prefix of options for the schema registry's client
+MARKS = "activebroker-marks"
 Name = Annotated[str, msgspec.Meta(min_length=1)]
 
 # Settings on which the guarantee rests, and what to use in their place.
@@ -30,7 +37,11 @@ _RESERVED = {
 
 
 class Options(msgspec.Struct, kw_only=True, frozen=True):
-    format: Literal["json", "avro"] | None = None  # by default Avro if there is a registry
+    format: Literal["json", "avro", "protobuf", "json-schema"] | None = None
+    descriptor: Name | None = None  # the path of a FileDescriptorSet
+    message: Name | None = None
+    oauth_cb: Any = None  # a function, or its name
+    timestamp: Name | None = None  # a field
     registry: Name | None = None
     key: Name | None = None  # a field
     headers: str | list[str] = ""  # each `field` or `header:field`
@@ -47,18 +58,34 @@ class Options(msgspec.Struct, kw_only=True, frozen=True):
 
 class SourceOptions(Options, kw_only=True, frozen=True):
     group: Name | None = None
-    start: Literal["earliest", "latest"] = "earliest"
+    start: Any = "earliest"  # or "latest", or a time
     follow: bool = True
     on_data_loss: Literal["fail", "skip"] = "fail"
     on_unreadable: Literal["fail", "skip"] = "fail"
-    key_format: Literal["string", "avro"] = "string"
+    key_format: Literal["string", "avro", "registry"] = "string"
     tombstones: bool = True
+    unwrap: Literal["debezium"] | None = None
+    topic_field: Name | None = None
+    exclude: str | list[str] = []  # topics or patterns
+
+    def start_millis(self) -> int | None:
+        """None if `start` is no time. Raises InvalidOption."""
+        if self.start in ("earliest", "latest") or "${" in str(self.start):
+            return None
+        with suppress(ValueError):
+            if (start := datetime.fromisoformat(str(self.start))).tzinfo is not None:
+                return max(0, math.ceil(round(start.timestamp() * 1000, 3)))
+        raise InvalidOption(
+            "`start` is earliest, latest, or a time with its zone, such as 2026-11-30T08:00Z; got "
+            f"{self.start}."
+        )
 
 
 class SinkOptions(Options, kw_only=True, frozen=True):
     schema: Name | dict[str, Any] | None = None
     subject: Name | None = None
-    marks_topic: Name = "activebroker-marks"
+    marks_topic: Name = MARKS
+    transactions: bool = True
     omit: str | list[str] = []  # fields that the value does not get
 
 
@@ -70,22 +97,34 @@ def options_of(url: Url, kind: type[T]) -> T:
     options = url.settings(kind, passing=True)
     if not all(url.host.split(",")) or not url.path:
         raise InvalidOption(f"Expected kafka://host:port/topic, got {url}.")
-    check_topic(url.path)
+    if not (kind is SourceOptions and is_pattern(url.path)):
+        check_topic(url.path)
+    check_protobuf(url)
+    if (function := options.oauth_cb) is not None:
+        is_named = isinstance(function, str) and re.fullmatch(r".+:[\w.]+|\$\{\w+\}", function)
+        if url.user is not None or not (is_named or callable(function)):
+            raise InvalidOption(
+                f"{url}: `oauth_cb` is a function, module:NAME or FILE.py:NAME, and takes the "
+                "place of a user and password."
+            )
+    reserved = set(_RESERVED)
+    if isinstance(options, SinkOptions) and not options.transactions:
+        reserved = reserved - {"enable.idempotence"} | {"acks", "request.required.acks"}
     if url.user is not None and not (url.user and url.password):
         raise InvalidOption(f"{url}: SASL needs a user and a password, as in user:password@host.")
-    for name in sorted(url.options.keys() & _RESERVED):
-        raise InvalidOption(f"{url}: the connector sets {name!r} itself. {_RESERVED[name]}".strip())
+    for name in sorted(url.options.keys() & reserved):
+        raise InvalidOption(
+            f"{url}: the connector sets {name!r} itself. {_RESERVED.get(name, '')}".strip()
+        )
     if not all(options.header_fields.values()):
         raise InvalidOption(f"{url}: each of `headers` is `field` or `header:field`.")
     if options.registry is None:
         for name, value in url.options.items():
-            avro = name in ("format", "key_format") and value == "avro"
-            if avro or name in ("schema", "subject") or name.startswith(REGISTRY):
-                raise InvalidOption(f"{url}: `{name}` is for Avro, which needs `registry=URL`.")
-    elif "omit" in url.options:
-        raise InvalidOption(f"{url}: `omit` is for JSON. An Avro value has its schema's fields.")
+            framed = name.endswith("format") and value in ("avro", "json-schema", "registry")
+            if framed or name in ("schema", "subject") or name.startswith(REGISTRY):
+                raise InvalidOption(f"{url}: this `{name}` needs `registry=URL`.")
     elif options.format == "json":
-        raise InvalidOption(f"{url}: `registry` is for Avro. Remove it, or remove `format`.")
+        raise InvalidOption(f"{url}: `registry` is for Avro, Protobuf and format=json-schema.")
     elif "@" in options.registry:  # the HTTP client would log it
         raise InvalidOption(
             f"{url}: give the registry's user:password as the option "
@@ -93,7 +132,36 @@ def options_of(url: Url, kind: type[T]) -> T:
         )
     elif not options.registry.startswith(("http://", "https://", "${")):
         raise InvalidOption(f"{url}: expected http:// or https:// in the option `registry`.")
+    if (
+        "omit" in url.options
+        and (options.registry or options.descriptor)
+        and options.format != "json-schema"
+    ):
+        raise InvalidOption(f"{url}: `omit` is for JSON. Other values have their schema's fields.")
+    if options.descriptor and url.options.get("unwrap"):
+        raise InvalidOption(f"{url}: `unwrap` reads JSON and Avro. Remove `descriptor`.")
     return options
+
+
+def is_pattern(path: str) -> bool:
+    return path.startswith("^") or "*" in path
+
+
+def selects(url: Url, topic: str) -> bool:
+    """Whether a source reads a topic. Raises InvalidOption."""
+    if not is_pattern(url.path):
+        return topic == url.path
+    patterns = url.path, *listed(url.options.get("exclude", []))
+    try:
+        wanted, *excluded = (
+            re.fullmatch(p if p.startswith("^") else fnmatch.translate(p), topic) for p in patterns
+        )
+    except re.error as error:
+        raise InvalidOption(
+            f"{url}: {error.pattern!r} is no regular expression: {error}."
+        ) from None
+    is_internal = topic == MARKS or (topic.startswith("_") and not url.path.startswith(("_", "^_")))
+    return bool(wanted) and not any(excluded) and not is_internal
 
 
 def check_topic(name: str) -> None:
@@ -117,10 +185,10 @@ def client_config(url: Url, options: Options) -> dict[str, Any]:
     tls = options.tls or any(name.startswith("ssl.") for name in given)
     if url.user is not None:
         config |= {"sasl.username": url.user, "sasl.password": url.password}
-    if url.user is not None or any(name.startswith("sasl.") for name in given):
+    if url.user is not None or options.oauth_cb or any(name.startswith("sasl.") for name in given):
         config["security.protocol"] = "SASL_SSL" if tls else "SASL_PLAINTEXT"
         if not given.keys() & {"sasl.mechanism", "sasl.mechanisms"}:
-            config["sasl.mechanism"] = "PLAIN"
+            config["sasl.mechanism"] = "OAUTHBEARER" if options.oauth_cb else "PLAIN"
     elif tls:
         config["security.protocol"] = "SSL"
     return config | given

@@ -1,4 +1,4 @@
-"""The Kafka sink. Events and their mark are written in one transaction."""
+"""The Kafka sink. Events and their mark are written in one transaction, if it has those."""
 
 from __future__ import annotations
 
@@ -11,12 +11,14 @@ from confluent_kafka import KafkaError, KafkaException, Message, Producer
 
 from activebroker.core.errors import ConnectorFailed, InvalidOption
 from activebroker.events import Batch
-from activebroker.io.connector import Context
-from activebroker.io.kafka.avro import Writer
-from activebroker.io.kafka.cluster import Cluster, code_of, timed_out
+from activebroker.io.connector import Context, Guarantee
+from activebroker.io.kafka.cluster import Cluster, code_of, log, timed_out
 from activebroker.io.kafka.fields import EventField, contents_of
 from activebroker.io.kafka.marks import Marks
+from activebroker.io.kafka.registry import Writer
+from activebroker.io.kafka.selection import WRITTEN
 from activebroker.io.kafka.settings import SinkOptions, check_topic, options_of
+from activebroker.io.payloads import protobuf_of
 from activebroker.io.sink import Refused, Sink
 from activebroker.io.url import Url
 from activebroker.records.encoders import json_messages, plain_contents
@@ -26,6 +28,12 @@ from activebroker.records.verbatim import with_digits
 
 FRAMING, PER_HEADER = 128, 10  # bytes that Kafka adds at most to a message, and to a header
 LAST_WAIT = 2.0  # seconds that `close` takes to abort a transaction
+_UNTOLD = {
+    KafkaError._UNSUPPORTED_FEATURE,
+    KafkaError.INVALID_REQUEST,
+    KafkaError.TOPIC_AUTHORIZATION_FAILED,
+    KafkaError.UNSUPPORTED_VERSION,
+}
 _KEYLESS = (
     "It is a tombstone without a key, so it would delete nothing. Name the key's field in the "
     "option `key` of both source and sink, or give the source `tombstones=false`."
@@ -35,7 +43,7 @@ _KEYLESS = (
 class KafkaSink(Sink):
     """Writes each event once, for consumers with `isolation.level=read_committed`."""
 
-    guarantee = "exactly once"
+    guarantee: Guarantee = "exactly once"
 
     def __init__(self, url: Url) -> None:
         super().__init__(url)
@@ -44,6 +52,8 @@ class KafkaSink(Sink):
         if self._options.marks_topic == url.path:
             raise InvalidOption(f"{url} is the topic of the sinks' marks. Write to another one.")
         self._topic = url.path
+        if not self._options.transactions:
+            self.guarantee = "at least once"
         self._opened = ExitStack()
 
     def open(self, context: Context) -> bytes | None:
@@ -54,19 +64,30 @@ class KafkaSink(Sink):
         self._omitted = {EventField(self.url, context.type, e).key for e in listed(options.omit)}
         self._begun = False
         self._failures: list[KafkaError] = []  # of deliveries
-        self._avro = None
+        stamp = options.timestamp
+        self._time = EventField(self.url, context.type, stamp) if stamp else None
+        WRITTEN.append(written := (self.url.host, self._topic))
+        self._opened.callback(WRITTEN.remove, written)
+        self._protobuf = None if options.registry else protobuf_of(self.url)
+        self._writer = None
         if options.registry is not None:
-            self._avro = Writer(self.url, options)
-            self._opened.callback(self._avro.close)
-            self._avro.prepare(options)
+            self._writer = Writer(self.url, options)
+            self._opened.callback(self._writer.close)
+            self._writer.prepare(options)
         self._cluster = cluster = Cluster(self.url, options)
         self._opened.callback(cluster.close)
         self._marks = Marks(cluster, options.marks_topic, context.id)
         with cluster.explaining("describe the topic and its configuration"):
             config = self._learn_topic()
+        if not options.transactions:
+            self._marks_limit = self._limit
+            with cluster.explaining("configure the client"):
+                self._producer = cluster.client(Producer, self._producer_config(name))
+            self._opened.callback(self._drop_producer)
+            return None
         with cluster.explaining(f"prepare the topic of marks {self._marks.topic!r}"):
             self._marks_limit = min(self._marks.prepare(self._topic, config), self._limit)
-        with cluster.explaining(f"start transactions as {name!r}"):
+        with cluster.explaining(f"start transactions (see `transactions=false`) as {name!r}"):
             self._producer = cluster.client(Producer, self._producer_config(name))
             self._opened.callback(self._drop_producer)
             # This fences the sink's former producer, and ends the transaction that it left open.
@@ -75,45 +96,51 @@ class KafkaSink(Sink):
             return self._marks.last(name)
 
     def write(self, batch: Batch) -> Sequence[Refused]:
-        rows = plain_contents(batch) if self._avro else None
-        values = list(map(self._avro.encode, rows)) if self._avro and rows else json_messages(batch)
-        fields = [each for each in (self._key, *dict(self._headers).values()) if each]
+        rows, values = self._encoded(batch)
+        fields = [each for each in (self._key, self._time, *dict(self._headers).values()) if each]
         contents = contents_of(batch) if any(each.may_be_bytes for each in fields) else {}
         tombstones, refused = batch.tombstones, []
         with self._cluster.explaining("write"):
             for index, encoded in enumerate(values):
-                key, headers, size = None, None, 0
-                row = rows[index] if rows else encoded
+                key, headers, size, millis = None, None, 0, 0
+                row, deletes = rows[index], tombstones is not None and tombstones[index]
                 if fields and not isinstance(row, Exception):
                     try:
-                        both = row if rows else with_digits(row), contents.get(index)
+                        both = with_digits(row) if type(row) is bytes else row, contents.get(index)
                         key = self._key.of(*both) if self._key else None
                         headers = [(name, field.of(*both)) for name, field in self._headers]
                     except (ValueError, RecursionError) as error:  # a lone surrogate, say
                         refused.append(Refused(index, f"A key or header has no encoding: {error}"))
                         continue
+                    try:
+                        millis = self._time.millis(both[0], *self._ages) if self._time else 0
+                    except ValueError as error:
+                        if not deletes:  # a tombstone may lack the field, and gets the present
+                            refused.append(Refused(index, str(error)))
+                            continue
                     size = len(key or b"")
                     size += sum(len(n.encode()) + len(v or b"") + PER_HEADER for n, v in headers)
-                deletes = tombstones is not None and tombstones[index]
                 if deletes and key is None:
                     refused.append(Refused(index, _KEYLESS))
                     continue
                 if isinstance(value := None if deletes else encoded, Exception):
                     refused.append(Refused(index, str(value)))
                     continue
-                if value and self._omitted:
-                    value = without_members(value, self._omitted)
                 size += len(value or b"")
                 if reason := self._refusal(key, size):
                     refused.append(Refused(index, reason))
                 else:
-                    self._produce(self._topic, value, key, -1, headers)
+                    self._produce(self._topic, value, key, -1, headers, millis)
             self._producer.poll(0)
             self._check()
         return refused
 
     def commit(self, mark: bytes) -> None:
         with self._cluster.explaining("commit"):
+            if not self._options.transactions:
+                self._wait(self._producer.flush, 0)
+                self._check()
+                return
             for key, value in self._marks.pieces(mark, self._marks_limit - FRAMING):
                 self._produce(self._marks.topic, value, key, 0, None)
             self._wait(self._producer.flush, 0)
@@ -122,6 +149,16 @@ class KafkaSink(Sink):
 
     def close(self) -> None:
         self._opened.close()
+
+    def _encoded(self, batch: Batch) -> tuple[list[Any], list[Any]]:
+        """The events as JSON values or texts, and the values of their messages."""
+        encoder = self._writer or self._protobuf
+        takes_json = self._writer.takes_json if self._writer else not self._protobuf
+        rows: list[Any] = json_messages(batch) if takes_json else plain_contents(batch)
+        values = rows
+        if self._omitted:
+            values = [without_members(e, self._omitted) if type(e) is bytes else e for e in rows]
+        return rows, list(map(encoder.encode, values)) if encoder else values
 
     def _refusal(self, key: bytes | None, size: int) -> str | None:
         """A message that the broker refused would abort its transaction each time."""
@@ -144,7 +181,19 @@ class KafkaSink(Sink):
                 raise
             # A producer's question creates the topic, if the cluster is configured that way.
             cluster.client(Producer, {}).list_topics(self._topic, cluster.timeout)
-        config = cluster.patiently(lambda: cluster.topic_config(self._topic))
+        config = {"cleanup.policy": "delete", "max.message.bytes": "1000000"}
+        try:
+            config |= cluster.patiently(lambda: cluster.topic_config(self._topic))
+        except KafkaException as error:
+            if self._options.transactions or code_of(error) not in _UNTOLD:
+                raise
+            log.warning("%s does not tell its configuration; assuming %s.", self.url, config)
+        limits = {} if config.get("message.timestamp.type") == "LogAppendTime" else config
+        either = limits.get("message.timestamp.difference.max.ms", "inf")  # before Kafka 3.6
+        self._ages = [
+            min(float(either), float(limits.get(f"message.timestamp.{side}.max.ms", either)))
+            for side in ("before", "after")
+        ]
         self._compacted = "compact" in config["cleanup.policy"]
         if self._compacted and self._options.key is None:
             text = f"{self.url} is compacted, so it needs keys. Name a field in the option `key`."
@@ -161,8 +210,12 @@ class KafkaSink(Sink):
             if not failures:
                 failures.append(error)
 
+        order: dict[str, Any] = {"transactional.id": name}
+        if not self._options.transactions:  # either setting keeps the order when a request fails
+            is_given = "enable.idempotence" in self.url.options
+            order = {"max.in.flight": 1} if is_given else {"enable.idempotence": True}
         return {
-            "transactional.id": name,
+            **order,
             "partitioner": "murmur2_random",  # as in Java's client
             "message.max.bytes": max(self._limit, 1000),
             "batch.size": min(self._marks_limit - FRAMING, 1_000_000),
@@ -171,13 +224,17 @@ class KafkaSink(Sink):
             "on_delivery": report,
         }
 
-    def _produce(self, topic: str, value: Any, key: Any, partition: int, headers: Any) -> None:
-        if not self._begun:
+    def _produce(
+        self, topic: str, value: Any, key: Any, partition: int, headers: Any, millis: int = 0
+    ) -> None:
+        if not self._begun and self._options.transactions:
             self._producer.begin_transaction()
             self._begun = True
         while True:
             try:
-                return self._producer.produce(topic, value, key, partition, headers=headers)
+                return self._producer.produce(
+                    topic, value, key, partition, timestamp=millis, headers=headers
+                )
             except BufferError:
                 self._wait(self._producer.poll, len(self._producer) // 2)
             except KafkaException:  # which says only that the transaction has failed
@@ -198,7 +255,8 @@ class KafkaSink(Sink):
 
     def _check(self) -> None:
         if self._failures:
-            if self._failures[0].code() in (KafkaError._PURGE_QUEUE, KafkaError._PURGE_INFLIGHT):
+            purged = KafkaError._PURGE_QUEUE, KafkaError._PURGE_INFLIGHT
+            if self._begun and self._failures[0].code() in purged:
                 self._producer.begin_transaction()  # raises why the open transaction has failed
             raise KafkaException(self._failures[0])
 

@@ -3,36 +3,42 @@
 from __future__ import annotations
 
 import time
+from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack
+from functools import partial
 from itertools import filterfalse, groupby
 from typing import Any
 
 from confluent_kafka import KafkaError, KafkaException, Message, TopicPartition
 from confluent_kafka.admin import OffsetSpec  # type: ignore[attr-defined]
 
-from activebroker.core.errors import ConnectorFailed
+from activebroker.core.errors import Cause, ConnectorFailed
 from activebroker.io.connector import Context
-from activebroker.io.kafka.avro import Reader
-from activebroker.io.kafka.cluster import Cluster, NoTopic
+from activebroker.io.kafka.cluster import Cluster, NoTopic, Part, log
 from activebroker.io.kafka.group import Group
-from activebroker.io.kafka.messages import Readability, Run
+from activebroker.io.kafka.messages import Format, Readability, Run
 from activebroker.io.kafka.pace import SHARES, Measurement, Pace, share_of
-from activebroker.io.kafka.settings import SourceOptions, options_of
+from activebroker.io.kafka.selection import Selection
+from activebroker.io.kafka.settings import SourceOptions, options_of, selects
 from activebroker.io.source import MeasurableSource, Position, Records
 from activebroker.io.url import Url
 from activebroker.records import BadRecord, Block, JsonMessages, Mappings
 
-REFRESH = 2.0  # seconds between looks at the topic, which also show that the cluster is there
+VERSION = 2  # of positions; the first has no number
 MEASURE = 5.0  # seconds for the cluster to say where partitions end
 READ_BYTES, OVERHEAD = 8 << 20, 100  # in one read, and what a message counts besides its value
 AT_ONCE = 256  # messages: they stay in the processor's cache, and start no garbage collection
 _OUT_OF_RANGE = {KafkaError._AUTO_OFFSET_RESET, KafkaError._LOG_TRUNCATION}
 
 
+def _part_of(message: Any) -> Part:
+    return message.topic(), message.partition()
+
+
 class KafkaSource(MeasurableSource):
-    """Reads the committed records of a topic.
+    """Reads the committed records of a topic, or of all that match a pattern.
 
     A position has the next `offset`, and the id of the `topic`: offsets mean nothing in another
     topic of the same name.
@@ -43,59 +49,56 @@ class KafkaSource(MeasurableSource):
     def __init__(self, url: Url) -> None:
         super().__init__(url)
         self._options = options_of(url, SourceOptions)
-        self._topic = url.path
+        self._since = self._options.start_millis()
+        selects(url, "")  # checks the patterns
         self._awaited = False  # the topic was missing, so all its records are new
         self._opened = ExitStack()
 
     def open(self, context: Context, positions: Mapping[str, Position]) -> None:
         options = self._options
-        self._next: dict[int, int] = {}  # the offset of each partition that is being read
-        self._ends: dict[int, int] = {}  # without `follow`
+        self._next: dict[Part, int] = {}  # the offset of each partition that is being read
+        self._ends: dict[Part, int] = {}  # without `follow`
         self._news: list[Records] = []  # to be returned before any message
-        self._faults: set[int] = set()  # partitions whose next offset is out of range
+        self._faults: set[Part] = set()  # partitions whose next offset is out of range
         self._count = 1  # of messages to ask for, by their sizes
-        self._readability = Readability(self.url, options, context.type)
-        self._avro = None
-        if options.registry is not None:
-            self._avro = Reader(self.url, options)
-            self._opened.callback(self._avro.close)
+        self._deleted: dict[Part, bytes | None] = {}  # see `Run`
+        self._readability: dict[str, Readability] = defaultdict(
+            partial(Readability, self.url, options, context.type)
+        )
+        if any(position.get("version", 1) > VERSION for position in positions.values()):
+            text = f"A newer release has stored the positions of {self.url}. Upgrade."
+            raise ConnectorFailed(text, cause=Cause.NEWER_FORMAT, path=self.url.path)
+        self._format = Format(self.url, options, context.type)
+        if self._format.registry is not None:
+            self._opened.callback(self._format.registry.close)
         self._cluster = cluster = Cluster(self.url, options)
         self._opened.callback(cluster.close)
-        try:
-            with cluster.explaining("read the topic"):
-                topic = cluster.answer(cluster.describe(self._topic))
-        except NoTopic as error:
-            self._awaited = True
-            if options.follow:
-                raise
-            raise ConnectorFailed(str(error), cause="no_topic") from None
-        self._id = str(topic.topic_id)
-        self._check_ids(*(each["topic"] for each in positions.values()))
-        self._size = len(topic.partitions)
-        self._pace = Pace(SHARES * share_of(self._size))
+        parts = self._select(positions)
+        share = share_of(len(parts) or 1)
+        self._pace = Pace(SHARES * share)
         self._measurement: Measurement | None = None
-        self._look: Future[Any] | None = None
-        self._look_at = time.monotonic() + REFRESH
-        known = {int(name): each["offset"] for name, each in positions.items()}
+        known = self._resume(positions)
         with cluster.explaining("read the topic"):
-            self._group = Group(cluster, options.group or f"activebroker-{context.id}", self._topic)
+            self._group = Group(cluster, options.group or f"activebroker-{context.id}")
             self._opened.callback(self._group.close)
-            fetch = {"max.partition.fetch.bytes": share_of(self._size)}
-            self._consumer = cluster.consumer(self._group.name, fetch)
+            self._consumer = cluster.consumer(
+                self._group.name, {"max.partition.fetch.bytes": share}
+            )
             self._opened.callback(self._consumer.close)
             if not options.follow:
-                self._ends = self._offsets(range(self._size), end=True)
+                self._ends = self._offsets(parts, end=True)
             self._assign(known)
-            self._begin(self._starts(known))
+            new = [part for part in parts if part not in known]
+            self._begin(self._offsets(new) if positions else self._starts(new))
             # These end before anything is fetched, so the broker would not object.
             past = [each for each, end in self._ends.items() if self._next[each] > end]
-            for each, end in cluster.offsets(self._topic, past, end=True, committed=False).items():
+            for each, end in cluster.offsets(past, end=True, committed=False).items():
                 if self._next[each] > end:
                     self._out_of_range(each)
         self._group.mirror(known)  # a crash may have come between a checkpoint and `commit`
 
     def partitions(self) -> Sequence[str]:
-        return self._names
+        return [*self._names, *(news.partition for news in self._news if news.retired)]
 
     def read(self, timeout: float) -> Sequence[Records] | None:
         with self._cluster.explaining("read the topic"):
@@ -106,67 +109,106 @@ class KafkaSource(MeasurableSource):
             if news := self._news or self._ended():
                 self._news = []
                 return news
-            if not self._next:
+            if not self._next and not self._options.follow:
                 return None
-            if time.monotonic() >= self._look_at:
-                self._refresh()
+            if (new := self._topics.refresh()) and self._options.follow:
+                self._begin(self._offsets(new))
             # New partitions are named by `partitions` before they are returned.
             return [] if self._news or self._faults else self._consume(timeout)
 
     def measure(self, partitions: Collection[str]) -> Future[Collection[str]]:
         # Up to the high watermark: committed records may wait behind a transaction that is open.
         spec = OffsetSpec.latest()  # type: ignore[no-untyped-call]
-        asked = {TopicPartition(self._topic, int(each)): spec for each in partitions}
+        parts = self._topics.parts
+        asked = {TopicPartition(*parts[name]): spec for name in partitions if name in parts}
         found = self._cluster.admin.list_offsets(asked, request_timeout=MEASURE) if asked else {}
-        self._measurement = Measurement({each.partition: end for each, end in found.items()})
+        ends = {(at.topic, at.partition): end for at, end in found.items()}
+        self._measurement = Measurement(ends, self._topics.name)
         return self._measurement.unread
 
     def commit(self, positions: Mapping[str, Position]) -> None:
-        self._group.mirror({int(name): each["offset"] for name, each in positions.items()})
+        parts = self._topics.parts
+        self._group.mirror({parts[n]: at["offset"] for n, at in positions.items() if n in parts})
 
     def close(self) -> None:
         self._opened.close()
 
-    def _starts(self, known: Mapping[int, int]) -> dict[int, int]:
-        """Where the partitions without a position begin."""
-        new = [each for each in range(self._size) if each not in known]
-        stored = self._group.offsets(new) if self._options.group and not known else {}
-        latest = self._options.start == "latest" and not (known or stored or self._awaited)
-        return {p: stored.get(p, offset) for p, offset in self._offsets(new, end=latest).items()}
+    def _select(self, positions: Mapping[str, Position]) -> list[Part]:
+        try:
+            with self._cluster.explaining("list the topics"):
+                self._topics = Selection(self._cluster, positions)
+            if not self._topics.parts and not positions:
+                raise NoTopic(f"No topic matches {self.url}. A regular expression begins with ^.")
+        except NoTopic as error:
+            self._awaited = True
+            if self._options.follow:
+                raise
+            raise ConnectorFailed(str(error), cause="no_topic") from None
+        return list(self._topics.parts.values())
 
-    def _offsets(self, partitions: Sequence[int], *, end: bool) -> dict[int, int]:
-        cluster = self._cluster
-        return cluster.patiently(lambda: cluster.offsets(self._topic, partitions, end=end))
+    def _resume(self, positions: Mapping[str, Position]) -> dict[Part, int]:
+        """The offsets of the partitions that still exist. The others end, and keep their
+        positions: a server may only have failed to name them."""
+        known = {}
+        for name, position in positions.items():
+            if part := self._topics.parts.get(name):
+                known[part], self._deleted[part] = position["offset"], position.get("deleted")
+            elif not self._topics.is_pattern:
+                raise NoTopic(f"{self.url}: the server does not name partition {name}.")
+            elif "gone" not in position:
+                log.warning(
+                    "%s: %s is deleted or excluded, and ends at offset %d.",
+                    self.url,
+                    name,
+                    position["offset"],
+                )
+                gone = position | {"gone": True}
+                self._news.append(Records(name, JsonMessages([]), gone, last=True, retired=True))
+        return known
 
-    def _begin(self, offsets: Mapping[int, int]) -> None:
+    def _starts(self, parts: list[Part]) -> dict[Part, int]:
+        """Where a new source begins."""
+        stored = self._group.offsets(parts) if self._options.group else {}
+        if self._since is None:
+            latest = self._options.start == "latest" and not (stored or self._awaited)
+            return self._offsets(parts, end=latest) | stored
+        if stored or self._since > time.time() * 1000:
+            why = "the group's offsets take its place" if stored else "it is in the future"
+            log.warning("%s may not begin at `start`: %s.", self.url, why)
+        ends = self._offsets(parts, end=True)  # first, or a record could come between the two
+        found = self._offsets(parts, since=self._since)
+        return ends | {part: offset for part, offset in found.items() if offset >= 0} | stored
+
+    def _offsets(self, parts: Sequence[Part], **which: Any) -> dict[Part, int]:
+        return self._cluster.patiently(lambda: self._cluster.offsets(parts, **which))
+
+    def _begin(self, offsets: Mapping[Part, int]) -> None:
         self._assign(offsets)
         self._news += [self._records(each, urgent=True) for each in offsets]
 
-    def _assign(self, offsets: Mapping[int, int]) -> None:
+    def _assign(self, offsets: Mapping[Part, int]) -> None:
         self._next.update(offsets)
         self._fetch(offsets)
         for each in offsets:
             self._pace.begin(each)
-        self._names = [str(each) for each in self._next]
+        self._names = list(map(self._topics.name, self._next))
 
-    def _unassign(self, partition: int) -> None:
+    def _unassign(self, partition: Part) -> None:
         self._fetch_no_more({partition} - self._pace.paused)
         self._pace.paused.discard(partition)
         self._pace.caught_up(partition)
         del self._next[partition]
-        self._names = [str(each) for each in self._next]
+        self._names = list(map(self._topics.name, self._next))
 
-    def _fetch(self, partitions: Collection[int]) -> None:
+    def _fetch(self, partitions: Collection[Part]) -> None:
         if partitions:
-            starts = [TopicPartition(self._topic, each, self._next[each]) for each in partitions]
+            starts = [TopicPartition(*each, self._next[each]) for each in partitions]
             self._consumer.incremental_assign(starts)
 
-    def _fetch_no_more(self, partitions: Collection[int]) -> None:
+    def _fetch_no_more(self, partitions: Collection[Part]) -> None:
         """Not by `pause`: where that resumes is for the client to know, and here it is `_next`."""
         if partitions:
-            self._consumer.incremental_unassign(
-                [TopicPartition(self._topic, e) for e in partitions]
-            )
+            self._consumer.incremental_unassign([TopicPartition(*e) for e in partitions])
 
     def _ended(self) -> list[Records]:
         ended = [each for each, end in self._ends.items() if self._next.get(each, -1) >= end]
@@ -175,23 +217,11 @@ class KafkaSource(MeasurableSource):
             self._unassign(each)
         return last
 
-    def _refresh(self) -> None:
-        if self._look is None:
-            self._look = self._cluster.describe(self._topic)
-        if not self._look.done():
-            return
-        topic, self._look = self._cluster.answer(self._look), None
-        self._look_at = time.monotonic() + REFRESH
-        self._check_ids(str(topic.topic_id))
-        if self._options.follow and len(topic.partitions) > self._size:
-            self._begin(self._offsets(range(self._size, len(topic.partitions)), end=False))
-            self._size = len(topic.partitions)
-
     def _consume(self, timeout: float) -> list[Records]:
         # With a timeout, `consume` would wait until it has as many as it was asked for.
         consume: Callable[..., list[Any]] = self._consumer.consume
-        runs: dict[int, Run] = {}
-        at_end: set[int] = set()
+        runs: dict[Part, Run] = {}
+        at_end: set[Part] = set()
         messages, room = consume(self._count, 0) or consume(1, timeout), READ_BYTES
         while messages:
             size = sum(map(len, messages)) + OVERHEAD * len(messages)
@@ -200,22 +230,28 @@ class KafkaSource(MeasurableSource):
             messages.clear()
             if (room := room - size) > 0 and not self._faults:
                 messages = consume(self._count, 0)
-        self._readability.check(runs.values(), self._avro)
+        for topic, parts in groupby(sorted(runs), lambda part: part[0]):
+            self._readability[topic].check(topic, [runs[part] for part in parts])
         read = []
         for partition, run in runs.items():
             if run.after > self._next[partition]:
                 self._next[partition] = run.after
-                block = run.block(self._avro)
+                block = run.block
+                self._deleted[partition] = run.deleted
                 more = {"seqs": run.seqs, "times": run.times, "tombstones": run.tombstones}
                 read.append(self._records(partition, block, **more))
         self._keep_pace(read, READ_BYTES - room, at_end)
         return sorted(read, key=lambda each: each.times[0] if each.times else 0)
 
-    def _keep_pace(self, read: list[Records], nbytes: int, at_end: set[int]) -> None:
+    def _keep_pace(self, read: list[Records], nbytes: int, at_end: set[Part]) -> None:
         pace, count = self._pace, sum(len(each.block) for each in read)
         for each in read:
             if each.times:
-                pace.read(int(each.partition), each.times[-1], nbytes * len(each.block) // count)
+                pace.read(
+                    self._topics.parts[each.partition],
+                    each.times[-1],
+                    nbytes * len(each.block) // count,
+                )
         for partition in at_end:
             pace.caught_up(partition)
         if not read:
@@ -224,23 +260,24 @@ class KafkaSource(MeasurableSource):
         self._fetch_no_more(pause)
         self._fetch(resume)
 
-    def _sort(self, messages: list[Any], runs: dict[int, Run], at_end: set[int]) -> None:
+    def _sort(self, messages: list[Any], runs: dict[Part, Run], at_end: set[Part]) -> None:
         """Add messages to the runs of their partitions, and note those that have no more."""
 
-        def run(partition: int) -> Run:
+        def run(partition: Part) -> Run:
             if partition not in runs:
-                runs[partition] = Run(
-                    self._options, self._next[partition], self._ends.get(partition)
-                )
+                span = self._next[partition], self._ends.get(partition)
+                runs[partition] = Run(self._format, *span, self._deleted.get(partition))
             return runs[partition]
 
         if notices := list(filter(Message.error, messages)):
             messages = list(filterfalse(Message.error, messages))
-        for partition, own in groupby(messages, Message.partition):
-            if partition in self._next:
-                run(partition).add(list(own))
+        key: Any = _part_of if self._topics.is_pattern else Message.partition  # which is faster
+        for _, group in groupby(messages, key):
+            own = list(group)
+            if (partition := _part_of(own[0])) in self._next:
+                run(partition).add(own)
         for notice in notices:
-            code, partition = notice.error().code(), notice.partition()
+            code, partition = notice.error().code(), _part_of(notice)
             if code == KafkaError._PARTITION_EOF:
                 if partition in self._next:
                     run(partition).advance(notice.offset())
@@ -250,42 +287,46 @@ class KafkaSource(MeasurableSource):
             elif code != KafkaError.GROUP_AUTHORIZATION_FAILED:
                 raise KafkaException(notice.error())  # librdkafka may have skipped a batch
 
-    def _records(self, partition: int, block: Block | None = None, **more: Any) -> Records:
+    def _records(self, partition: Part, block: Block | None = None, **more: Any) -> Records:
         """The records that lie before the partition's next offset."""
         after = self._next[partition]
-        asked = TopicPartition(self._topic, partition)
+        position = {"version": VERSION, "offset": after, "topic": self._topics.ids[partition[0]]}
+        if (deleted := self._deleted.get(partition)) is not None:
+            position["deleted"] = deleted
+        asked = TopicPartition(*partition)
         end = self._ends.get(partition, self._consumer.get_watermark_offsets(asked, cached=True)[1])
         return Records(
-            str(partition),
+            self._topics.name(partition),
             JsonMessages([]) if block is None else block,
-            {"offset": after, "topic": self._id},
-            origin=f"{self._topic}, partition {partition}",
+            position,
+            origin="{}, partition {}".format(*partition),
             lag=max(end - after, 0) if end >= 0 else None,
             **{"seqs": after} | more,
         )
 
-    def _out_of_range(self, partition: int) -> None:
-        offset, cluster = self._next[partition], self._cluster
-        self._check_ids(str(cluster.answer(cluster.describe(self._topic)).topic_id))
-        first = self._offsets([partition], end=False)[partition]
+    def _out_of_range(self, partition: Part) -> None:
+        offset, (topic, number) = self._next[partition], partition
+        self._topics.check(topic)
+        first = self._offsets([partition])[partition]
         if offset >= first:
             raise ConnectorFailed(
-                f"{self.url}: partition {partition} was read up to offset {offset:,}, but its log "
-                "is shorter or was truncated. Close the source, and add it again with a new group.",
+                f"{self.url}: partition {number} of {topic!r} was read up to offset {offset:,}, "
+                "but its log is shorter or was truncated. Close the source, and add it again with "
+                "a new group.",
                 cause="truncated",
-                partition=partition,
+                partition=number,
                 offset=offset,
             )
         loss = (
-            f"Kafka deleted the offsets {offset:,} to {first - 1:,} of partition {partition} "
-            "before they were read."
+            f"Kafka deleted the offsets {offset:,} to {first - 1:,} of partition {number} "
+            f"of {topic!r} before they were read."
         )
         if self._options.on_data_loss == "fail":
             raise ConnectorFailed(
                 f"{self.url}: {loss} To continue after them, close the source, and add it again "
                 f"with the options group={self._group.name} and on_data_loss=skip.",
                 cause="data_loss",
-                partition=partition,
+                partition=number,
                 offset=offset,
                 first=first,
             )
@@ -293,11 +334,3 @@ class KafkaSource(MeasurableSource):
         self._assign({partition: first})
         report = Mappings([BadRecord(0, b"", f"{loss} Raise the topic's retention.")])
         self._news.append(self._records(partition, report, seqs=first - 1))
-
-    def _check_ids(self, *others: str) -> None:
-        if not {self._id}.issuperset(others):
-            raise ConnectorFailed(
-                f"{self.url}: the topic was deleted and created again, or this is another cluster, "
-                "so the source's offsets do not apply. Close the source, and add it again.",
-                cause="other_topic",
-            )

@@ -12,7 +12,8 @@ import msgspec
 
 from activebroker.core.errors import ConnectorFailed, InvalidOption, MissingExtra, with_extra
 from activebroker.io.mqtt import codes
-from activebroker.io.tls import TlsOptions, addresses, untrusted
+from activebroker.io.payloads import PayloadOptions, check_protobuf
+from activebroker.io.tls import addresses, untrusted
 from activebroker.io.url import Url
 
 if TYPE_CHECKING:
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 TIMEOUT = 10.0  # seconds for an answer of the server
 
 
-class MqttOptions(TlsOptions, kw_only=True, frozen=True):
+class MqttOptions(PayloadOptions, kw_only=True, frozen=True):
     version: Literal["5", "3.1.1", 5] = "5"
     client_id: Annotated[str, msgspec.Meta(min_length=1, max_length=10_000)] | None = None
     keepalive: Annotated[int, msgspec.Meta(ge=1, le=65_535)] = 5
@@ -34,6 +35,7 @@ class MqttOptions(TlsOptions, kw_only=True, frozen=True):
 
 def address_of(url: Url, options: MqttOptions) -> tuple[str, int]:
     """Raises InvalidOption for a URL that cannot work."""
+    check_protobuf(url)
     if options.has_files and url.scheme != "mqtts":
         raise InvalidOption(f"{url} has certificates but no TLS. Write mqtts:// for TLS.")
     first, *others = addresses(url, 8883 if url.scheme == "mqtts" else 1883)

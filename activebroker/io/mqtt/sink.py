@@ -19,6 +19,7 @@ from activebroker.io.messages import Message, messages_of
 from activebroker.io.mqtt import codes
 from activebroker.io.mqtt.connection import Connection, MqttOptions, address_of
 from activebroker.io.mqtt.pace import Pace
+from activebroker.io.payloads import protobuf_of
 from activebroker.io.sink import Refused, Sink
 from activebroker.io.topics import MQTT, Template
 from activebroker.io.url import Url
@@ -79,6 +80,7 @@ class MqttSink(Sink):
 
     def open(self, context: Context) -> None:
         self.template.check(context.type)
+        self._protobuf = protobuf_of(self.url)
         self._next = 0  # in `_writes`
         self._connect()
 
@@ -120,7 +122,7 @@ class MqttSink(Sink):
         return sorted(write.refused)
 
     def _prepare(self, batch: Batch) -> _Write:
-        messages, refused = messages_of(batch, self.template)
+        messages, refused = messages_of(batch, self.template, self._protobuf)
         waiting: deque[Message] = deque()
         for message in messages:
             size = len(message.topic.encode()) + len(message.payload) + _FRAMING

@@ -17,6 +17,7 @@ from activebroker.io.messages import BUFFER, Inbox, Loss, Message, block_of
 from activebroker.io.mqtt import codes
 from activebroker.io.mqtt.connection import Connection, MqttOptions, address_of
 from activebroker.io.narrowing import MOST_FILTERS, filters_for
+from activebroker.io.payloads import protobuf_of
 from activebroker.io.source import Position, Records, Source
 from activebroker.io.topics import MQTT, Template
 from activebroker.io.url import Url
@@ -70,6 +71,7 @@ class MqttSource(Source):
 
     def open(self, context: Context, positions: Mapping[str, Position]) -> None:
         self._type = context.type
+        self._protobuf = protobuf_of(self.url)
         # Every server takes 23 letters and digits.
         digest = hashlib.sha256(context.id.encode()).hexdigest()
         self._client_id = self.options.client_id or f"activebroker{digest[:11]}"
@@ -211,7 +213,9 @@ class MqttSource(Source):
                 self._unacknowledged.append((self._count, message.number))
         blocks: list[Block] = [Loss(reason) for reason in self._losses(dropped)]
         if messages or self._changed:
-            blocks.append(block_of(self._new(messages), self.template, self.options.payload))
+            blocks.append(
+                block_of(self._new(messages), self.template, self.options.payload, self._protobuf)
+            )
         full = len(self._unacknowledged) >= min(URGENT, self.options.window // 2 or 1)
         urgent, self._changed = full or self._changed, False
         before = {"count": self._count - len(messages), "filters": self._filters}

@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from activebroker.core.errors import ConnectorFailed, InvalidOption, MissingExtra, with_extra
-from activebroker.io.tls import TlsOptions, addresses, untrusted
+from activebroker.io.payloads import PayloadOptions, check_protobuf
+from activebroker.io.tls import addresses, untrusted
 from activebroker.io.url import Url
 
 if TYPE_CHECKING:
@@ -31,7 +32,7 @@ PORT = 4222
 _PASSING = {10002, 10005, 10026, 10070}
 
 
-class NatsOptions(TlsOptions, kw_only=True, frozen=True):
+class NatsOptions(PayloadOptions, kw_only=True, frozen=True):
     jetstream: bool = True
     token: str | None = None
     creds: str | None = None  # a file with a user's JWT and seed
@@ -40,6 +41,7 @@ class NatsOptions(TlsOptions, kw_only=True, frozen=True):
 
 def check_url(url: Url, options: NatsOptions) -> None:
     """Raises InvalidOption."""
+    check_protobuf(url)
     addresses(url, PORT)
     if sum(each is not None for each in (url.user, options.token, options.creds)) > 1:
         raise InvalidOption(f"{url}: expected only one of a user, `token` and `creds`.")

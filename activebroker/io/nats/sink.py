@@ -21,6 +21,7 @@ from activebroker.io.connector import Context
 from activebroker.io.messages import Message, messages_of
 from activebroker.io.nats.connection import TIMEOUT, ApiError, Connection, NatsOptions, check_url
 from activebroker.io.nats.subjects import Config, transform_of
+from activebroker.io.payloads import protobuf_of
 from activebroker.io.sink import Refused, Sink
 from activebroker.io.topics import NATS, Template
 from activebroker.io.url import Url
@@ -69,6 +70,7 @@ class NatsSink(Sink):
 
     def open(self, context: Context) -> None:
         self.template.check(context.type)
+        self._protobuf = protobuf_of(self.url)
         self._epoch = self._epoch or secrets.token_hex(16)
         self._written = 0  # events since the last commit
         self._replies: dict[bytes, bytes] = {}
@@ -108,7 +110,7 @@ class NatsSink(Sink):
         connection = self._connection
         assert connection is not None
         connection.check()
-        messages, refused = messages_of(batch, self.template)
+        messages, refused = messages_of(batch, self.template, self._protobuf)
         largest = connection.client.max_payload - _HEADERS * self.options.jetstream
         fitting = []
         for message in messages:

@@ -16,6 +16,7 @@ from activebroker.io.messages import Inbox, Loss, Message, block_of
 from activebroker.io.narrowing import MOST_FILTERS, filters_for
 from activebroker.io.nats.connection import Connection, NatsOptions, check_url
 from activebroker.io.nats.stream import MOST_CONSUMERS, Part, StreamReader
+from activebroker.io.payloads import protobuf_of
 from activebroker.io.source import MeasurableSource, Position, Records
 from activebroker.io.topics import NATS, Template
 from activebroker.io.url import Url
@@ -57,6 +58,7 @@ class NatsSource(MeasurableSource):
     def open(self, context: Context, positions: Mapping[str, Position]) -> None:
         options = self.options
         self._type = context.type
+        self._protobuf = protobuf_of(self.url)
         self._filters: list[str] | None = None
         self._measured: tuple[int, Future[Collection[str]]] | None = None  # the stream's end
         self._connection = connection = Connection(self.url, options)
@@ -174,7 +176,7 @@ class NatsSource(MeasurableSource):
             messages = [each for each in messages if NATS.matches(whole, each.topic)]
         return Records(
             "",
-            block_of(messages, self.template, self.options.payload),
+            block_of(messages, self.template, self.options.payload, self._protobuf),
             position,
             seqs=[each.number for each in messages] if position else None,
             times=[each.time for each in messages] if position else None,

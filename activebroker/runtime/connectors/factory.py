@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import hashlib
 import secrets
 import sys
+from dataclasses import replace
 from typing import Any
 
 import msgspec
@@ -26,10 +28,14 @@ def describe(
     """A connector that is made from `url`, or else is this very instance. A source at another
     process needs the class of its events, with its aliases and validators. Raises InvalidOption."""
     cls = None if type is None or type.generic or type.untyped else type.cls
-    shipped = cls, connector if url is None else None
+    shipped: tuple[Any, Any] = (None, None) if local else (cls, connector if url is None else None)
     try:
+        if url and (functions := {k: v for k, v in url.options.items() if callable(v)}):
+            shipped = shipped[0], functions
+            digest = hashlib.sha256(dumps(functions)).hexdigest()  # another one is an update
+            url = replace(url, options={**url.options, **dict.fromkeys(functions, digest)})
         settings = b"" if url is None else msgspec.json.encode(url)
-        code = b"" if local or shipped == (None, None) else dumps(shipped)
+        code = b"" if shipped == (None, None) else dumps(shipped)
     except Exception as error:  # noqa: BLE001 - whatever pickling raises
         what = "is not plain data, or cannot be pickled"
         text = connector.url.scrubbed(f"An option or class of {name!r} {what}: {error_line(error)}")
@@ -56,5 +62,7 @@ def unpack(spec: ConnectorSpec) -> tuple[type | None, Any]:
                 f"{error_line(error)}. Install what they import there."
             ) from None
     if spec.settings:
-        return cls, decoding.decode_json(spec.settings, type=Url).expanded()
+        url = decoding.decode_json(spec.settings, type=Url)
+        functions = instance or {}  # among the options
+        return cls, replace(url, options={**url.options, **functions}).expanded()
     return cls, instance

@@ -1,0 +1,93 @@
+"""The topics that a source reads, and the names of their partitions."""
+
+from __future__ import annotations
+
+import time
+import zlib
+from collections.abc import Iterable, Mapping
+from concurrent.futures import Future
+from typing import Any
+
+from activebroker.core.errors import ConnectorFailed
+from activebroker.io.kafka.cluster import Cluster, NoTopic, Part, log
+from activebroker.io.kafka.settings import is_pattern, selects
+from activebroker.io.source import Position
+
+REFRESH = 2.0  # seconds between looks at the topic, which also show that the cluster is there
+SEARCH = 5.0  # the same for a pattern, which lists all topics
+WRITTEN: list[tuple[str, str]] = []  # the hosts and topics of this process's open sinks
+
+
+class Selection:
+    """Raises NoTopic if the one topic is missing."""
+
+    def __init__(self, cluster: Cluster, positions: Mapping[str, Position]) -> None:
+        self._cluster, self._url = cluster, cluster.url
+        self.is_pattern = is_pattern(cluster.url.path)
+        self.ids: dict[str, str] = {}
+        self.parts: dict[str, Part] = {}  # by their names
+        self._looped: set[str] = set()
+        self._look: Mapping[str, Future[Any]] | None = None
+        self._learn(
+            self._ask(name.partition("/")[0] for name, at in positions.items() if "gone" not in at)
+        )
+        for position in () if self.is_pattern else positions.values():
+            self._check_id(self._url.path, position["topic"])
+
+    def name(self, part: Part) -> str:
+        """With a pattern, a topic that is created again has new partitions."""
+        topic, partition = part
+        if not self.is_pattern:
+            return str(partition)
+        return f"{topic}/{partition}/{zlib.crc32(self.ids[topic].encode()):08x}"
+
+    def refresh(self) -> list[Part]:
+        """The partitions that have appeared."""
+        if time.monotonic() < self._look_at:
+            return []
+        look = self._look = self._look or self._ask(self.ids)
+        return self._learn(look) if all(each.done() for each in look.values()) else []
+
+    def check(self, topic: str) -> None:
+        self._check_id(topic, str(self._cluster.answer(self._cluster.describe(topic)).topic_id))
+
+    def _ask(self, known: Iterable[str]) -> Mapping[str, Future[Any]]:
+        # A known topic that is no longer listed may be denied, and not deleted.
+        names = {*self._cluster.topics(), *known} if self.is_pattern else {self._url.path}
+        return self._cluster.describe_all(sorted(e for e in names if selects(self._url, e)))
+
+    def _learn(self, look: Mapping[str, Future[Any]]) -> list[Part]:
+        self._look, count = None, len(self.parts)
+        self._look_at: float = time.monotonic() + (SEARCH if self.is_pattern else REFRESH)
+        for name, answer in look.items():
+            try:
+                with self._cluster.explaining(f"read the topic {name!r}"):
+                    topic = self._cluster.answer(answer)
+            except NoTopic:
+                if self.is_pattern and name not in self.ids:
+                    continue
+                raise
+            self._check_id(name, str(topic.topic_id))
+            self.parts |= {self.name((name, n)): (name, n) for n in range(len(topic.partitions))}
+        written = {
+            path for host, path in WRITTEN.copy() if host == self._url.host and self.is_pattern
+        }
+        for name in (written & self.ids.keys()) - self._looped:
+            self._looped.add(name)
+            log.warning(
+                "%s matches %r, which a sink of this process writes. If that sink gets this "
+                "source's events, they circle for ever: name the topic in the option `exclude`.",
+                *(self._url, name),
+            )
+        return list(self.parts.values())[count:]
+
+    def _check_id(self, topic: str, id: str) -> None:
+        if self.ids.setdefault(topic, id) == id:
+            return
+        if self.is_pattern:  # the source opens again, with a client that has forgotten the topic
+            raise NoTopic(f"{self._url}: the topic {topic!r} was deleted and created again.")
+        raise ConnectorFailed(
+            f"{self._url}: the topic was deleted and created again, or this is another cluster, "
+            "so the source's offsets do not apply. Close the source, and add it again.",
+            cause="other_topic",
+        )

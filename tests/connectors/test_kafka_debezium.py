@@ -1,0 +1,192 @@
+"""Change events in the forms that Debezium documents."""
+
+import json
+import subprocess
+import sys
+from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
+from pathlib import Path
+
+import kafka_calls_for_tests as fixtures
+import msgspec
+import pytest
+from brokers_for_tests import until
+from kafka_for_tests import WAIT
+
+import activebroker as ab
+from activebroker.core.errors import ConnectorFailed
+from activebroker.events import JSON, EventType
+from activebroker.io import Url
+from activebroker.io.kafka.debezium import Debezium
+from activebroker.io.payloads import Undecodable, UnusableSchema
+
+pytestmark = pytest.mark.xdist_group("kafka")
+kafka, calls = fixtures.kafka, fixtures.calls
+TOAST, TIME = "__debezium_unavailable_value", "io.debezium.time."
+DECIMAL = {"name": "org.apache.kafka.connect.data.Decimal", "parameters": {"scale": "2"}}
+UNWRAP = {"unwrap": "debezium", "follow": False}
+
+
+@dataclass(frozen=True)
+class Customer:
+    id: int
+    name: str
+    born: date
+    owes: Decimal
+
+
+def change(op, after=None, before=None, **columns):
+    event = {"before": before, "after": after, "op": op, "source": {}, "ts_ms": 1}
+    row = {"type": "struct", "fields": [{"field": name} | kind for name, kind in columns.items()]}
+    schema = {"type": "struct", "fields": [row | {"field": name} for name in ("before", "after")]}
+    return json.dumps({"schema": schema, "payload": event} if columns else event).encode()
+
+
+def row_of(value, cls=None):
+    debezium = Debezium(Url("kafka"), EventType.of(cls) if cls else JSON, None)
+    return json.loads(msgspec.json.encode(debezium.change(value, None)[0]))
+
+
+def send_history(kafka):
+    """Customer 1 is updated, 2 is deleted, and compaction has removed the deletion of 3."""
+    kinds = {"born": {"name": TIME + "Date"}, "owes": DECIMAL}
+    row = {"name": "a", "born": 19782, "owes": "BOI="}
+    for id, values in {
+        1: [change("u", row | {"id": 1, "name": "b"}, **kinds)],
+        2: [change("d", None, dict.fromkeys(row) | {"id": 2}, **kinds), None],
+        3: [b'{"ts_ms": 5}', None],
+    }.items():
+        kafka.send(
+            kafka.input, [change("r", row | {"id": id}, **kinds), *values], key=b'{"id":%d}' % id
+        )
+
+
+@pytest.mark.parametrize(
+    ("kind", "given", "expected"),
+    [
+        (DECIMAL, "+x4=", "-12.50"),
+        (DECIMAL, 12.5, 12.5),
+        (DECIMAL, None, None),
+        ({"type": "array", "items": DECIMAL}, ["AQ==", None], ["0.01", None]),
+        (
+            {"name": "io.debezium.data.VariableScaleDecimal"},
+            {"scale": 9, "value": "AQ=="},
+            "0.000000001",
+        ),
+        ({"name": TIME + "Date"}, -1, "1969-12-31"),
+        ({"name": TIME + "Timestamp"}, 1000, "1970-01-01T00:00:01"),
+        ({"name": TIME + "MicroTimestamp"}, 1529507596945104, "2018-06-20T15:13:16.945104"),
+        ({"name": TIME + "NanoTimestamp"}, -1, "1969-12-31T23:59:59.999999999"),
+        ({"name": TIME + "MicroTime"}, 3_600_000_000, "01:00:00"),
+        ({"name": TIME + "MicroTime"}, 86_400_000_000, "P1D"),
+        ({"name": TIME + "MicroDuration"}, 1_500_000, "PT1.5S"),
+        ({"name": TIME + "ZonedTimestamp"}, "2024-01-01T00:00:00Z", "2024-01-01T00:00:00Z"),
+    ],
+)
+def test_logical_types(kind, given, expected):
+    assert row_of(change("c", {"x": given}, x=kind)) == {"x": expected}
+
+
+def test_nothing_is_guessed_in_silence_without_a_schema(caplog):
+    row = row_of(change("c", {"born": 1, "owes": "1.5"}), Customer)
+    assert row == {"born": "1970-01-02", "owes": "1.5"}
+    assert "schemas.enable" in caplog.text
+    with pytest.raises(UnusableSchema, match=r"owes.*scale"):
+        row_of(change("c", {"owes": "BOI="}), Customer)
+
+
+@pytest.mark.parametrize(
+    ("value", "said"),
+    [
+        (change("t"), "truncated"),
+        (change("d"), "no columns"),
+        (change("u", {"x": TOAST}), "REPLICA IDENTITY"),
+        (change("u", {"x": [TOAST]}, {"x": None}), "REPLICA IDENTITY"),
+        (change("c", {"x": 2**63 - 1}, x={"name": TIME + "MicroTimestamp"}), "x: "),
+        (change("c", "{}"), "Expected a change"),
+        (b'{"id": 1, "ts_ms": 1}', "Expected a change"),
+        (b'{"schema": 1, "payload": 1}', "not Debezium's"),
+        (b"[", "not Debezium's"),
+    ],
+)
+def test_what_is_no_row_is_reported(value, said):
+    with pytest.raises(Undecodable, match=said):
+        row_of(value)
+
+
+def test_an_unchanged_large_value_comes_from_the_old_row_if_it_is_needed():
+    assert row_of(change("u", {"x": TOAST}, {"x": "long"})) == {"x": "long"}
+    assert row_of(change("u", {"id": 1, "x": TOAST}), Customer)["id"] == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cls", [Customer, ab.Json])
+@pytest.mark.parametrize("options", [{}, {"key": "id"}])
+def test_deletions_reach_a_table(kafka, fabric, cls, options):
+    send_history(kafka)
+    channel, asked = fabric.channel("customers", cls), fabric.channel("asked", ab.Json)
+    table = channel.table(key="id")
+    channel.add_source(kafka.source_url(), **UNWRAP, **options).wait(WAIT)
+    table.sync()
+    with asked.map(lambda _: {"has": [n in table for n in (1, 2, 3)]}).subscribe(
+        timeout=WAIT
+    ) as got:
+        with asked.supplier("s") as supplier:
+            supplier.publish({})
+        assert next(iter(got)).content == {"has": [True, False, False]}
+    assert not list(channel.errors)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cls", [Customer, ab.Json, None])
+def test_changes_reach_postgresql(kafka, systems, fabric, cls):
+    send_history(kafka)
+    url = (server := systems("postgresql")).url + "?table=customers&key=id"
+    server.sql("CREATE TABLE customers (id int PRIMARY KEY, name text, born date, owes numeric)")
+    server.sql("INSERT INTO customers (id) VALUES (2), (3)")
+    source = kafka.source_url() + "&unwrap=debezium&follow=false"
+    if cls is None:
+        command = Path(sys.executable).with_name("activebroker")
+        subprocess.run([command, "run", "--from", source, "--to", url], check=True, timeout=WAIT)
+    else:
+        sink = (channel := fabric.channel("customers", cls)).add_sink(url)
+        channel.add_source(source).wait(WAIT)
+        sink.close()
+    assert server.sql("TABLE customers") == [(1, "b", date(2024, 2, 29), Decimal("12.50"))]
+
+
+class NamedB(ab.FIFOFilter):
+    def enqueue(self, event):
+        if event.tombstone or event.content.name == "b":
+            super().enqueue(event)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("filter", "seqs"), [(NamedB, [1, 3, 7]), (lambda c: c.id > 1, [2, 3, 5, 7])]
+)
+def test_pushdown_keeps_deletions(kafka, fabric, filter, seqs):
+    send_history(kafka)
+    channel, got = fabric.channel("customers", Customer), []
+    channel.derive(filter).subscribe(got.append)
+    channel.add_source(kafka.source_url(), at="atlanta", **UNWRAP).wait(WAIT)
+    until(lambda: len(got) == len(seqs), "they arrive")
+    assert [(e.seq, e.tombstone) for e in got] == [(seq, seq in (3, 7)) for seq in seqs]
+    assert (got[0].content.born, got[0].content.owes) == (date(2024, 2, 29), Decimal("12.5"))
+
+
+@pytest.mark.slow
+def test_a_stored_position_between_a_deletion_and_its_null_record(kafka, calls):
+    path = Path(__file__).with_name("stored") / "kafka_2" / "position.msgpack"
+    kafka.send(kafka.input, [change("d", None, {"id": 1})], key=b'{"id":1}')
+    position = calls.source(kafka.input, **UNWRAP).all().positions["0"]
+    assert position == msgspec.msgpack.decode(path.read_bytes()) | {"topic": position["topic"]}
+    kafka.send(kafka.input, [None, change("c", {"id": 1})], key=b'{"id":1}')
+    for read in (
+        calls.source(kafka.input, {"0": position}, **UNWRAP),
+        calls.source(kafka.input, tombstones=False, **UNWRAP),
+    ):
+        assert (read.all().events, read.bad) == ([("0", 2, {"id": 1})], [])
+    with pytest.raises(ConnectorFailed, match="newer release"):
+        calls.source(kafka.input, {"0": position | {"version": 3}})
