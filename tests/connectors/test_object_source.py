@@ -133,6 +133,7 @@ def small_blocks(monkeypatch):
     monkeypatch.setattr(parquet_reader, "FETCHED", 30_000)
 
 
+@pytest.mark.slow(sample=2)
 @pytest.mark.parametrize("name", FORMATS)
 def test_each_format_resumes_in_the_middle(s3, small_blocks, name):
     s3.store.put(name, FORMATS[name](range(600)))
@@ -268,6 +269,7 @@ def test_folders_are_columns(s3):
     assert read(s3.url("**/*.parquet")) == [0, 1]
 
 
+@pytest.mark.slow(sample=2)
 @pytest.mark.parametrize("name", ["a.csv", "a.jsonl.gz", "a.parquet"])
 def test_a_run_infers_the_type_and_ends(s3, tmp_path, name):
     def run(path, to=tmp_path / "out.jsonl"):
