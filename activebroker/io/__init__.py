@@ -1,4 +1,4 @@
-"""Sources and sinks: the interface for connectors, and those for files, Kafka, MQTT and NATS."""
+"""Sources and sinks: the interface for connectors, and the built-in ones."""
 
 from activebroker.io.connector import Connector, Context, Guarantee
 from activebroker.io.sink import Refused, Sink
