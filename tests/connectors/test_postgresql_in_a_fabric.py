@@ -143,7 +143,7 @@ def test_the_sink_has_each_event_once_after_five_kills(pg, systems, monkeypatch,
 @pytest.mark.slow
 def test_the_recipe(pg, systems, tmp_path, monkeypatch):
     kafka = systems("kafka")
-    times = (f"2024-05-01T12:0{n // 2}:30Z" for n in range(4))
+    times = (f"2024-05-01T12:0{n // 2}:30Z" for n in range(5))  # the last stays open
     values = [json.dumps({"card": "a", "cents": 5, "at": at}).encode() for at in times]
     kafka.send(topic := kafka.topic(), values)
     monkeypatch.setenv("DATABASE_URL", pg.url)

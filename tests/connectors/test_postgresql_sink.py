@@ -24,7 +24,7 @@ from postgresql_for_tests import PASSWORD, WAIT, batch_of
 
 import activebroker as ab
 from activebroker.core.errors import ConnectorFailed, InvalidOption
-from activebroker.events import EventType
+from activebroker.events import EventType, type_of
 
 pytestmark = pytest.mark.xdist_group("postgresql")
 pg = fixtures.pg
@@ -162,6 +162,36 @@ def test_an_existing_table_converts_values_and_fills_in_the_rest(pg, key):
     first, second = pg.reader().poll()
     assert first == row | {"n": 1, "twice": 14, "at": "2024-05-01T12:00:00"}
     assert second["note"] == "none"
+
+
+@BOTH
+def test_a_value_is_stored_alike_whatever_else_its_batch_has(pg, key):
+    types = "int", "numeric", "real", "text", "bool", "jsonb", "timestamp", "timestamptz", "text[]"
+    pg.sql(f"CREATE TABLE t (id int UNIQUE, {', '.join(f'c{n} {e}' for n, e in enumerate(types))})")
+    sink = pg.sink(key=key)
+    for value in (
+        0,
+        10**30,
+        1_700_000_000,
+        2.0,
+        0.0,
+        True,
+        "",
+        "2024-05-01T12:00+02:00",
+        ["a"],
+        None,
+    ):
+        for name in (f"c{n}" for n in range(len(types))):
+            alone = sink.write(batch_of([{"id": 1, name: value}]))
+            mixed = sink.write(batch_of([{"id": 2, name: value}, {}]))
+            sink.commit(b"")
+            assert len(mixed) == len(alone) + 1
+            assert len({*pg.sql(f"DELETE FROM t RETURNING {name}::text")}) == 1 - len(alone)
+
+
+def test_contents_without_fields_or_text_are_refused(pg):
+    contents = [5, "x", {"text": "\ud800"}, {"text": object()}, Item(1, "a")]
+    assert list(pg.write(contents, type_of(object), create=True)) == [0, 1, 2, 3]
 
 
 def test_a_view_takes_rows_and_none_gets_a_serial(pg):

@@ -10,7 +10,7 @@ from pathlib import Path
 from activebroker.core.errors import InvalidOption
 from activebroker.io import Url
 from activebroker.io.files.listing import Listing, is_found, is_stream, status
-from activebroker.io.url import BUCKETS, FILE
+from activebroker.io.url import BUCKETS, FILE, POSTGRESQL
 
 
 def check_apart(inputs: Iterable[Url], flag: str, output: Url, stdout: int) -> None:
@@ -26,6 +26,8 @@ def check_apart(inputs: Iterable[Url], flag: str, output: Url, stdout: int) -> N
 
 
 def _overlap(input: Url, output: Url, stdout: int) -> bool:
+    if output.scheme in POSTGRESQL:  # its string has the table
+        return str(input).split("@")[-1] == str(output).split("@")[-1]
     if input.scheme == output.scheme == "kafka":
         from activebroker.io.kafka.settings import selects
 

@@ -17,6 +17,7 @@ from psycopg import sql
 from activebroker.events import EventType
 from activebroker.events.columns.json_text import JsonValue, dumps
 from activebroker.io.postgresql.database import Column, quoted
+from activebroker.io.postgresql.values import FRACTIONS, TEXTS
 from activebroker.records import column_names
 from activebroker.records.natives import item_of
 from activebroker.records.target import target_of
@@ -27,13 +28,13 @@ from predicate_extract.backends.truth import Unfaithful
 
 MOST_LEAVES = 2000  # fields and constants of a predicate that the server gets
 _INVERSE = {"==": "!=", "!=": "==", "<": ">=", "<=": ">", ">": "<=", ">=": "<"}
-_INTEGERS, _FRACTIONS = ("int2", "int4", "int8"), ("float4", "float8", "numeric")
+_INTEGERS = "int2", "int4", "int8"
 _TIMES = {"date": "date", "naive": "timestamp", "aware": "timestamptz"}
 # The families of fields that get a column's values unchanged, or rounded to a float.
 _READERS = {
     **dict.fromkeys(_INTEGERS, ("json", "integer", "float", "decimal")),
     **dict.fromkeys(("float4", "float8"), ("json", "float")),
-    **dict.fromkeys(("text", "varchar", "bpchar", "enum", "uuid"), ("json", "str")),
+    **dict.fromkeys(TEXTS, ("json", "str")),
     **dict.fromkeys(("timestamp", "timestamptz"), ("naive", "aware")),
     "numeric": ("json", "float", "decimal"),
     "bool": ("json", "integer"),
@@ -127,7 +128,7 @@ class Query:
                 false = " AND ".join(self._compare(column, "!=", c.value) for c in constants)
             case _:
                 raise Unfaithful
-        if column.base in _FRACTIONS:  # NaN sorts last. Python decides on it, and on infinities
+        if column.base in FRACTIONS:  # NaN sorts last. Python decides on it, and on infinities
             raises = f"{name} NOT BETWEEN -1e300 AND 1e300"
         elif column.base in _TIMES.values():
             raises = f"{name} NOT BETWEEN '0001-01-02' AND '9999-12-30'"
@@ -153,7 +154,7 @@ class Query:
             kind = item_of(self._target.kinds[self._target.names[column.name]])
             if own != "aware" or (kind.arrow.tz == "UTC" and value.tzinfo is UTC):
                 return f"{name} {sign} {self.bind(value, _TIMES[own])}"
-        elif own in ("integer", "float", "decimal") and base in _INTEGERS + _FRACTIONS:
+        elif own in ("integer", "float", "decimal") and base in _INTEGERS + FRACTIONS:
             if not (exact := Decimal(value)).is_finite() or abs(exact.adjusted()) > 200:
                 raise Unfaithful
             if base in _INTEGERS or reader == "decimal":

@@ -15,7 +15,7 @@ from activebroker.events import Batch, EventType
 from activebroker.events.columns.json_text import dumps
 from activebroker.io.postgresql import values
 from activebroker.io.postgresql.database import Database, explaining, quoted
-from activebroker.records.target import Unfit, target_of
+from activebroker.records.target import Unfit
 
 Row = dict[str, str | None]
 MOST_COLUMNS = 1000  # that events can add; PostgreSQL's limit of 1,600 counts dropped ones too
@@ -80,15 +80,12 @@ class Table:
 
     def arrays(self, batch: Batch) -> pa.RecordBatch | None:
         """The events by columns, unless some need a look of their own."""
-        target, fields = target_of(batch.type), values.fields_of(batch.type)
-        if fields and batch.tombstones is None and not target.is_dict:
+        if batch.tombstones is None:
             with suppress(Exception):  # `rows` tells which event is the cause
-                arrays = zip(fields.items(), batch.columns.columns[2:], strict=True)
-                kept = ((n, kind, array) for (n, kind), array in arrays if n not in self._omitted)
-                made = {
-                    n: values.array_of(kind, array, self._columns[n]) for n, kind, array in kept
-                }
-                return pa.record_batch(made) or None
+                arrays = values.arrays_of(batch, self._columns, self._omitted)
+                needed = [*self._key, *(name for name in arrays if self._columns[name].not_null)]
+                if not any(arrays[name].null_count for name in needed):
+                    return pa.record_batch(arrays)
         return None
 
     def copy(self, arrays: pa.RecordBatch) -> None:
@@ -101,11 +98,8 @@ class Table:
 
     def rows(self, batch: Batch) -> list[tuple[Row, bool] | str]:
         """For `write`: each event's row and whether it deletes, or the reason why it has none."""
-        if (arrays := self.arrays(batch)) and not any(arrays[n].null_count for n in self._key):
-            names, texts = (
-                arrays.schema.names,
-                (e.cast("string").to_pylist() for e in arrays.columns),
-            )
+        if not self.copies and (arrays := self.arrays(batch)):
+            names, texts = arrays.column_names, [e.cast("str").to_pylist() for e in arrays.columns]
             return [(dict(zip(names, e, strict=True)), False) for e in zip(*texts, strict=True)]
         rows: list[tuple[Row, bool] | str] = []
         if self._has_refused:

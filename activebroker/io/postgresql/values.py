@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from types import SimpleNamespace
+from types import NoneType, SimpleNamespace
 from typing import Any
 from uuid import UUID
 
@@ -31,6 +31,7 @@ from activebroker.records.target import Unfit, target_of
 from activebroker.records.verbatim import with_digits
 
 JSONS, TIMES = ("json", "jsonb"), ("date", "timestamp", "timestamptz")
+FRACTIONS, TEXTS = ("float4", "float8", "numeric"), ("text", "varchar", "bpchar", "enum", "uuid")
 _OFFSET = re.compile(r"[\d-]+[T ][\d:.]+ ?[+-]\d")
 # By the kind that a column's metadata names, or else by its Arrow type.
 _TYPES = {
@@ -100,8 +101,6 @@ def _record(content: Any) -> dict[str, Any]:
 
 def text_of(value: Any, column: Column) -> str | None:
     """Raises Unfit."""
-    if type(value) is str and column.base == "text" and value.isprintable():
-        return value
     try:
         text = None if value is None else _text(value, column.base, column.is_array)
         if text and b"\0" in text.encode():
@@ -138,21 +137,38 @@ def _item(value: Any, base: str) -> str:
     return '"' + _text(value, base, False).replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
-def array_of(kind: Kind, array: pa.Array, column: Column) -> pa.Array:
-    """What Arrow writes to CSV as the input of a column. Raises Unfit."""
-    item = type(item_of(kind))
-    if array.null_count and column.not_null:
-        raise Unfit("some rows need the default")
-    if issubclass(item, Dated) and column.base in TIMES:  # Arrow and the transaction are in UTC
+def arrays_of(batch: Batch, columns: dict[str, Column], omitted: set[str]) -> dict[str, pa.Array]:
+    """What Arrow writes to CSV as the columns' input. Raises if an event needs its own look."""
+    if (fields := fields_of(batch.type)) and not batch.type.is_dict:
+        arrays = zip(fields.items(), batch.columns.columns[2:], strict=True)
+        return {n: _of_array(k, array, columns[n]) for (n, k), array in arrays if n not in omitted}
+    if len({*map(len, records := records_of(batch))}) > 1:
+        raise Unfit("the events have different fields")
+    names = records[0].keys() - omitted
+    return {name: _of_list([each[name] for each in records], columns[name]) for name in names}
+
+
+def _of_array(kind: Kind, array: pa.Array, column: Column) -> pa.Array:
+    item, base = type(item_of(kind)), column.base
+    if issubclass(item, Dated) and base in TIMES:  # Arrow and the transaction are in UTC
         return array.view(pa.timestamp("us")) if pa.types.is_timestamp(array.type) else array
-    if item in (Int, Bool) and column.base not in TIMES:
+    if (item in (Int, Bool) and base not in TIMES) or (item is Float and base in FRACTIONS):
         return array
-    if item is Float and column.base in ("float4", "float8", "numeric"):
+    if item is Str and base in TEXTS and not _has_nul(array):
         return array
-    is_text = item is Str and column.base in ("text", "varchar", "bpchar", "enum", "uuid")
-    if is_text and not _has_nul(array):
-        return array
-    return pa.array([text_of(value, column) for value in kind.decode(array)], pa.string())
+    return _of_list(kind.decode(array), column)
+
+
+def _of_list(items: list[Any], column: Column) -> pa.Array:
+    classes, base = {*map(type, items)} - {NoneType}, column.base
+    if classes in ({int}, {bool}) and base not in TIMES:
+        return pa.array(items)
+    if classes == {msgspec.Raw} and base in FRACTIONS:
+        return pa.array([e and bytes(e) for e in items], pa.string())
+    is_text = classes == {str} and base in (*TEXTS, "timestamptz")
+    if is_text and not _has_nul(texts := pa.array(items, pa.string())):
+        return texts
+    return pa.array([text_of(value, column) for value in items], pa.string())
 
 
 def _has_nul(texts: pa.Array) -> bool:

@@ -87,7 +87,7 @@ def test_the_path_and_query_of_http_are_kept_and_hidden():
 def test_a_variable_may_hold_the_whole_url(monkeypatch):
     url = Url.parse("${WHERE}", table="t")
     monkeypatch.setenv("WHERE", "postgresql://ada:zebra@a/shop?x=1\n")
-    assert str(url) == "${WHERE}"
+    assert str(url) == "${WHERE}?table=t"
     assert url.expanded() == Url.parse("postgresql://ada:zebra@a/shop?x=1&table=t")
     monkeypatch.setenv("WHERE", "zebra")
     with pytest.raises(InvalidOption, match=r"^\$\{WHERE\} must hold a server's URL"):
