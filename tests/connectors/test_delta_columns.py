@@ -176,7 +176,9 @@ def test_extreme_values_do_not_hold_up_a_commit(tmp_path):
     event = make_dataclass("Event", fields)
     low = event(-(2**63), float("-inf"), NOON.min, Decimal("-1.5"), date.min)
     high = event(2**63 - 1, 1e300, NOON.max, Decimal(10**20 - 1), date.max)
-    for by in ("", "at,day,n"):
+    with pytest.raises(ConnectorFailed, match="cannot name a partition"):
+        Appending(tmp_path, cls=event, partition_by="f")  # 1e300 would have 301 digits
+    for by in ("", "at,day,n", "d"):
         Appending(tmp_path / f"t{by}", cls=event, partition_by=by).commit(low, high)
         assert rows(tmp_path / f"t{by}") == [vars(low), vars(high)]
 

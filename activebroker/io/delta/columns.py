@@ -62,8 +62,9 @@ class Columns:
 
     def _check(self, rows: pa.Table) -> None:
         for name in self.partition_by:
-            if types.is_nested(rows[name].type) or types.is_binary(rows[name].type):
-                raise TypeError(f"{name!r} is {rows[name].type}, which cannot name a partition")
+            type = rows[name].type
+            if types.is_nested(type) or types.is_binary(type) or types.is_floating(type):
+                raise TypeError(f"{name!r} is {type}, which cannot name a partition")
             for value in rows[name].unique().to_pylist():
                 if value == "" and not rows.field(name).nullable:
                     raise ValueError(f"{name!r} is NOT NULL, and an empty partition value is null")
