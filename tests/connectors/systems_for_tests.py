@@ -42,6 +42,7 @@ class System(ABC):
     """
 
     has_server = True
+    burst = 20  # records that flow in 20 ms; its sink must keep up with them
     has_source = has_sink = True  # else a file stands in: see `SinkOnly` and `SourceOnly`
     holds_json = True  # else `put` gets only well-formed orders, and gives them its own form
 

@@ -48,7 +48,7 @@ def flowing(pipeline):
 
     def supply():
         while not over.wait(0.02):
-            pipeline.put(20)
+            pipeline.put(pipeline.system.burst)
 
     with ThreadPoolExecutor(1) as pool:
         supplying = pool.submit(supply)

@@ -110,6 +110,8 @@ class Webhook(SinkOnly):
     """Some requests get a 429, a 500 or a reset, and the 500th no answer. It also checks that an
     order always has the same key, and a key the same body."""
 
+    burst = 1  # each takes a request
+
     def __init__(self, folder):
         super().__init__(folder)
         self._port, self._server, self._draw, self._round = free_port(), None, random.Random(0), 0
