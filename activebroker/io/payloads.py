@@ -5,17 +5,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any
 
 import msgspec
 
-from activebroker.core.errors import InvalidOption
-from activebroker.io.tls import TlsOptions
-from activebroker.io.url import Url
 from activebroker.records import JsonMessages
-
-if TYPE_CHECKING:
-    from activebroker.io.protobuf import Protobuf
 
 
 class Undecodable(ValueError):
@@ -24,33 +18,6 @@ class Undecodable(ValueError):
 
 class UnusableSchema(Undecodable):
     """Nothing that was written with a schema can be decoded."""
-
-
-class PayloadOptions(TlsOptions, kw_only=True, frozen=True):
-    format: Literal["json", "protobuf"] | None = None
-    descriptor: str | None = None  # the path of a FileDescriptorSet
-    message: str | None = None
-
-
-def check_protobuf(url: Url) -> None:
-    """Raises InvalidOption."""
-    given = url.options.get
-    if given("descriptor"):
-        if given("format") not in (None, "protobuf") or given("payload") or given("schema"):
-            raise InvalidOption(
-                f"{url}: `descriptor` means Protobuf. Remove `format`, `payload` and `schema`."
-            )
-    elif (given("format") == "protobuf" or given("message")) and not given("registry"):
-        raise InvalidOption(f"{url}: Protobuf needs the option `descriptor`, the path of a file.")
-
-
-def protobuf_of(url: Url) -> Protobuf | None:
-    """The message type in the options' descriptor file. Raises ConnectorFailed, MissingExtra."""
-    if not (path := url.options.get("descriptor")):
-        return None
-    from activebroker.io.protobuf import load
-
-    return load(path, url.options.get("message"))
 
 
 def number(value: float) -> Any:

@@ -20,7 +20,8 @@ from activebroker.events.columns.json_text import dumps, loads
 from activebroker.io.kafka.debezium import Debezium
 from activebroker.io.kafka.registry import Reader
 from activebroker.io.kafka.settings import SourceOptions
-from activebroker.io.payloads import Transcoded, Undecodable, UnusableSchema, protobuf_of
+from activebroker.io.payload_options import protobuf_of
+from activebroker.io.payloads import Transcoded, Undecodable, UnusableSchema
 from activebroker.io.url import Url
 from activebroker.records import BadRecord, Block, JsonMessages, Mappings
 from activebroker.records.message_fields import with_members

@@ -21,7 +21,8 @@ from activebroker.core.errors import (
 from activebroker.events.columns.json_text import loads
 from activebroker.io.kafka.avro import Avro
 from activebroker.io.kafka.settings import REGISTRY, Options, SinkOptions
-from activebroker.io.payloads import Undecodable, UnusableSchema, protobuf_of
+from activebroker.io.payload_options import protobuf_of
+from activebroker.io.payloads import Undecodable, UnusableSchema
 from activebroker.io.url import Url
 
 _NO_SUBJECT, _NO_VERSION, _NO_SCHEMA = 40401, 40402, 40403  # the registry's error codes

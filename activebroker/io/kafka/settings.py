@@ -12,7 +12,7 @@ from typing import Annotated, Any, Literal, TypeVar
 import msgspec
 
 from activebroker.core.errors import InvalidOption
-from activebroker.io.payloads import check_protobuf
+from activebroker.io.payload_options import check_protobuf
 from activebroker.io.url import Url
 from activebroker.records.options import listed
 

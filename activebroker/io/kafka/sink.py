@@ -18,7 +18,7 @@ from activebroker.io.kafka.marks import Marks
 from activebroker.io.kafka.registry import Writer
 from activebroker.io.kafka.selection import WRITTEN
 from activebroker.io.kafka.settings import SinkOptions, check_topic, options_of
-from activebroker.io.payloads import protobuf_of
+from activebroker.io.payload_options import protobuf_of
 from activebroker.io.sink import Refused, Sink
 from activebroker.io.url import Url
 from activebroker.records.encoders import json_messages, plain_contents

@@ -12,7 +12,7 @@ import msgspec
 
 from activebroker.core.errors import ConnectorFailed, InvalidOption, MissingExtra, with_extra
 from activebroker.io.mqtt import codes
-from activebroker.io.payloads import PayloadOptions, check_protobuf
+from activebroker.io.payload_options import PayloadOptions, check_protobuf
 from activebroker.io.tls import addresses, untrusted
 from activebroker.io.url import Url
 

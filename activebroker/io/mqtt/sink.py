@@ -19,7 +19,7 @@ from activebroker.io.messages import Message, messages_of
 from activebroker.io.mqtt import codes
 from activebroker.io.mqtt.connection import Connection, MqttOptions, address_of
 from activebroker.io.mqtt.pace import Pace
-from activebroker.io.payloads import protobuf_of
+from activebroker.io.payload_options import protobuf_of
 from activebroker.io.sink import Refused, Sink
 from activebroker.io.topics import MQTT, Template
 from activebroker.io.url import Url

@@ -17,7 +17,7 @@ from activebroker.io.messages import BUFFER, Inbox, Loss, Message, block_of
 from activebroker.io.mqtt import codes
 from activebroker.io.mqtt.connection import Connection, MqttOptions, address_of
 from activebroker.io.narrowing import MOST_FILTERS, filters_for
-from activebroker.io.payloads import protobuf_of
+from activebroker.io.payload_options import protobuf_of
 from activebroker.io.source import Position, Records, Source
 from activebroker.io.topics import MQTT, Template
 from activebroker.io.url import Url

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from activebroker.core.errors import ConnectorFailed, InvalidOption, MissingExtra, with_extra
-from activebroker.io.payloads import PayloadOptions, check_protobuf
+from activebroker.io.payload_options import PayloadOptions, check_protobuf
 from activebroker.io.tls import addresses, untrusted
 from activebroker.io.url import Url
 

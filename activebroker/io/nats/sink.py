@@ -21,7 +21,7 @@ from activebroker.io.connector import Context
 from activebroker.io.messages import Message, messages_of
 from activebroker.io.nats.connection import TIMEOUT, ApiError, Connection, NatsOptions, check_url
 from activebroker.io.nats.subjects import Config, transform_of
-from activebroker.io.payloads import protobuf_of
+from activebroker.io.payload_options import protobuf_of
 from activebroker.io.sink import Refused, Sink
 from activebroker.io.topics import NATS, Template
 from activebroker.io.url import Url

@@ -16,7 +16,7 @@ from activebroker.io.messages import Inbox, Loss, Message, block_of
 from activebroker.io.narrowing import MOST_FILTERS, filters_for
 from activebroker.io.nats.connection import Connection, NatsOptions, check_url
 from activebroker.io.nats.stream import MOST_CONSUMERS, Part, StreamReader
-from activebroker.io.payloads import protobuf_of
+from activebroker.io.payload_options import protobuf_of
 from activebroker.io.source import MeasurableSource, Position, Records
 from activebroker.io.topics import NATS, Template
 from activebroker.io.url import Url

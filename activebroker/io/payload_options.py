@@ -1,0 +1,39 @@
+"""The options that choose Protobuf, which is imported only then."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Literal
+
+from activebroker.core.errors import InvalidOption
+from activebroker.io.tls import TlsOptions
+from activebroker.io.url import Url
+
+if TYPE_CHECKING:
+    from activebroker.io.protobuf import Protobuf
+
+
+class PayloadOptions(TlsOptions, kw_only=True, frozen=True):
+    format: Literal["json", "protobuf"] | None = None
+    descriptor: str | None = None  # the path of a FileDescriptorSet
+    message: str | None = None
+
+
+def check_protobuf(url: Url) -> None:
+    """Raises InvalidOption."""
+    given = url.options.get
+    if given("descriptor"):
+        if given("format") not in (None, "protobuf") or given("payload") or given("schema"):
+            raise InvalidOption(
+                f"{url}: `descriptor` means Protobuf. Remove `format`, `payload` and `schema`."
+            )
+    elif (given("format") == "protobuf" or given("message")) and not given("registry"):
+        raise InvalidOption(f"{url}: Protobuf needs the option `descriptor`, the path of a file.")
+
+
+def protobuf_of(url: Url) -> Protobuf | None:
+    """The message type in the options' descriptor file. Raises ConnectorFailed, MissingExtra."""
+    if not (path := url.options.get("descriptor")):
+        return None
+    from activebroker.io.protobuf import load
+
+    return load(path, url.options.get("message"))
