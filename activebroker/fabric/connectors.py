@@ -39,8 +39,8 @@ from activebroker.fabric.shutdown import Closeable, LateCloseable, time_left
 from activebroker.filters.shipping.system_envelopes import pack_sink
 from activebroker.io import Connector, Sink, Source, Url
 from activebroker.io.paced_sink import PacedSink
-from activebroker.io.schemes import sink_at, source_at
-from activebroker.io.url import VARIABLE
+from activebroker.io.schemes import SINKS, SOURCES, sink_at, source_at, url_of
+from activebroker.io.url import VARIABLE, identity
 from activebroker.protocol.requests import CloseChannel, Derive
 from activebroker.protocol.sources import AddSource, ChangeSource, DescribeConnector
 from activebroker.protocol.specs import ConnectorSpec
@@ -290,7 +290,7 @@ def add_sink(
     """See `Channel.add_sink`."""
     sink, url = _connector(given, options, at, Sink, sink_at)
     spec = _spec(membership, f"{channel}.to", name, sink, url, at, None)
-    paced = isinstance(sink, PacedSink) or (url or sink.url).scheme == VARIABLE
+    paced = isinstance(sink, PacedSink) or (url is not None and url.scheme == VARIABLE)
     envelope = pack_sink(type, key=membership.signing_key, paced=paced)
     is_embedded = membership.address is None
     lease = None if at is not None or is_embedded else CHANNEL_RETURN_TIMEOUT  # time to join again
@@ -318,7 +318,7 @@ def _connector(
     if at in FIXED_PLACES:
         raise UnknownPlace(f"at is a broker's name, or None for this process; got {at!r}.")
     if isinstance(given, str | PathLike):
-        url = Url.parse(given, **options)
+        url = url_of(SINKS if kind is Sink else SOURCES, given, **options)
         if at is not None and url.scheme == VARIABLE:  # only the broker knows its scheme
             return Connector(url), url
         return make(url.expanded() if at is None else url), url
@@ -343,7 +343,7 @@ def _spec(
     """Without a name, the same call gives the same one."""
     if name is None:
         same = ascii(
-            ((url or connector.url).identity, connector.__class__.__name__, at or membership.node)
+            (identity(url or connector.url), connector.__class__.__name__, at or membership.node)
         )
         name = fitted(
             f"{stem}-{connector.url.scheme}-{hashlib.sha256(same.encode()).hexdigest()[:8]}"

@@ -38,6 +38,7 @@ from activebroker.filters.tables.store import Pin
 from activebroker.io import Url
 from activebroker.io.files import FileSource
 from activebroker.io.files.reader import Options
+from activebroker.io.schemes import SOURCES, url_of
 from activebroker.io.table_rows import read_rows
 from activebroker.io.url import FILE
 from activebroker.protocol.requests import OpenChannel
@@ -60,7 +61,7 @@ def load_table(source: object, /, key: Key, **options: Any) -> TableHandle:
     Use it in a filter's file for `activebroker run` and `activebroker deploy`, in unit tests and on
     Spark. The table joins a fabric when a filter that reads it is derived there.
     """
-    is_remote = isinstance(source, str) and Url.parse(source).scheme != FILE
+    is_remote = isinstance(source, str) and url_of(SOURCES, source).scheme != FILE
     return (_StreamedTable if is_remote else _WholeTable)(source, key, options)
 
 
@@ -137,9 +138,9 @@ class _StreamedTable(_SourcedTable[T_co]):
 
     def __init__(self, url: Any, key: Key, options: dict[str, Any]) -> None:
         super().__init__(key, options)
-        parsed = Url.parse(url, **options)
+        parsed = url_of(SOURCES, url, **options)
         self._url, self._options = url, options
-        self._name_after(parsed.path, parsed.identity)
+        self._name_after(parsed.path, str(parsed))
 
     def _fill(self) -> None:
         name = fitted(f"{self.name}.source")

@@ -2,15 +2,29 @@
 
 from __future__ import annotations
 
+import os
 from functools import cache
 from typing import Any
 
 from activebroker.core.errors import InvalidOption, suggestion
 from activebroker.io.sink import Sink
 from activebroker.io.source import Source
-from activebroker.io.url import Url
+from activebroker.io.url import FILE, VARIABLE, BuiltInUrl, Url, scheme_of
 
 SOURCES, SINKS = "activebroker.sources", "activebroker.sinks"
+
+
+def url_of(group: str, given: str | os.PathLike[str], /, **options: Any) -> Url:
+    """Read the URL of one of the SOURCES or SINKS. Raises InvalidOption."""
+    scheme = scheme_of(os.fspath(given))
+    if scheme == VARIABLE and (not isinstance(given, str) or os.path.lexists(given)):
+        scheme = FILE
+    return url_class(group, scheme).parse(given, **options)
+
+
+def url_class(group: str, scheme: str) -> type[Url]:
+    point = None if scheme == FILE else _installed(group).get(scheme)
+    return BuiltInUrl if scheme == VARIABLE or (point and _is_built_in(point)) else Url
 
 
 def source_at(url: Url) -> Source:
@@ -25,14 +39,25 @@ def sink_at(url: Url) -> Sink:
     return sink
 
 
+def _is_built_in(point: Any) -> bool:
+    return bool(point.value.startswith("activebroker.io."))
+
+
 @cache
-def _class(group: str, scheme: str) -> Any:
+def _installed(group: str) -> dict[str, Any]:
+    """Another package keeps its scheme when a release gains a connector for it."""
     from importlib.metadata import entry_points  # slow to import
 
-    known = entry_points(group=group)
-    if scheme not in known.names:
+    points = sorted(entry_points(group=group), key=_is_built_in)
+    return {point.name: point for point in reversed(points)}
+
+
+def _class(group: str, scheme: str) -> Any:
+    if scheme not in _installed(group):
+        _installed.cache_clear()  # its package may have been installed since
+    if scheme not in (known := _installed(group)):
         what = "source" if group == SOURCES else "sink"
         raise InvalidOption(
-            f"No {what} is installed for {scheme}://.{suggestion(scheme, sorted(known.names))}"
+            f"No {what} is installed for {scheme}://.{suggestion(scheme, sorted(known))}"
         )
     return known[scheme].load()

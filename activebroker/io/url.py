@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 from urllib.parse import quote, unquote
 
@@ -17,7 +17,7 @@ from activebroker.core.errors import InvalidOption, suggestion
 T = TypeVar("T", bound=msgspec.Struct)
 FILE = "file"
 BUCKETS = "s3", "gs", "az"
-VARIABLE = "env"  # the scheme of a URL that is wholly `${NAME}`, until it is expanded
+VARIABLE = "env_url"  # the scheme of a URL that is wholly `${NAME}`, until it is expanded
 POSTGRESQL = ("postgres", "postgresql")
 WEB = ("http", "https")
 HIDDEN = "***"
@@ -39,8 +39,7 @@ class Url:
     """`scheme://user:password@host/path?option=value`, or the path of a file.
 
     `host` has the port, and may name several servers with commas between them. `path` lacks the
-    slash after the host, and may have `#`; that of a file is as the system takes it. The path of an
-    HTTP URL includes the query, is not decoded, and counts as a secret.
+    slash after the host, and may have `#`; that of a file is as the system takes it.
     """
 
     scheme: str
@@ -56,20 +55,18 @@ class Url:
         text = os.fspath(text)
         if not text:
             raise InvalidOption("Expected a URL or the path of a file, got an empty string.")
-        if _VARIABLE.fullmatch(text):
-            return cls(VARIABLE, text, options=options)
         if not (found := _SCHEME.match(text)):
             return cls(FILE, path=text, options=options)
         scheme, rest = found[1].lower(), text[found.end() :]
         if scheme == FILE:
             path, _, query = rest.partition("?")
             return cls(FILE, path=unquote(path), options=_query(query) | options)
-        rest, mark, query = rest.partition("?")
+        rest, _, query = rest.partition("?")
         authority, _, path = rest.partition("/")
         login, at, host = authority.rpartition("@")
         # What follows a / or ? in a password would be shown as a path, or as an option.
         is_cut = "@" in path or _CUT.search(_INNER.sub("", query)) or ("@" in query and not path)
-        if (is_cut and scheme not in WEB) or not all(map(_HOST.fullmatch, host.split(","))):
+        if is_cut or not all(map(_HOST.fullmatch, host.split(","))):
             raise InvalidOption(
                 f"The {scheme} URL has no valid host and port. In a user name or password, write / "
                 "as %2F and ? as %3F; after the host, write @ as %40."
@@ -78,32 +75,18 @@ class Url:
         return cls(
             scheme,
             host,
-            path + mark + query if scheme in WEB else unquote(path),
+            unquote(path),
             unquote(user) if at else None,
             unquote(password) if colon else None,
-            options if scheme in WEB else _query(query) | options,
+            _query(query) | options,
         )
 
-    @property
-    def identity(self) -> str:
-        """What tells it from another connector's URL. It may have a secret: never show it."""
-        return f"{self}{self.path}" if self.scheme in WEB else str(self)
-
     def expanded(self) -> Url:
-        """With each `${NAME}` replaced by that variable of this process's environment, also inside
-        dicts and lists; in the path, only for HTTP. Raises InvalidOption if one is not set."""
-        used: dict[str, str] = {}
-        options, host = _expanded(self.options, used), _expanded(self.host, {})
-        if self.scheme == VARIABLE:
-            if not _SCHEME.match(host) or (url := Url.parse(host.strip())).scheme == FILE:
-                raise InvalidOption(f"{self} must hold a server's URL, as in https://host/path.")
-            options = {**url.options, **options}
-        else:
-            path = _expanded(self.path, used) if self.scheme in WEB else self.path
-            login = _expanded(self.user, {}), _expanded(self.password, used)
-            url = Url(self.scheme, host, path, *login)
-        parts = url.scheme, url.host, url.path, url.user, url.password, options
-        return ExpandedUrl(*parts, used) if used else Url(*parts)
+        """With each `${NAME}` replaced by that variable of this process's environment, except in
+        the path. Raises InvalidOption if one is not set."""
+        options = {name: _expanded(value) for name, value in self.options.items()}
+        login = _expanded(self.user), _expanded(self.password)
+        return Url(self.scheme, _expanded(self.host), self.path, *login, options)
 
     def settings(self, kind: type[T], *, passing: bool = False) -> T:
         """The options as a struct of their types and defaults; strings are converted. With
@@ -126,52 +109,94 @@ class Url:
 
     def _secrets(self) -> Iterable[str]:
         # A user without a password is a token.
-        found = [
-            self.user if self.password is None and self.scheme not in POSTGRESQL else self.password
-        ]
-        possible = [self.path, *re.split("[/?&=]", self.path)] if self.scheme in WEB else []
-        possible += map(unquote, possible.copy())
+        is_token = self.password is None and self.scheme not in POSTGRESQL
+        found = [self.user if is_token else self.password]
         for name, value in _leaves(self.options):
             found += [value] if _SECRET.search(name) else _INNER.findall(value)
             if name.startswith("headers.") and name.lower() != "headers.content-type":
-                possible += [value, *value.split()[1:]]  # as in "Bearer TOKEN"
-        return filter(None, found + [each for each in possible if len(each) >= _SHORTEST])
+                words = value, *value.split()[1:]  # as in "Bearer TOKEN"
+                found += [each for each in words if len(each) >= _SHORTEST]
+        return filter(None, found)
 
     def __str__(self) -> str:
-        # Connectors and lookup tables are named by this string, and a database has many tables.
-        parts = [str(self.options[name]) for name in ("schema", "table") if name in self.options]
-        has_table = self.scheme in (*POSTGRESQL, VARIABLE) and "table" in self.options
-        table = f"?table={'.'.join(parts)}" * has_table
-        if self.scheme in (FILE, VARIABLE):
-            return self.path or self.host + table
+        if self.scheme == FILE:
+            return self.path
         login = "" if self.user is None else f"{HIDDEN}@"
         if self.password is not None:
             login = f"{self.user}:{HIDDEN}@"
-        path = HIDDEN if self.path and self.scheme in WEB else self.path
-        return f"{self.scheme}://{login}{self.host}/{path}{table}"
+        return f"{self.scheme}://{login}{self.host}/{self.path}"
 
     def __repr__(self) -> str:
         return f"Url({str(self)!r})"
 
 
-@dataclass(frozen=True, slots=True, repr=False, eq=False)
-class ExpandedUrl(Url):
-    """It knows which values came from the environment. Unlike a `Url`, it is never stored."""
+@dataclass(frozen=True, slots=True, repr=False)
+class BuiltInUrl(Url):
+    """That of a built-in connector of servers. Users' connectors of the same schemes rely on how
+    `Url` reads and shows theirs.
 
-    variables: Mapping[str, str] = field(default_factory=dict)
+    The path of an HTTP URL includes the query, is not decoded, and counts as a secret.
+    """
+
+    variables: Mapping[str, str] = field(default_factory=dict)  # which were expanded: never stored
+
+    @classmethod
+    def parse(cls, text: str | os.PathLike[str], /, **options: Any) -> Url:
+        if _VARIABLE.fullmatch(text := os.fspath(text)):
+            return cls(VARIABLE, text, options=options)
+        if web := re.fullmatch(r"(?is)(https?://[^/?]*)/?(.*)", text):
+            return replace(recast(Url.parse(web[1], **options), cls), path=web[2])
+        return recast(Url.parse(text, **options), cls)
 
     def expanded(self) -> Url:
-        return self
+        """For HTTP, also in the path and inside dicts and lists."""
+        if self.variables:
+            return self
+        used: dict[str, str] = {}
+        if self.scheme == VARIABLE:
+            if scheme_of(text := _expanded(self.host).strip()) in (FILE, VARIABLE):
+                raise InvalidOption(f"{self.host} must hold a server's URL, as in https://host/.")
+            url = self.parse(text)
+        else:
+            path = _expanded(self.path, used) if self.scheme in WEB else self.path
+            login = _expanded(self.user), _expanded(self.password, used)
+            url = Url(self.scheme, _expanded(self.host), path, *login)
+        expand = _deeply_expanded if url.scheme in WEB else _expanded
+        options = {**url.options, **{k: expand(v, used) for k, v in self.options.items()}}
+        return BuiltInUrl(url.scheme, url.host, url.path, url.user, url.password, options, used)
 
     def _secrets(self) -> Iterable[str]:
-        values = (each.strip() for each in self.variables.values())
-        return [*Url._secrets(self), *(each for each in values if len(each) >= _SHORTEST)]
+        possible = [self.path, *re.split("[/?&=]", self.path)] if self.scheme in WEB else []
+        possible += [*map(unquote, possible), *map(str.strip, self.variables.values())]
+        return [*Url._secrets(self), *(each for each in possible if len(each) >= _SHORTEST)]
 
-    def __eq__(self, other: object) -> bool:
-        same = (getattr(self, each.name) == getattr(other, each.name) for each in fields(Url))
-        return isinstance(other, Url) and all(same)
+    def __str__(self) -> str:
+        shown = replace(self, path=HIDDEN) if self.path and self.scheme in WEB else self
+        text = self.host if self.scheme == VARIABLE else Url.__str__(shown)
+        # Connectors and lookup tables are named by this string, and a database has many tables.
+        if self.scheme in (*POSTGRESQL, VARIABLE) and "table" in self.options:
+            parts = (str(self.options[e]) for e in ("schema", "table") if e in self.options)
+            return f"{text}?table={'.'.join(parts)}"
+        return text
 
-    __hash__ = Url.__hash__
+
+def scheme_of(text: str) -> str:
+    if found := _SCHEME.match(text):
+        return found[1].lower()
+    return VARIABLE if _VARIABLE.fullmatch(text) else FILE
+
+
+def recast(url: Url, cls: type[Url]) -> Url:
+    return cls(url.scheme, url.host, url.path, url.user, url.password, url.options)
+
+
+def is_webhook(url: Url) -> bool:
+    return isinstance(url, BuiltInUrl) and url.scheme in WEB
+
+
+def identity(url: Url) -> str:
+    """What tells it from another connector's URL. It may have a secret: never show it."""
+    return f"{url}{url.path}" if is_webhook(url) else str(url)
 
 
 def _leaves(value: Any, name: str = "") -> Iterator[tuple[str, str]]:
@@ -192,16 +217,21 @@ def _query(text: str) -> dict[str, Any]:
     return {unquote(name): unquote(value) if equals else "true" for name, equals, value in pairs}
 
 
-def _expanded(value: Any, used: dict[str, str]) -> Any:
+def _expanded(value: Any, used: dict[str, str] | None = None) -> Any:
     """Adds the variables that it reads to `used`."""
 
     def variable(found: re.Match[str]) -> str:
         if found[1] not in os.environ:
             raise InvalidOption(f"The variable {found[1]} is not set where the connector runs.")
-        return used.setdefault(found[1], os.environ[found[1]])
+        text = os.environ[found[1]]
+        return text if used is None else used.setdefault(found[1], text)
 
-    if isinstance(value, Mapping):
-        return {key: _expanded(inner, used) for key, inner in value.items()}
-    if type(value) in (list, tuple):
-        return type(value)(_expanded(inner, used) for inner in value)
     return _VARIABLE.sub(variable, value) if isinstance(value, str) else value
+
+
+def _deeply_expanded(value: Any, used: dict[str, str] | None = None) -> Any:
+    if isinstance(value, Mapping):
+        return {key: _deeply_expanded(inner, used) for key, inner in value.items()}
+    if isinstance(value, list | tuple):
+        return [_deeply_expanded(inner, used) for inner in value]
+    return _expanded(value, used)

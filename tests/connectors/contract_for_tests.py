@@ -14,8 +14,7 @@ from brokers_for_tests import until
 from systems_for_tests import free_port
 
 import activebroker as ab
-from activebroker.io import Url
-from activebroker.io.schemes import sink_at, source_at
+from activebroker.io.schemes import SINKS, SOURCES, sink_at, source_at, url_of
 
 PATIENCE = 120.0
 CARDS = 17
@@ -87,7 +86,8 @@ class Pipeline:
     def __init__(self, system):
         self.system, self.sent = system, 0
         self.urls = system.source_url(), system.sink_url()
-        source, sink = source_at(Url.parse(self.urls[0])), sink_at(Url.parse(self.urls[1]))
+        source = source_at(url_of(SOURCES, self.urls[0]))
+        sink = sink_at(url_of(SINKS, self.urls[1]))
         self.guarantees = source.guarantee, sink.guarantee
         self.may_lose = "at most once" in self.guarantees
         assert not (self.may_lose and system.has_sink), "the system has a better guarantee"

@@ -23,7 +23,7 @@ from webhook_for_tests import Receiver, hang, reset, tunnel
 
 import activebroker as ab
 from activebroker.cli.commands.broker_connectors import has_secrets, take_declared
-from activebroker.io import Url
+from activebroker.io.url import BuiltInUrl
 from activebroker.io.webhook import WebhookSink
 from activebroker.runtime.connectors.sink_target import SinkTarget
 from activebroker.windows import Aggregate, Count, Tumbling
@@ -148,7 +148,7 @@ def test_the_content_type_decides_the_escapes(channel, server, media, options, e
 )
 def test_invalid_options_are_refused_without_their_values(url, options):
     with pytest.raises(ab.errors.InvalidOption) as raised:
-        WebhookSink(Url.parse(url, **options))
+        WebhookSink(BuiltInUrl.parse(url, **options))
     assert "zebra" not in str(raised.value)
 
 

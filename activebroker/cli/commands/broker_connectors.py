@@ -26,8 +26,8 @@ from activebroker.core.errors import (
 )
 from activebroker.fabric import Fabric
 from activebroker.io import Url
-from activebroker.io.schemes import sink_at, source_at
-from activebroker.io.url import VARIABLE, WEB
+from activebroker.io.schemes import SINKS, SOURCES, sink_at, source_at, url_of
+from activebroker.io.url import VARIABLE, identity, is_webhook, scheme_of
 
 log = logging.getLogger(__name__)
 KINDS = ("sink", "source")  # in this order, so that a sink misses nothing of a source beside it
@@ -53,7 +53,7 @@ class Declared:
     options: Mapping[str, Any] = field(repr=False)
 
     def __str__(self) -> str:
-        return f"{self.kind} {self.name or Url.parse(self.url)}"
+        return f"{self.kind} {self.name or _url(self.kind, self.url, {})}"
 
     def add(self, fabric: Fabric, at: str) -> None:
         """Add it, or find that it is there."""
@@ -87,13 +87,17 @@ def take_declared(path: Path, document: dict[str, Any]) -> list[Declared]:
 
 def has_secrets(declared: Declared) -> bool:
     """Whether the file spells out a password, instead of naming a variable."""
-    url = Url.parse(declared.url, **declared.options)
-    given = url.user, url.password, url.path if url.scheme in WEB else None, *url.options.values()
+    url = _url(declared.kind, declared.url, declared.options)
+    given = url.user, url.password, url.path if is_webhook(url) else None, *url.options.values()
     return any(isinstance(e, str) and "${" not in e and url.scrubbed(e) != e for e in given)
 
 
+def _url(kind: str, text: str, options: Mapping[str, Any]) -> Url:
+    return url_of(SINKS if kind == "sink" else SOURCES, text, **options)
+
+
 def _identity(each: Declared) -> object:
-    return each.name or (each.kind, each.channel, Url.parse(each.url, **each.options).identity)
+    return each.name or (each.kind, each.channel, identity(_url(each.kind, each.url, each.options)))
 
 
 def _declared(kind: str, table: dict[str, Any], folder: Path) -> Declared:
@@ -111,9 +115,11 @@ def _declared(kind: str, table: dict[str, Any], folder: Path) -> Declared:
             raise InvalidOption(f'it lacks a line {key} = "…".')
     for key in table.keys() & {"channel", "name"}:
         check_text(table[key], key)
-    options = msgspec.to_builtins(dict(_flat(table.get("options", {}))))
-    url = _from(folder, table["url"])
-    parsed = Url.parse(url, **options)
+    url, given = _from(folder, table["url"]), dict(table.get("options", {}))
+    has_json = "body" in given and is_webhook(_url(kind, url, {}).expanded())
+    nested = {"body": given.pop("body")} if has_json else {}
+    options = msgspec.to_builtins(dict(_flat(given)) | nested)
+    parsed = _url(kind, url, options)
     (sink_at if kind == "sink" else source_at)(parsed.expanded())
     target = table.get("type")
     if target is not None and ".py:" in target:
@@ -126,14 +132,15 @@ def _declared(kind: str, table: dict[str, Any], folder: Path) -> Declared:
 def _flat(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
     """TOML makes tables of keys with dots, such as `sasl.mechanism`."""
     for key, value in table.items():
-        if isinstance(value, dict) and prefix + key != "body":  # a webhook's JSON
+        if isinstance(value, dict):
             yield from _flat(value, f"{prefix}{key}.")
         else:
             yield prefix + key, value
 
 
 def _from(folder: Path, path: str) -> str:
-    if "://" in path or path == "-" or Url.parse(path).scheme == VARIABLE:
+    is_variable = scheme_of(path) == VARIABLE and not (folder / path).exists()
+    if "://" in path or path == "-" or is_variable:
         return path
     return str(folder / Path(path).expanduser()) + "/" * path.endswith("/")
 

@@ -13,7 +13,7 @@ from activebroker.cli.support.session import Quiet
 from activebroker.cli.support.urls import FromOptions, options_of
 from activebroker.core.errors import InvalidOption
 from activebroker.fabric.requests import conditions
-from activebroker.io import Url
+from activebroker.io.schemes import SINKS, SOURCES, url_of
 
 
 def _path(given: str | Path) -> Path:
@@ -120,14 +120,14 @@ def run(
     if final and (data is None or target is None):
         raise InvalidOption("--final ends the state that a filter keeps in --data: give both.")
     options = options_of(from_options, "--from-option") | ({"follow": True} if follow else {})
-    urls = [Url.parse(each, **options) for each in sources or ["-"]]
+    urls = [url_of(SOURCES, each, **options) for each in sources or ["-"]]
     if len(set(map(str, urls))) < len(urls):
         raise InvalidOption("--from names a source twice: its records would be repeated.")
     if sys.stdin is None and any(each.path == "-" for each in urls):
         raise InvalidOption("Standard input is closed: name a source with --from.")
     if where is not None:
         conditions.parsed(where)  # before a record is waited for
-    output = Url.parse(sink, **options_of(to_options, "--to-option"))
+    output = url_of(SINKS, sink, **options_of(to_options, "--to-option"))
     reporter = progress.Reporter(quiet, os.isatty(2) and not (sink == "-" and os.isatty(1)))
     with (
         process.own_stdout() as stdout,

@@ -49,7 +49,8 @@ class ObjectFile(RemoteFile):
         return self._at
 
     def read(self, size: int = -1) -> bytes:
-        end, pieces = min(self._version.size, self._at + size), []
+        end = self._version.size if size < 0 else min(self._version.size, self._at + size)
+        pieces = []
         while (at := self._at) < end:
             if not self.is_parquet and (block := at - at % BLOCK):
                 self._fetch([[block - BLOCK, block + AHEAD * BLOCK]])  # a reader looks back too

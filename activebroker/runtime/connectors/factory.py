@@ -15,6 +15,8 @@ from activebroker.core.errors import ConnectorFailed, InvalidOption, error_line
 from activebroker.events import EventType
 from activebroker.filters.pickling.pickler import dumps, loads
 from activebroker.io import Connector, Url
+from activebroker.io.schemes import url_class
+from activebroker.io.url import recast
 from activebroker.protocol.specs import ConnectorSpec
 
 PYTHON = "{}.{}".format(*sys.version_info)
@@ -34,7 +36,7 @@ def describe(
             shipped = shipped[0], functions
             digest = hashlib.sha256(dumps(functions)).hexdigest()  # another one is an update
             url = replace(url, options={**url.options, **dict.fromkeys(functions, digest)})
-        settings = b"" if url is None else msgspec.json.encode(url)
+        settings = b"" if url is None else msgspec.json.encode(recast(url, Url))
         code = b"" if shipped == (None, None) else dumps(shipped)
     except Exception as error:  # noqa: BLE001 - whatever pickling raises
         what = "is not plain data, or cannot be pickled"
@@ -44,7 +46,7 @@ def describe(
     return ConnectorSpec(*about, connector.portable and not local, code, PYTHON)
 
 
-def unpack(spec: ConnectorSpec) -> tuple[type | None, Any]:
+def unpack(spec: ConnectorSpec, group: str) -> tuple[type | None, Any]:
     """The class of its events if that was shipped; and its instance, its URL, or None if its
     program has the instance. Raises ConnectorFailed, InvalidOption."""
     cls = instance = None
@@ -63,6 +65,7 @@ def unpack(spec: ConnectorSpec) -> tuple[type | None, Any]:
             ) from None
     if spec.settings:
         url = decoding.decode_json(spec.settings, type=Url)
+        url = recast(url, url_class(group, url.scheme))
         functions = instance or {}  # among the options
         return cls, replace(url, options={**url.options, **functions}).expanded()
     return cls, instance

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from activebroker.events import Batch, EventType
 from activebroker.io import Context, Sink, Url
 from activebroker.io.driver.monitor import FIRST_WAIT, Monitor, is_final
-from activebroker.io.schemes import sink_at
+from activebroker.io.schemes import SINKS, sink_at
 from activebroker.io.url import POSTGRESQL
 from activebroker.node.inputs import Input
 from activebroker.protocol.specs import ConnectorSpec
@@ -47,7 +47,7 @@ class SinkTarget:
 
     def open(self) -> bytes | None:
         if self._sink is None:
-            given = unpack(self._spec)[1] or OWN.get(self._key)
+            given = unpack(self._spec, SINKS)[1] or OWN.get(self._key)
             if given is None:
                 raise NotAdded("It waits for its program to add it again.")
             self._sink = sink_at(given) if isinstance(given, Url) else given

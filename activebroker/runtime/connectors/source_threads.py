@@ -14,7 +14,7 @@ from activebroker.io import Source, Url
 from activebroker.io.driver.partition import Partition
 from activebroker.io.driver.reader import Reader
 from activebroker.io.driver.readers import Readers
-from activebroker.io.schemes import source_at
+from activebroker.io.schemes import SOURCES, source_at
 from activebroker.node.inputs import Input
 from activebroker.protocol.sources import StartSource
 from activebroker.protocol.specs import Member
@@ -92,7 +92,7 @@ class _Host:
 
     def make(self) -> tuple[Source, EventType]:
         spec, registry = self._order.spec, self._driver.registry
-        cls, given = unpack(spec)
+        cls, given = unpack(spec, SOURCES)
         if cls is not None:
             registry.register(EventType.of(cls))
         if (given := given or OWN.get((self._key, self.name, spec.name))) is None:

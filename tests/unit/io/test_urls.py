@@ -1,10 +1,16 @@
+import sys
+from pathlib import Path
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import Struct
 
+import activebroker as ab
 from activebroker.core.errors import InvalidOption
-from activebroker.io import Url
+from activebroker.io import Sink, Url, schemes
+from activebroker.io.schemes import SINKS, url_of
+from activebroker.io.url import identity
 
 
 class Options(Struct):
@@ -59,7 +65,7 @@ def test_secrets_in_options_are_scrubbed():
 def test_variables_inside_options_are_expanded_once_and_scrubbed(monkeypatch):
     monkeypatch.setenv("WORD", "zebra-${N}")
     monkeypatch.setenv("N", "1")
-    url = Url.parse("s3://a/b", more={"x": ["${WORD}", 2]}, n="${N}").expanded().expanded()
+    url = url_of(SINKS, "https://a/b", more={"x": ["${WORD}", 2]}, n="${N}").expanded().expanded()
     assert url.options == {"more": {"x": ["zebra-${N}", 2]}, "n": "1"}
     assert url.scrubbed("401 for zebra-${N}") == "401 for ***"
 
@@ -78,17 +84,64 @@ def test_keys_and_headers_are_scrubbed(options):
 
 
 def test_the_path_and_query_of_http_are_kept_and_hidden():
-    url = Url.parse("https://a/b@c/%2f?sig=antelope&rate=a+b", rate=1)
+    url = url_of(SINKS, "https://a/b@c/%2f?sig=antelope&rate=a+b", rate=1)
     assert (url.path, url.options) == ("b@c/%2f?sig=antelope&rate=a+b", {"rate": 1})
     assert (str(url), url.scrubbed("an antelope")) == ("https://a/***", "an ***")
-    assert url.identity != Url.parse("https://a/other").identity
+    assert identity(url) != identity(url_of(SINKS, "https://a/other"))
 
 
 def test_a_variable_may_hold_the_whole_url(monkeypatch):
-    url = Url.parse("${WHERE}", table="t")
+    url = url_of(SINKS, "${WHERE}", table="t")
     monkeypatch.setenv("WHERE", "postgresql://ada:zebra@a/shop?x=1\n")
     assert str(url) == "${WHERE}?table=t"
-    assert url.expanded() == Url.parse("postgresql://ada:zebra@a/shop?x=1&table=t")
+    assert url.expanded() == url_of(SINKS, "postgresql://ada:zebra@a/shop?x=1&table=t")
     monkeypatch.setenv("WHERE", "zebra")
     with pytest.raises(InvalidOption, match=r"^\$\{WHERE\} must hold a server's URL"):
         url.expanded()
+
+
+def test_a_file_may_be_named_like_a_variable(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert url_of(SINKS, Path("${A}")) == Url.parse("${A}") == Url("file", path="${A}")
+    Path("${A}").touch()
+    assert url_of(SINKS, "${A}") == Url("file", path="${A}")
+
+
+def test_a_schema_for_kafka_keeps_its_text():
+    url = url_of(SINKS, "kafka://a/b", schema={"doc": "${price}"})
+    assert url.expanded().options == url.options
+
+
+OPENED = []
+
+
+class Own(Sink):
+    def open(self, context):
+        OPENED.append(self.url)
+
+    def write(self, batch):
+        return []
+
+    def commit(self, mark):
+        pass
+
+
+def test_users_connectors_keep_their_schemes_and_urls(tmp_path, monkeypatch, request):
+    names = "https", "postgresql", "s3", "env"
+    (package := tmp_path / "own-1.dist-info").mkdir()
+    (package / "METADATA").write_text("Name: own\nVersion: 1\n")
+    points = [f"[{SINKS}]", *(f"{name} = {__name__}:Own" for name in names)]
+    (package / "entry_points.txt").write_text("\n".join(points))
+    monkeypatch.setattr(sys, "path", [*sys.path, str(tmp_path)])
+    schemes._installed.cache_clear()
+    request.addfinalizer(schemes._installed.cache_clear)
+    with ab.Fabric() as fabric:
+        channel, more = fabric.channel("c", ab.Json), {"text": "${price}"}
+        for name in names:
+            text = f"{name}://127.0.0.1/a%20b?table=t"
+            assert isinstance(schemes.sink_at(url_of(SINKS, text)), Own)
+            channel.add_sink(text, more=more)
+            expected = Url(name, "127.0.0.1", "a b", options={"table": "t", "more": more})
+            assert OPENED[-1] == Url.parse(text, more=more) == expected
+            assert identity(OPENED[-1]) == f"{name}://127.0.0.1/a b"  # gives its default name
+        channel.add_sink(Own("a string"), name="own")
