@@ -122,7 +122,8 @@ def read(url, position=None, **more):
 
 
 @pytest.fixture
-def s3(systems):
+def s3(systems, monkeypatch):
+    monkeypatch.setattr("activebroker.io.objects.source.DOUBT", 0)
     return systems("s3")
 
 
@@ -189,7 +190,7 @@ def test_following_takes_keys_in_any_order_and_each_version_once(s3):
     assert read(s3.url(""), first.positions[-1]) == [3]
 
 
-def test_records_keep_their_numbers_whatever_changes_during_a_crash(s3, caplog):
+def test_records_keep_their_numbers_whatever_changes_during_a_crash(s3, caplog, monkeypatch):
     for n, key in enumerate("bdf"):
         s3.store.put(key, lines([n]))
     with reading(s3.url("")) as first:
@@ -201,6 +202,9 @@ def test_records_keep_their_numbers_whatever_changes_during_a_crash(s3, caplog):
         assert second.take() == [2, 3, 4]
     assert [e.n for e in (first.events | second.events).values()] == [0, 1, 2, 3, 4]
     assert "2 unread objects" in caplog.text
+    monkeypatch.undo()
+    with pytest.raises(ConnectionError, match="not listed"):
+        read(s3.url(""), first.positions[0])
 
 
 def test_nothing_is_read_before_its_plan_is_committed(s3):
@@ -352,7 +356,7 @@ def listing(times):
     return {each.id: each for each in versions}
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(10))
 def test_each_object_is_planned_once_across_restarts(monkeypatch, seed):
     monkeypatch.setattr(ledger, "PLANNED", 3)
     draw, planned, now = random.Random(seed), [], 10_000
@@ -368,7 +372,7 @@ def test_each_object_is_planned_once_across_restarts(monkeypatch, seed):
         if draw.random() < 0.4:
             book = ledger.Ledger(book.position(), 100)
         if not book.due:
-            book.update(listing(times), now)
+            book.update(listing(times if draw.random() < 0.8 else {}), now)  # a server's fault
         if book.due:
             book.plan()
             planned += map(int.from_bytes, ledger.ids(book.at.plan))

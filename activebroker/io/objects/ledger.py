@@ -44,7 +44,7 @@ class Ledger:
         self.at, self._lateness = decoding.convert(position or {}, Stored), lateness
         self.listed: dict[bytes, Version] = {}
         self.due: deque[Version] = deque()  # not taken yet
-        self.has_listed = False
+        self._is_whole = False  # the last listing had all objects that were known
         self._recent: list[Version] = []
 
     def position(self) -> Position:
@@ -53,12 +53,15 @@ class Ledger:
     def update(self, listed: dict[bytes, Version], began: float) -> None:
         """Take in a whole listing: the first, or another when nothing is due."""
         at, recent = self.at, set(ids(self.at.recent))
-        if self.has_listed:  # exact, however long an upload took
+        if self._is_whole:  # exact, however long an upload took
             new = [listed[id] for id in listed.keys() - self.listed.keys() - recent]
         else:
             new = [e for e in listed.values() if e.id not in recent and not self._is_covered(e)]
-        self.listed, self.has_listed = listed, True
-        self._recent = [listed[id] for id in recent if id in listed]
+        # A server that shuts down may list too little, so an id outlives its object.
+        expected = recent | self.listed.keys()
+        self.listed, self._is_whole = listed, bool(expected) and listed.keys() >= expected
+        known = {each.id: each for each in self._recent} | listed
+        self._recent = [known.get(id) or Version("", 0, int(began), None, id) for id in recent]
         self.due = deque(sorted(new, key=lambda each: order(each.key)))
         if new and not at.last:
             newest = max(each.modified for each in new)  # in case this clock is ahead

@@ -37,6 +37,7 @@ from predicate_extract import TRUE, Predicate
 
 log = logging.getLogger(__name__)
 REQUESTS = 16  # at a time, and objects that are fetched ahead
+DOUBT = 20.0  # seconds until planned objects that are not listed count as deleted
 LISTED = 5000  # objects a second, on average, by a source that follows
 
 
@@ -58,6 +59,7 @@ class ObjectSource(MeasurableSource):
         self._pool: ThreadPoolExecutor | None = None
         self._files: dict[bytes, ObjectFile] = {}
         self._reader: Reader | None = None
+        self._missed_at: float | None = None
 
     def open(self, context: Context, positions: Mapping[str, Position]) -> None:
         self.close()
@@ -140,7 +142,11 @@ class ObjectSource(MeasurableSource):
             raise ConnectorFailed(text, cause="no_file", path=str(self.url))
         ledger.update(listed, began)
         if gone := sum(id not in listed for id in ids(ledger.at.plan)):
+            self._missed_at = self._missed_at or time.monotonic()
+            if time.monotonic() < self._missed_at + DOUBT:
+                raise ConnectionError(f"{gone:,} unread objects are not listed, or not yet")
             log.warning("In %s, %d unread objects were replaced or deleted.", self.url, gone)
+        self._missed_at = None
         if ledger.due or ledger.at.plan:
             self._folder_types = types_in(each.key for each in listed.values())
             warn_of_folders(str(self.url), (each.key for each in ledger.due))
