@@ -19,7 +19,7 @@ from activebroker.io.driver.monitor import FIRST_WAIT, LONGEST_WAIT, is_final
 from activebroker.io.files.finisher import FinalSource
 from activebroker.io.schemes import source_at
 from activebroker.io.source import MeasurableSource
-from activebroker.io.url import BUCKETS, FILE, POSTGRESQL
+from activebroker.io.url import BUCKETS, FILE, POSTGRESQL, BuiltInUrl
 from activebroker.records import Block, Decoded
 from activebroker.records.inferred import keys_of
 from predicate_extract import TRUE, Field, Predicate
@@ -55,13 +55,17 @@ class Input(MeasurableSource):
 
     @property
     def is_endless(self) -> bool:
-        ends = self.url.scheme in (FILE, *BUCKETS, *POSTGRESQL)
+        ends = self._is_file_or(*BUCKETS, *POSTGRESQL)
         follow = self.url.options.get("follow", not ends or "increasing" in self.url.options)
         return str(follow).lower() not in ("false", "0")
 
     @property
     def is_file(self) -> bool:
-        return self.url.scheme in (FILE, *BUCKETS) and self.inner.guarantee == "exactly once"
+        return self._is_file_or(*BUCKETS) and self.inner.guarantee == "exactly once"
+
+    def _is_file_or(self, *built_in: str) -> bool:
+        url = self.url
+        return url.scheme == FILE or (isinstance(url, BuiltInUrl) and url.scheme in built_in)
 
     @property
     def will_end(self) -> bool:

@@ -29,7 +29,7 @@ from activebroker.filters.where import Where
 from activebroker.io import Url
 from activebroker.io.files.formats import by_name
 from activebroker.io.files.listing import names_a_stream
-from activebroker.io.url import FILE
+from activebroker.io.url import BUCKETS, FILE
 from activebroker.records import describe_type, type_from
 from activebroker.records.inferred import Shape, as_sampled
 from activebroker.records.options import delimiter_of
@@ -93,11 +93,11 @@ class Job:
 
     @property
     def _format(self) -> str | None:
-        if self.sink.scheme in ("delta", "delta+s3"):
+        if (sink := self.sink.expanded()).scheme in ("delta", "delta+s3"):
             return "parquet"
-        options = self.sink.options
-        has_files = self.sink.scheme in (FILE, "s3", "gs", "az")
-        named = by_name(self.sink.path.rstrip("/"))[1] if has_files else None
+        options = sink.options
+        has_files = sink.scheme in (FILE, *BUCKETS)
+        named = by_name(sink.path.rstrip("/"))[1] if has_files else None
         format = options.get("format", "avro" if "registry" in options else named)
         return format and str(format)
 

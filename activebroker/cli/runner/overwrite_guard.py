@@ -16,7 +16,7 @@ from activebroker.io.url import BUCKETS, FILE, POSTGRESQL
 def check_apart(inputs: Iterable[Url], flag: str, output: Url, stdout: int) -> None:
     """Raise InvalidOption if an output is an input, or would become one."""
     for each in inputs:
-        if _overlap(each, output, stdout):
+        if _overlap(each.expanded(), output.expanded(), stdout):
             what = "Standard output" if output.path == "-" else f"{flag} {output}"
             whose = "standard input" if each.path == "-" else str(each)
             raise InvalidOption(

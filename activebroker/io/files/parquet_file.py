@@ -13,7 +13,7 @@ from urllib.parse import unquote
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from activebroker.io.files.parquet_folders import Partition, partitions_of
+from activebroker.io.files.parquet_folders import EMPTY, Partition, partitions_of
 from activebroker.records.nanoseconds import has_nanoseconds, in_microseconds
 from activebroker.records.nesting import leaf_types
 from activebroker.records.nesting import leaves as leaves_of
@@ -48,8 +48,7 @@ class ParquetFile:
         is_path = isinstance(file.name, str | Path)  # a pipe's spool has a descriptor
         types = getattr(file, "folder_types", None)  # of a `RemoteFile`
         found = partitions_of(Path(file.name), types) if is_path else []
-        # Our sink notes the keys whose folder for None stands for the empty string.
-        empty = [*map(unquote, (schema.metadata or {}).get(b"activebroker.empty", b"").split(b"/"))]
+        empty = [*map(unquote, (schema.metadata or {}).get(EMPTY, b"").split(b"/"))]
         self.partitions = [
             Partition(e.key, "", pa.string()) if e.text is None and e.key in empty else e
             for e in found

@@ -31,6 +31,7 @@ _TABLES = {  # what shows that a log of transactions says which files count
 }
 _DIGITS = re.compile(r"-?[0-9]{1,18}")
 _NULLS = "__HIVE_DEFAULT_PARTITION__", "NULL"  # the second is DuckDB's
+EMPTY = b"activebroker.empty"  # our sink's note: the keys whose folder for None stands for ""
 _PARTITION = re.compile(r"([^=]+)=(.*)", re.DOTALL)
 _BOOLEANS = {"true": True, "false": False, "True": True, "False": False}
 # A value has the type only if it is written as that type writes it: 01 and 3.10 are strings.

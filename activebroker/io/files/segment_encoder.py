@@ -19,13 +19,13 @@ from activebroker.events import Batch, EventType
 from activebroker.io.files.compression import compressed
 from activebroker.io.files.output import MEMBER, Encoder, Options
 from activebroker.io.files.parquet_encoder import GROUP_BATCHES, ParquetEncoder, stream_of
+from activebroker.io.files.parquet_folders import EMPTY
 from activebroker.io.files.partitioning import Partitioning, published
 from activebroker.io.files.sidecar import Layout
 from activebroker.io.files.text_encoders import text_encoder
 from activebroker.io.sink import Refused
 
 RUN = 32 << 20  # bytes that are sorted by folder at a time
-EMPTY = b"activebroker.empty"  # a note in Parquet: the keys whose folder for None stands for ""
 
 
 class SegmentEncoder(Encoder):

@@ -77,7 +77,7 @@ class Debezium:
         """The row, or None if the record is about none; and whether it is deleted. Raises
         Undecodable."""
         match None if value is None else self._decode(value, "value"):
-            case {"op": "c" | "r" | "u", "after": dict(after)} as event:
+            case {"op": "c" | "r" | "u", "after": dict(after), **event}:
                 return self._complete(after, event.get("before")), False
             case {"op": "d", "before": dict(before)}:
                 return self._deleted(before), True

@@ -214,7 +214,9 @@ class Run:
         avro, key = registry.decode(fields.pop(name), "key")
         try:
             added = {name: key if avro else loads(key)}
-            return record | added if type(record) is dict else with_members(record, dumps(added))
+            if isinstance(record, dict):
+                return record | added
+            return with_members(record, dumps(added))
         except (ValueError, TypeError, RecursionError) as error:
             raise Undecodable(f"The key or value is not the JSON of its schema: {error}") from None
 

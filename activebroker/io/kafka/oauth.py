@@ -23,6 +23,7 @@ class Tokens:
         self._url, self._function = url, function
         self._recent: deque[tuple[Any, ...]] = deque(maxlen=4)
         self._lock = threading.Lock()
+        self._renew_at = 0.0
         if isinstance(function, str):
             path, _, name = function.rpartition(":")
             try:

@@ -47,9 +47,7 @@ class LogFormat(LinesFormat):
         self._grammar, self._options, self._guesses = grammar, options, guesses
         self._start = options.multiline and f"^(?:{for_arrow(options.multiline)})"
         self._cr: bool | None = saved.get("cr")  # whether a lone CR ends a line, as the first
-        self._first: str | None = saved.get(
-            "first"
-        )  # the date of its first line, if that has no year
+        self._first: str | None = saved.get("first")  # its first date, if that has no year
 
     @property
     def state(self) -> dict[str, Any]:

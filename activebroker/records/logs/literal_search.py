@@ -78,7 +78,8 @@ class LiteralSearch:
             found.append(hits.nonzero()[0] + start)
         places = np.concatenate(found)
         digits = spans.bytes_at(self._data, places[:, None] + np.arange(3)) - ord("0")
-        return Candidates(self._at(places[wanted.take(digits @ [100, 10, 1], mode="clip")]), False)
+        numbers = digits.astype(np.int64).dot([100, 10, 1])
+        return Candidates(self._at(places[wanted.take(numbers, mode="clip")]), False)
 
     def _of_string(self, condition: Predicate) -> Candidates | None:
         term, constants = _sought(condition)

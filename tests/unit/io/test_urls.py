@@ -7,9 +7,10 @@ from hypothesis import strategies as st
 from msgspec import Struct
 
 import activebroker as ab
+from activebroker.cli.runner.overwrite_guard import check_apart
 from activebroker.core.errors import InvalidOption
 from activebroker.io import Sink, Url, schemes
-from activebroker.io.schemes import SINKS, url_of
+from activebroker.io.schemes import SINKS, SOURCES, url_of
 from activebroker.io.url import identity
 
 
@@ -98,6 +99,15 @@ def test_a_variable_may_hold_the_whole_url(monkeypatch):
     monkeypatch.setenv("WHERE", "zebra")
     with pytest.raises(InvalidOption, match=r"^\$\{WHERE\} must hold a server's URL"):
         url.expanded()
+
+
+def test_a_run_compares_what_variables_hold(monkeypatch):
+    for name in "AB":
+        monkeypatch.setenv(name, "postgresql://127.0.0.1/shop")
+    inputs = [url_of(SOURCES, "${A}", table="t")]
+    check_apart(inputs, "--to", url_of(SINKS, "${A}", table="u"), 1)
+    with pytest.raises(InvalidOption, match="is also read"):
+        check_apart(inputs, "--to", url_of(SINKS, "${B}", table="t"), 1)
 
 
 def test_a_file_may_be_named_like_a_variable(tmp_path, monkeypatch):
