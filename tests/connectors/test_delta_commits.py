@@ -111,6 +111,16 @@ def test_the_mark_outlasts_its_version_and_the_work_of_others(tmp_path):
     assert numbers(tmp_path) == [1, 2, 3, 4]
 
 
+@pytest.mark.parametrize("maintain", ["true", "false"])
+def test_the_log_may_be_cleaned_up_during_a_commit(maintain, tmp_path, monkeypatch):
+    monkeypatch.setattr(sink, "MAINTAIN_EVERY", 2)
+    (appending := Appending(tmp_path, history_seconds=0)).commit(0)
+    properties = {"delta.checkpointInterval": "1", sink.MAINTAINED: maintain}
+    DeltaTable(tmp_path).alter.set_table_properties(properties, raise_if_not_exists=False)
+    appending.commit(1)
+    assert numbers(tmp_path) == [0, 1]
+
+
 def test_files_do_not_pile_up(tmp_path, monkeypatch):
     monkeypatch.setattr(sink, "MAINTAIN_EVERY", 3)
     appending = Appending(tmp_path, history_seconds=0)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from urllib.parse import quote, unquote
@@ -40,8 +41,9 @@ class Disk:
     def sync(self, first: int, last: int) -> None:
         """Make these versions durable: deltalake never calls fsync."""
         for stem in (f"_delta_log/{version:020}" for version in range(first, last + 1)):
-            actions = map(json.loads, self.get(f"{stem}.json").splitlines())
-            self._sync([unquote(each["add"]["path"]) for each in actions if "add" in each])
+            with suppress(FileNotFoundError):  # a checkpoint has replaced it
+                actions = map(json.loads, self.get(f"{stem}.json").splitlines())
+                self._sync([unquote(each["add"]["path"]) for each in actions if "add" in each])
             self._sync(
                 [f"{stem}.json", f"{stem}.checkpoint.parquet", "_delta_log/_last_checkpoint"]
             )
