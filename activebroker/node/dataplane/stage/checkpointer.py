@@ -35,15 +35,16 @@ from activebroker.protocol.letters import Replayed
 from activebroker.protocol.roles import (
     LogRole,
     RelayRole,
+    SinkRole,
 )
 from activebroker.protocol.specs import NOWHERE, Checkpoint, Offsets, SavedOutput, of_suppliers
 from activebroker.protocol.stage_spec import StageSpec
 from derivation.protocol import State
 
 CHECKPOINT_BYTES = FLOW_CREDIT_BYTES // 4  # of input since the last checkpoint
-# Of an aligned filter, whose snapshot has the events that wait. The rest of what a source retains
-# is still more than a flow's credit.
-ALIGNED_BYTES = 3 * CHECKPOINT_BYTES
+# Of an aligned filter, whose snapshot has the events that wait, and of a sink, which commits. The
+# rest of what a source retains is still more than a flow's credit.
+COSTLY_BYTES = 3 * CHECKPOINT_BYTES
 CHECKPOINT_TICKS = 10  # ticks of the node without a checkpoint, if there was any input
 CHEAP = 0.05  # seconds; a snapshot that takes n times as long is taken n times as rarely
 RAREST, OFTENEST = 4.0, 0.2  # times the bounds above
@@ -89,7 +90,8 @@ class Checkpointer(Activity):
         self.unheld = 0  # the `HoldBlocks` that the checkpoint under way waits for
         self._rarity = 1.0
         aligns = spec.envelope is not None and spec.envelope.alignment is not None
-        self._least = ALIGNED_BYTES if aligns else CHECKPOINT_BYTES
+        is_costly = aligns or isinstance(spec.role, SinkRole)
+        self._least = COSTLY_BYTES if is_costly else CHECKPOINT_BYTES
         self._took = 0.0  # seconds, of the last snapshot
         self._urged = self._outdated = False
         self._awaited: Offsets = {}  # inputs for which a user waits, and that are not done yet
@@ -106,7 +108,7 @@ class Checkpointer(Activity):
     def lead_subscribers(self) -> None:
         """Hurry the subscribers for each checkpoint that is not just due by time. Key groups get
         only a share of the bytes, so the suppliers would pause before their checkpoints are due."""
-        self._leads, self._least = True, ALIGNED_BYTES
+        self._leads, self._least = True, COSTLY_BYTES
 
     def begin_to_recover(self, sent: Offsets) -> None:
         """The sources retain events from now on; the first checkpoint has to cover what they had
