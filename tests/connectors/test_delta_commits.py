@@ -216,7 +216,7 @@ def test_a_table_that_deltalake_cannot_write_fails_the_sink(tmp_path):
 def test_keys_that_cannot_write_fail_the_sink(keys, systems):
     with pytest.raises(ConnectorFailed) as raised:
         Appending(f"delta+{systems('s3').url('table', **keys)}").commit(1)
-    assert "hush" not in str(raised.value)
+    assert "hush" not in str(raised.value) and str(raised.value).isprintable()
 
 
 def fill(folder):

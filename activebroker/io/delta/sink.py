@@ -52,9 +52,10 @@ def _writing() -> Iterator[None]:
     try:
         yield
     except (DeltaError, OSError) as error:
-        if not _LASTING.search(str(error)):
+        cause = re.sub(r"(?:\x1b\[\d+m|[\s↳])+", " ", str(error)).strip()  # wrapped and coloured
+        if not _LASTING.search(cause):
             raise
-        text = f"The table cannot be written ({error_line(error)}). Repair it, or use another."
+        text = f"The table cannot be written ({cause[:500]}). Repair it, or use another."
         raise ConnectorFailed(text, cause="cannot_write") from None
 
 
