@@ -232,7 +232,7 @@ class _SourceRelease(Closeable):
 
 
 class _SinkRelease(LateCloseable):
-    """Completes the output of a sink that ends with the fabric."""
+    """Completes the output of a sink that ends with the fabric, or rolls one that may resume."""
 
     def __init__(self, sink: SinkHandle, completes: bool) -> None:
         self._sink, self._completes = sink, completes
@@ -240,6 +240,12 @@ class _SinkRelease(LateCloseable):
     def close(self) -> None:
         if self._completes:
             self._sink.close()
+        else:
+            from activebroker.io.files.staged import OUTPUTS  # slow to import
+
+            with suppress(Closed, UnknownConnector):
+                if output := OUTPUTS.get(self._sink._status().id):
+                    output.roll_early()
         self._sink._forget()
 
 

@@ -449,3 +449,15 @@ def test_dictionaries_that_cannot_be_merged_are_sorted_apart():
     run = [(pa.record_batch({"c": each}), pa.array(["x", "y"] * 50)) for each in columns]
     found = [rows for folder, rows in segment_encoder._by_folder(run) if folder == "x"]
     assert pa.concat_tables(found)["c"].to_pylist() == texts[0][::2] + texts[1][::2]
+
+
+@pytest.mark.parametrize("options", [{}, {"partition_by": "odd"}])
+@pytest.mark.parametrize("at", [None, "atlanta"])
+def test_a_program_with_a_data_directory_rolls_when_it_ends(tmp_path, options, at):
+    for n in range(2):
+        with ab.Fabric(brokers=["atlanta"], data=tmp_path / "state") as fabric:
+            rows = fabric.channel("rows", ab.Json)
+            rows.add_sink(f"{tmp_path}/out/", format="parquet", at=at, **options)
+            with rows.supplier() as supplier:
+                supplier.publish({"n": n, "odd": n % 2})
+        assert pq.read_table(tmp_path / "out")["n"].to_pylist() == [*range(n + 1)]

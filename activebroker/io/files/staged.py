@@ -17,6 +17,7 @@ from contextlib import closing
 from copy import copy
 from pathlib import Path
 from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
     from activebroker.io.files.parquet_encoder import ParquetEncoder
 
 RETRY = 5.0  # seconds until the timer tries again
+OUTPUTS: WeakValueDictionary[str, Rolling] = WeakValueDictionary()  # by the id of their sink
 log = logging.getLogger(__name__)
 
 
@@ -59,6 +61,13 @@ class Rolling(Output):
         self._timer: threading.Timer | None = None
         self._turn = threading.Lock()
         self._is_uncommitted = self._is_closed = False
+        OUTPUTS[context.id] = self
+
+    def roll_early(self) -> None:
+        """Roll now and at each later commit, since the process ends before the timer is due."""
+        if self._options.roll_bytes:
+            self._options = replace(self._options, roll_bytes=1)
+            self._wake()
 
     @abstractmethod
     def _opened(self) -> object:
