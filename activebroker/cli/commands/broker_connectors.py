@@ -32,6 +32,10 @@ from activebroker.io.url import VARIABLE, identity, is_webhook, scheme_of
 log = logging.getLogger(__name__)
 KINDS = ("sink", "source")  # in this order, so that a sink misses nothing of a source beside it
 RETRY = 1.0  # seconds between attempts to add what is still missing
+_MISSES = (
+    " It misses the channel's events until it is added, so keep the sources paused until then: "
+    "see `activebroker pause` and `resume`."
+)
 _KEYS = {"channel": str, "url": str, "name": str, "type": str, "paused": bool, "options": dict}
 _EXPECTED = {
     str: "a string in quotes that is not empty",
@@ -184,7 +188,8 @@ class ConnectorStarter(threading.Thread):
                 self._report(
                     each,
                     f"The {each} waits for the channel {each.channel!r}. Deploy or create that, or "
-                    'give it a type in the configuration, such as type = "json".',
+                    'give it a type in the configuration, such as type = "json".'
+                    + (_MISSES if each.kind == "sink" else ""),
                 )
             except (Unreachable, DeadlineExceeded, UnknownPlace):
                 raise
