@@ -156,6 +156,8 @@ class _Parser:
     def _unexpected(self, expected: str) -> PredicateFormatError:
         token = self._next
         got = repr(token.text[:200]) if token.text else "the end"
+        if token.text not in KEYWORDS and token.text.upper() in KEYWORDS:
+            got += " (write keywords in capitals)"
         return PredicateFormatError(
             f"Expected {expected}, got {got} at column {token.place + 1} of {self._text[:200]!r}."
         )

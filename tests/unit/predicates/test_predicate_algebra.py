@@ -85,6 +85,7 @@ def test_a_negated_constant_is_not_a_negative_one(value):
         ("", "a field, a constant or a function, got the end"),
         ("price >", "got the end"),
         ("price > 1 price", "the end, AND or OR, got 'price' at column 11"),
+        ("price > 1 and paid", "keywords in capitals"),
         ("price ! 1", "Expected a predicate, got '! 1'"),
         ("size(name) > 3", "no function 'size'"),
         ("name IN (price)", "IN takes constants"),
