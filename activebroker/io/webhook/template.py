@@ -21,6 +21,7 @@ from activebroker.records.plain import output_keys
 KEY, EVENT = "$key", "$event"
 LONGEST = 8000  # bytes of a URL or a header; common servers refuse more than 8 KiB
 _FIELD = re.compile(r"\{ ?((?!\d)[\w$@][\w.@ -]*?) ?\}")
+_FORMATTED = re.compile(r"\{[\w.]+(![rsa]|:[,.%<>^][^{}]*|:[\d.]*[df])\}")
 _STRING = re.compile(r'("(?:[^"\\]|\\.)*")')
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _HEADER = re.compile(r"(?!(host|content-length|transfer-encoding)$)[a-z0-9!#$%&'*+.^_`|~-]+")
@@ -47,6 +48,11 @@ class Template:
                     f"The webhook's header {number} has an invalid name or a control character, or "
                     "is Host, Content-Length or Transfer-Encoding, which the sink sets itself."
                 )
+        if _FORMATTED.search(str((path, headers, body))):
+            raise InvalidOption(
+                "A webhook's field cannot have a format, as in {price:.2f}: format the value in a "
+                "`map`. If the braces are literal, put a space after the first."
+            )
         if "#" in path:
             raise InvalidOption("No server gets what follows # in a URL: remove it, or write %23.")
         is_text = isinstance(body, str) and not re.match(r'\s*(\{\s*"|\[|\{\$event\}$)', body)
