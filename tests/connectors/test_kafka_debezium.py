@@ -102,6 +102,8 @@ def test_nothing_is_guessed_in_silence_without_a_schema(caplog):
         (change("t"), "truncated"),
         (change("d"), "no columns"),
         (change("u", {"x": TOAST}), "REPLICA IDENTITY"),
+        (change("u", {"x": TOAST.encode().hex()}), "REPLICA IDENTITY"),
+        (change("u", {"x": ["b68a35a7-17ad-35b3-af2a-ae46edb4545a"]}), "REPLICA IDENTITY"),
         (change("u", {"x": [TOAST]}, {"x": None}), "REPLICA IDENTITY"),
         (change("c", {"x": 2**63 - 1}, x={"name": TIME + "MicroTimestamp"}), "x: "),
         (change("c", "{}"), "Expected a change"),

@@ -179,3 +179,11 @@ def test_the_where_clause_keeps_what_python_needs(pg, is_json, count):
             assert needed <= kept, (predicate, text, rows[min(needed - kept)])
             unwanted, dropped = unwanted + 60 - len(needed), dropped + 60 - len(kept)
     assert dropped > unwanted / 4
+
+
+def test_money_is_a_number_unless_it_is_declared_a_string(pg):
+    pg.sql("CREATE TABLE t AS SELECT 1234.5::money AS id")
+    assert pg.reader().page() == [{"id": 1234.5}]
+    for value in (Decimal("1234.5"), "$1,234.50"):
+        cls = make_dataclass("Row", [("id", type(value))])
+        assert pg.reader(EventType.of(cls)).page() == [cls(value)]

@@ -415,3 +415,21 @@ def test_a_proxy_gets_the_whole_url_of_plain_http(channel, server):
     with Receiver() as proxy:
         deliver(channel, server.url + "/a", [{}], proxy=proxy.url)
     assert [each.target for each in proxy.seen] == [server.url + "/a"]
+
+
+@pytest.mark.parametrize("status", [100, 102, 103])
+def test_an_interim_answer_is_skipped(channel, server, status):
+    both = b"HTTP/1.1 %d Wait\r\nLink: </a>\r\n\r\nHTTP/1.1 204 OK\r\n\r\n" % status
+    server.answer = lambda _: 200 if server.seen else lambda handler: handler.wfile.write(both)
+    assert not deliver(channel, server.url, numbered(1))
+    assert len(server.seen) == 1
+
+
+@pytest.mark.parametrize(("wait", "reset"), [("900000", "900"), ("900", "900"), ("900", "5")])
+def test_retry_after_is_in_milliseconds_if_the_reset_says_so(channel, server, wait, reset):
+    server.answer = lambda _: (429, {"Retry-After": wait, "X-RateLimit-Reset-After": reset}, "")
+    sink = channel.add_sink(server.url)
+    with channel.supplier() as supplier:
+        supplier.publish_batch(numbered(1))
+        assert "wait 900 s" in error_of(sink, "retrying")
+        sink.close(discard=True)

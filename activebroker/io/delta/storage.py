@@ -69,6 +69,7 @@ class S3:
 
     def connect(self) -> dict[str, str]:
         self._store = self._bucket.connect()
+        self._bucket.check_conditions(self._store, f"{self._root}_activebroker")
         config = {k.removeprefix("aws_"): v for k, v in self._bucket.config().items()}
         if endpoint := config.pop("endpoint", os.environ.get("AWS_ENDPOINT_URL")):
             config |= {"endpoint_url": endpoint, "allow_http": str(endpoint[:5] == "http:").lower()}

@@ -38,6 +38,8 @@ _UNAVAILABLE = (  # as a string, as bytes, in an array, in an hstore
     *_TOASTS,
     *([form] for form in _TOASTS),
     list(_TOAST.encode()),
+    _TOAST.encode().hex(),
+    ["b68a35a7-17ad-35b3-af2a-ae46edb4545a"],  # in a uuid[]: the UUID of that name
     {_TOAST: _TOAST},
     f'{{"{_TOAST}":"{_TOAST}"}}',
 )

@@ -60,6 +60,7 @@ class Prefix(Storage):
         self.name, self._bucket, self._store = bucket.shown(prefix), bucket, bucket.connect()
         self._prefix, self._only, self._overwrites = prefix, only, overwrites
         self._versions: dict[str, Any] = {}
+        bucket.check_conditions(self._store, prefix + STAGING)
 
     def has(self, key: str) -> bool:
         with suppress(FileNotFoundError), self._bucket.requesting(path := self._prefix + key):

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import configparser
 import errno
+import logging
 import os
 import re
+import uuid
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -20,6 +22,7 @@ from obstore.store import AzureStore, GCSStore, S3Store
 from activebroker.core.errors import ConnectorFailed, InvalidOption
 from activebroker.io.url import T, Url
 
+log = logging.getLogger(__name__)
 Store = S3Store | GCSStore | AzureStore
 _STORES: dict[str, Any] = {"s3": S3Store, "gs": GCSStore, "az": AzureStore}
 _KEYS = "access_key_id", "secret_access_key", "session_token"
@@ -107,6 +110,21 @@ class Bucket:
             text = f"{self.url}: {self._reason(error)}. Correct its options."
             raise ConnectorFailed(text, cause="invalid") from None
         return store
+
+    def check_conditions(self, store: Store, folder: str) -> None:
+        """Warn if the server takes a PUT whose condition fails, as some imitations of S3 do."""
+        if self.url.scheme != "s3":
+            return
+        key = f"{folder}/probe-{uuid.uuid4().hex}"
+        modes: dict[str, Any] = {"If-None-Match": "create", "If-Match": {"e_tag": f'"{0:032}"'}}
+        text = "%s ignores %s on PUT: two writers may lose or repeat events. Use another server."
+        with suppress(ConnectorFailed), self.requesting(key):  # the sink's own requests tell why
+            store.put(key, b"probe")
+            for header, mode in modes.items():
+                with suppress(exceptions.BaseError):
+                    store.put(key, b"probe", mode=mode)
+                    log.warning(text, self.url, header)
+            store.delete(key)
 
     @contextmanager
     def requesting(self, key: str) -> Iterator[None]:

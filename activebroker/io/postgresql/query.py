@@ -62,6 +62,8 @@ class Query:
             elif column.base == "interval" and not column.is_array:  # it signs each part
                 seconds = f"extract(epoch FROM {value})"
                 value = f"replace('PT' || {seconds} || 'S', 'PT-', '-PT')"
+            elif column.base == "money" and not column.is_array and reader != "str":
+                value = f"{value}::numeric"  # its text has the locale's symbols
             elif reader in ("naive", "aware") and reader in _readers(column):
                 value = f"{value}::{_TIMES[reader]}"
             if not (reader == "float" and reader in _readers(column)):  # else NaN stays a number

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import http.client
 import re
 import socket
 import ssl
 import threading
 import time
 from contextlib import suppress
-from http.client import HTTPException
 from typing import Any, NamedTuple
 from urllib.request import getproxies, proxy_bypass
 
@@ -22,7 +22,7 @@ from activebroker.io.url import HIDDEN, Url
 from activebroker.io.webhook.template import Request
 
 BODY_BYTES, BODY_SECONDS = 64 << 10, 0.5  # after which the rest of an answer is dropped
-_BROKEN = OSError, HTTPError, HTTPException
+_BROKEN = OSError, HTTPError, http.client.HTTPException
 _LOOPBACK = re.compile(r"localhost|127(\.\d+){3}|::1")
 
 
@@ -32,10 +32,19 @@ class Answer(NamedTuple):
     retry_after: float
 
 
+class _Final(http.client.HTTPResponse):
+    """Of the interim answers, the base class skips only 100."""
+
+    def _read_status(self) -> tuple[str, int, str]:
+        version, status, reason = super()._read_status()  # type: ignore[misc]
+        return version, 100 if 101 < status < 200 else status, reason
+
+
 class _Plain(HTTPConnection):
     """Keeps the target from urllib3, which logs it if an answer has malformed headers."""
 
     target = ""
+    response_class = _Final
 
     def putrequest(self, method: str, url: str, *args: Any, **kwargs: Any) -> None:
         super().putrequest(method, self.target, *args, **kwargs)
@@ -120,6 +129,9 @@ class Client:
                 wait = 0.0
                 with suppress(HTTPError, ValueError, OverflowError):
                     wait = _seconds(response.headers.get("Retry-After", "0"))
+                    reset = float(response.headers.get("X-RateLimit-Reset-After", "inf"))
+                    if wait > 60 and abs(wait / 1000 - reset) < 1:  # Discord's milliseconds
+                        wait = max(wait / 1000, reset)
                 return Answer(response.status, self._text(response, sock), wait)
         finally:
             watchdog.cancel()

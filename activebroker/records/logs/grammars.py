@@ -90,10 +90,11 @@ class Syslog(_Fixed):
 
     def __init__(self) -> None:
         priority = r"<(?P<priority>0?\d?\d|1[0-8]\d|19[01])>"
-        program = r"(?P<program>(?:-- )?[^\s:\[]+(?: \d[\d.]*)?)"
+        program = r'(?P<program>(?:-- )?[^\s:\[{"]+(?: \d[\d.]*)?)'  # not the start of JSON
+        host = r'(?P<host>[^\s\[{"]*(?:[^\s:{]|::))'
         rest = rf"(?:{program}(?:\[(?P<pid>[^\s\]]*)\])?:)?(?P<message>.*)"
         super().__init__(
-            rf"^(?:{priority})?(?P<time>{BSD}|{ISO}) +(?:(?P<host>[^\s\[]*[^\s:])(?: +|$))?{rest}",
+            rf"^(?:{priority})?(?P<time>{BSD}|{ISO}) +(?:{host}(?: +|$))?{rest}",
             rf"^(?:{priority})?1 (?P<time>-|{ISO}) (?P<host>\S+) (?P<program>\S+) (?P<pid>\S+) "
             rf"(?P<msgid>\S+) (?P<data>-|(?:{self._ELEMENT})+)(?: {_BOM}?(?P<message>.*))?$",
             # As Python's SysLogHandler sends it; but not a damaged message of RFC 5424.
@@ -132,8 +133,10 @@ class Combined(_Fixed):
     _REQUEST = re.compile(r"([A-Z_-]+) (.+) (HTTP/[\d.]+)|(GET) (/\S*)").fullmatch
 
     def __init__(self) -> None:
+        # No address: after a virtual host, or in a list of proxies, `ip` would be wrong.
+        ident = r"(?:[^\s\d:][^\s:]*|\d[^\s.:]*)"
         super().__init__(
-            rf"^(?P<ip>\S+) \S+ (?P<user>.+?) \[(?P<time>{APACHE}|{ISO})\] "
+            rf"^(?P<ip>\S+) {ident} (?P<user>.+?) \[(?P<time>{APACHE}|{ISO})\] "
             rf'"(?P<request>{_QUOTED})" (?P<status>\d\d\d) (?P<bytes>\d{{1,18}}|-)'
             rf'(?: "(?P<referer>{_QUOTED})" "(?P<agent>{_QUOTED})"(?P<extra>\s.*)?|\s*)$'
         )

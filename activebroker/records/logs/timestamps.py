@@ -12,7 +12,7 @@ from activebroker.records.target import Unfit
 
 _NAMES = "Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec"
 _MONTHS = {name: f"{number:02}" for number, name in enumerate(_NAMES.split("|"), 1)}
-BSD = rf"({_NAMES}) +(\d\d?) (?:(\d{{4}}) )?(\d\d:\d\d:\d\d(?:\.\d+)?)"
+BSD = rf"({_NAMES}) +(\d\d?) (?:(\d{{4}}) )?(\d\d:\d\d:\d\d(?:\.\d+)?)(?: (20\d\d))?"
 ISO = r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(?:[.,]\d+)?(?:Z|[+-]\d\d:?\d\d)?"
 APACHE = rf"\d\d/(?:{_NAMES})/\d{{4}}:\d\d:\d\d:\d\d [+-]\d{{4}}"
 _BSD, _ISO, _APACHE = (re.compile(each, re.ASCII) for each in (BSD, ISO, APACHE))
@@ -48,9 +48,9 @@ class Calendar:
             whole = text
         elif found := _BSD.fullmatch(text):
             rest = f"{_MONTHS[found[1]]}-{found[2]:0>2}T{found[4]}"
-            year = found[3] or self._last_year - (rest >= self._edge)
+            year = found[3] or found[5] or self._last_year - (rest >= self._edge)
             whole, remedy = f"{year}-{rest}", f" in {year}; for another year, give the option year"
-            if self._guesses_year and not found[3]:
+            if self._guesses_year and not (found[3] or found[5]):
                 _warn("year", f"{year}, by when the log was last written")
         else:
             return None
