@@ -66,6 +66,17 @@ class Deliver(Struct, frozen=True, gc=False):
     positions: Positions | None = None  # of the rows, if they come from a log
 
 
+class DeliverShared(Struct, frozen=True, gc=False):
+    """Give each of many subscriptions a few rows of a batch, in order with its other effects.
+    `SharedConsumed` answers."""
+
+    ticket: int
+    batch: Batch
+    inlets: list[int]
+    rows: list[list[int]]  # for each inlet
+    uncertain: list[int] = []  # the inlets whose predicates may be false for some rows
+
+
 class Advance(Struct, frozen=True):
     """A subscription has been delivered all its events before a position of its log."""
 
@@ -358,6 +369,7 @@ Effect = (
     | ForgetPeer
     | Knock
     | Deliver
+    | DeliverShared
     | Advance
     | SwitchSubscription
     | EndSubscription

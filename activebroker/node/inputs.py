@@ -112,6 +112,18 @@ class BatchConsumed(Struct, frozen=True):
     nbytes: int
 
 
+class SharedConsumed(Struct, frozen=True):
+    """All rows of a `DeliverShared` were taken, or are in the queues of their subscriptions."""
+
+    ticket: int
+
+
+class FellBehind(Struct, frozen=True):
+    """Rows of shared streams pile up for a subscription: it needs credit of its own."""
+
+    inlet: int
+
+
 class RequestMade(Struct, frozen=True):
     """The user asked the directory for something, or a filter its helper; `Reply` with the same id
     answers."""
@@ -295,6 +307,8 @@ Input = (
     | BacklogTaken
     | SupplierDrained
     | BatchConsumed
+    | SharedConsumed
+    | FellBehind
     | RequestMade
     | SyncAsked
     | InletOpened
