@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import chain
 from operator import attrgetter
 from typing import Any
 
@@ -23,6 +24,7 @@ import pyarrow as pa
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, EventRefused
 from activebroker.core.limits import MAX_PUBLISH_BUFFER_BYTES
 from activebroker.events import Batch, EventType, concat, encode, from_table
+from activebroker.events.small_batch import FEW, SmallBatch
 from activebroker.events.unnumbered import Unnumbered, numbered
 from activebroker.matching.chunk import rows_in
 from activebroker.runtime.condition import Condition
@@ -166,9 +168,10 @@ class PublishBuffer:
             self._type, rows, self.channel, self.supplier, self._next_seq, time.time_ns()
         )
 
-    def put_batches(self, batches: list[Batch], patience: float) -> int:
+    def put_batches(self, batches: list[Batch], patience: float, tell: bool = True) -> int:
         """Add all events of the batches or, with an error, none. So this waits for room only once,
         and then adds more than there is room for; the caller has them in memory anyway.
+        Without `tell`, they may wait here until the caller calls `tell`.
 
         Raises as `put` does.
         """
@@ -186,10 +189,16 @@ class PublishBuffer:
                 self._parts.extend(_cut(batch) if self.stream is None else [batch])
             self._rows += count
             self._next_seq += count
-            if not self._told:
+        if tell:
+            self.tell()
+        return count
+
+    def tell(self) -> None:
+        """Let the node know that events wait."""
+        with self._lock:
+            if self._parts and not self._told:
                 self._told = True
                 self._filled()
-        return count
 
     async def room(self, patience: float) -> None:
         """Wait until there may be room, in a coroutine whose `put` without patience found none.
@@ -298,6 +307,7 @@ class PublishBuffer:
         Raises EventRefused or Unreachable if events were lost, and DeadlineExceeded once nothing
         was taken for `patience` seconds, or at the monotonic time `until`.
         """
+        self.tell()
         with self._room:
             if not self._wait(lambda: not self._parts, patience, until):
                 raise DeadlineExceeded(
@@ -439,6 +449,11 @@ def _anew(error: ActiveBrokerError) -> ActiveBrokerError:
 
 
 def _joined(batches: list[Batch]) -> Batch:
+    small = [each.lists for each in batches if isinstance(each, SmallBatch)]
+    if len(small) == len(batches) > 1:  # Arrow is slow for each of them
+        lists = [list(chain.from_iterable(values)) for values in zip(*small, strict=True)]
+        whole = SmallBatch(batches[0].supplier, batches[0].type, lists)
+        return whole if len(whole) < FEW else Batch(whole.supplier, whole.type, whole.columns)
     tables = [each for each in batches if isinstance(each, Unnumbered)]
     return numbered(tables) if len(tables) == len(batches) else concat(batches)
 
