@@ -461,3 +461,24 @@ def test_a_program_with_a_data_directory_rolls_when_it_ends(tmp_path, options, a
             with rows.supplier() as supplier:
                 supplier.publish({"n": n, "odd": n % 2})
         assert pq.read_table(tmp_path / "out")["n"].to_pylist() == [*range(n + 1)]
+
+
+KILLED = """
+import os, activebroker as ab
+rows = ab.Fabric(brokers=["atlanta"], data="state").channel("rows", ab.Json)
+for folder, options in [("flat/", {}), ("parts/", {"partition_by": "a"})]:
+    rows.add_sink(folder, at="atlanta", roll_seconds=3, **options)
+rows.add_source("rows.jsonl").wait()
+os._exit(0)
+"""
+
+
+@pytest.mark.slow(ci=True)
+def test_a_restarted_sink_rolls_without_a_new_event(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "rows.jsonl").write_text('{"a": 1, "b": 2}\n')
+    subprocess.run([sys.executable, "-c", KILLED], check=True)
+    with ab.Fabric(brokers=["atlanta"], data="state"):
+        for files in ("flat/part*.jsonl", "parts/a=1/*.jsonl"):
+            until(lambda files=files: any(tmp_path.glob(files)), files)
+            assert [json.loads(each.read_text())["b"] for each in tmp_path.glob(files)] == [2]

@@ -23,7 +23,7 @@ from activebroker.io.files.staged import Staged
 from activebroker.io.files.storage import Folder
 from activebroker.io.files.streamed import Streamed
 from activebroker.io.sink import Refused, Sink
-from activebroker.io.url import Url
+from activebroker.io.url import FILE, Url
 
 ROLL_BYTES, ROLL_SECONDS = 128 << 20, 60.0
 _FOREIGN = ".xlsx", ".xls", ".ods", ".zip", ".bz2", ".xz", ".lz4", ".avro", ".orc", ".arrow", ".xml"
@@ -142,6 +142,15 @@ class FileSink(Sink):
     def _declare(self, is_pipe: bool) -> None:
         self.guarantee = "at least once" if is_pipe else "exactly once"
         self.portable = self._options.shared and not is_pipe
+
+
+def rolls(sink: Sink) -> bool:
+    """Whether a timer makes its committed events visible."""
+    if not isinstance(sink, FileSink):
+        return False
+    path, is_local = sink.url.path, sink.url.scheme == FILE
+    is_folder = Path(path).expanduser().is_dir() if is_local else not by_name(path)[0]
+    return is_folder or sink._rolls or bool(sink._options.fields)
 
 
 def rolling(options: Options) -> Options:

@@ -13,7 +13,9 @@ from activebroker.io.driver.monitor import FIRST_WAIT, Monitor, is_final
 from activebroker.io.schemes import SINKS, sink_at
 from activebroker.io.url import POSTGRESQL
 from activebroker.node.inputs import Input
+from activebroker.protocol.roles import SinkRole
 from activebroker.protocol.specs import ConnectorSpec
+from activebroker.protocol.stage_spec import StageSpec
 from activebroker.runtime.connectors.factory import OWN, unpack
 
 log = logging.getLogger(__name__)
@@ -21,6 +23,20 @@ log = logging.getLogger(__name__)
 
 class NotAdded(ConnectionError):
     """A stored sink is an instance that only its program can give."""
+
+
+def opens_at_once(stage: StageSpec) -> bool:
+    """Others open with their first event: in a move, the old place may still be writing."""
+    assert isinstance(stage.role, SinkRole)
+    if stage.role.is_new or stage.checkpoint is None:
+        return stage.role.is_new
+    from activebroker.io.files.sink import rolls  # slow to import
+
+    try:
+        given = unpack(stage.role.sink, SINKS)[1]
+        return isinstance(given, Url) and rolls(sink_at(given))
+    except Exception:  # noqa: BLE001 - opening it shows the error
+        return True
 
 
 class SinkTarget:

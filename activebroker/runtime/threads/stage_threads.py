@@ -28,6 +28,7 @@ from activebroker.protocol.roles import (
     SinkRole,
 )
 from activebroker.protocol.stage_spec import StageSpec
+from activebroker.runtime.connectors.sink_target import opens_at_once
 from activebroker.runtime.threads.pool import POOL, Strand
 from activebroker.workers.policy import Policy
 from activebroker.workers.pool import Pool
@@ -77,8 +78,8 @@ class StageThreads:
             executor = Executor(spec, self._unpack, self._engines, self._store)
         worker = self._stages[spec.id] = _StageStrand(executor, seat, self._post)
         worker.strand.do(lambda: self._post(executor.load()))
-        if isinstance(spec.role, SinkRole) and spec.role.is_new:
-            worker.strand.do(lambda: executor.sink.prepare() if executor.sink else None)
+        if isinstance(spec.role, SinkRole):
+            worker.strand.do(lambda: _prepare(executor))
 
     def _is_contained(self, spec: StageSpec) -> bool:
         """Whether it runs in a worker process, or not at all. In a thread, `unpack` refuses the
@@ -187,3 +188,8 @@ class _StageStrand:
             elif isinstance(answer, StateSnapshotted):
                 answer = replace(answer, cpu_seconds=took)
             self._post(answer)
+
+
+def _prepare(executor: Executor | Supervisor) -> None:
+    if executor.sink is not None and opens_at_once(executor.spec):
+        executor.sink.prepare()
