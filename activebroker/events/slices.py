@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import accumulate, chain, pairwise
-from operator import itemgetter
+from operator import add, itemgetter
 from typing import Any
 
 import numpy as np
@@ -14,7 +14,7 @@ import pyarrow as pa
 from activebroker.events.batch import Batch, concat
 from activebroker.events.columns.sizes import sizes
 from activebroker.events.positioned import PositionedBatch
-from activebroker.events.small_batch import Ints, SmallBatch, listed
+from activebroker.events.small_batch import Ints, SmallBatch, lengths, listed
 
 Rows = Sequence[int] | Ints
 
@@ -70,7 +70,7 @@ def _as_lists(batch: Batch, selections: list[Rows]) -> Iterator[Batch]:
     if len(batch) <= min(DENSE, 2 * sum(map(len, selections))):
         yield from _cut(batch, selections)
         return
-    rows = np.concatenate(selections)
+    rows = _chained(selections)
     # Each row is decoded once, in the order of the parts: so the values of a part lie together.
     places = np.empty(len(batch), np.int64)
     places[rows] = np.arange(len(rows))
@@ -125,9 +125,18 @@ def merged(batches: Sequence[Batch], rows: Ints) -> Batch:
 def sizes_of(batch: Batch, selections: Sequence[Rows]) -> list[int]:
     """The `nbytes` that each selection would have as a batch."""
     if isinstance(batch, SmallBatch):
-        return [batch.take(rows).nbytes for rows in selections]
+        size = [batch.type.fixed_width + 4 * len(batch.type.varying)] * batch.num_rows
+        for index in batch.type.varying:
+            size = list(map(add, size, lengths(batch.lists[index])))
+        of = size.__getitem__
+        return [size[rows[0]] if len(rows) == 1 else sum(map(of, rows)) for rows in selections]
     cuts = [0, *accumulate(map(len, selections))]
-    return _sums(_row_sizes(batch).take(np.concatenate(selections)), cuts)
+    return _sums(_row_sizes(batch).take(_chained(selections)), cuts)
+
+
+def _chained(selections: Sequence[Rows]) -> Ints:
+    """Short selections, one after the other."""
+    return np.fromiter(chain.from_iterable(selections), np.int64)
 
 
 def _row_sizes(batch: Batch) -> Ints:

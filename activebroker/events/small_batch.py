@@ -8,8 +8,9 @@ tombstones.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import repeat
+from operator import itemgetter
 from typing import Any
 
 import msgspec
@@ -29,6 +30,9 @@ from activebroker.events.types import EventType
 Ints = npt.NDArray[np.int64]
 
 FEW = 16  # rows; from here on it is as cheap to encode them for Arrow
+# Rows, for a process that has been idle: on cold caches, each different call of Arrow or numpy
+# costs as much as dozens of rows in lists.
+TICK = 256
 
 _HEADER: list[Kind] = [Int(), Int()]
 _encoder = msgspec.msgpack.Encoder()
@@ -80,9 +84,7 @@ class SmallBatch(Batch):
         varying = self.type.varying  # each with Arrow's offsets
         nbytes = len(self.lists[0]) * (self.type.fixed_width + 4 * len(varying))
         for index in varying:
-            for value in self.lists[index]:
-                if value is not None:
-                    nbytes += len(value.encode() if value.__class__ is str else value)
+            nbytes += sum(lengths(self.lists[index]))
         return nbytes
 
     @property
@@ -108,8 +110,10 @@ class SmallBatch(Batch):
     def take(self, rows: Sequence[int] | Ints) -> Batch:
         if len(rows) == len(self.lists[0]):
             return self
-        part = [[values[row] for row in rows] for values in self.lists]
-        return SmallBatch(self.supplier, self.type, part)
+        if len(rows) < 2:
+            return self.slice(rows[0] if len(rows) else 0, len(rows))
+        pick = itemgetter(*(rows.tolist() if isinstance(rows, np.ndarray) else rows))
+        return SmallBatch(self.supplier, self.type, [list(pick(each)) for each in self.lists])
 
     def _contents(self) -> list[Any]:
         return self._record.build(self.num_rows, *self.lists[2:])
@@ -128,6 +132,16 @@ class SmallBatch(Batch):
         record = self.type.listed
         assert record is not None
         return record
+
+
+def lengths(values: Sequence[Any]) -> Iterable[int]:
+    """The bytes of each value in a column of strings or bytes."""
+    try:
+        if all(map(str.isascii, values)):
+            return map(len, values)
+    except TypeError:
+        pass
+    return [len(each.encode() if each.__class__ is str else each or b"") for each in values]
 
 
 def listed(batch: Batch) -> list[list[Any]] | None:

@@ -10,7 +10,9 @@ import numpy as np
 from msgspec import Struct
 
 from activebroker.events import Batch
-from activebroker.matching.operands import CONTENT, Columns, Objects, has_objects
+from activebroker.events.slices import SHORT
+from activebroker.events.small_batch import TICK
+from activebroker.matching.operands import Columns, Objects, has_objects, lists_of
 from activebroker.matching.runs import Ints
 from activebroker.matching.table import Matches, Table
 from activebroker.matching.tree import Tree
@@ -29,6 +31,10 @@ class Selected(Struct, frozen=True, gc=False):
     certain: bool
 
 
+# The rows of the predicates that are true for a few and raise for none; what the others select.
+Split = tuple[dict[K, list[int]], dict[K, Selected]]
+
+
 class Index(Generic[K]):
     """Predicates under keys of your choice; they can be added and removed at any time.
 
@@ -44,7 +50,7 @@ class Index(Generic[K]):
         self._predicates: dict[K, Predicate] = {}  # the others
         self._tree: Tree[K] | None = None
         self._table: Table[K] | None = None
-        self._of_content: set[K] = set()  # in the tree, and look at the content itself
+        self._reads: dict[object, int] = {}  # how often the tree has each field; None: the content
         for key, predicate in predicates.items():
             self.add(key, predicate)
 
@@ -67,11 +73,11 @@ class Index(Generic[K]):
     def remove(self, key: K) -> None:
         """Take out the predicate that has this key, if there is one."""
         self.always.pop(key, None)
-        if self._predicates.pop(key, None) is None:
+        if (predicate := self._predicates.pop(key, None)) is None:
             return
         if self._tree is not None:
             self._tree.remove(key)
-            self._of_content.discard(key)
+            self._count_reads(predicate, -1)
         if self._table is not None:
             self._table.remove(key)
             if self._table.wasted:
@@ -104,10 +110,29 @@ class Index(Generic[K]):
         raises. `shared`: look at the objects of `batch.shared()`."""
         if (matches := self.matches(batch)) is not None:
             return self.selected(batch, matches)
-        found = self._of_always(batch)
-        if self._predicates:
-            found.update(self._of_objects(Objects(batch, shared)))
-        return found
+        short, rest = self.split(batch, shared)
+        return rest | {key: Selected(rows, True) for key, rows in short.items()}
+
+    def split(self, batch: Batch, shared: bool = False) -> Split[K]:
+        """What `select` finds, with plain lists where arrays would cost more."""
+        if not self._predicates:
+            return {}, self._of_always(batch)
+        if batch.type.untyped:
+            return self._of_objects(batch, Objects(batch, shared))
+        few = batch.num_rows <= TICK and not self._needs_content()
+        if few and (lists := lists_of(batch, self._reads)) is not None:
+            return self._of_objects(batch, Objects(batch, lists=lists))
+        true, maybe, unknown = self.table.match(Columns(batch))
+        owners, keys = true >> 32, self.table.keys
+        apart = np.bincount(owners, minlength=len(keys)) > SHORT
+        apart[maybe >> 32] = apart[unknown] = True
+        apart = apart.take(owners)
+        rest = self.selected(batch, Matches(true.compress(apart), maybe, unknown))
+        if apart.all():
+            return {}, rest
+        numbers, rows, spans = _spans(true.compress(~apart))
+        listed = rows.tolist()
+        return {keys[n]: listed[a:b] for n, (a, b) in zip(numbers, spans, strict=True)}, rest
 
     def matches(self, batch: Batch) -> Matches | None:
         """The first half of `select`: what the `table` finds. None if no columns are asked."""
@@ -124,25 +149,29 @@ class Index(Generic[K]):
 
     def _plant(self, tree: Tree[K], key: K, predicate: Predicate) -> None:
         tree.add(key, predicate)
-        if CONTENT in predicate.fields():
-            self._of_content.add(key)
+        self._count_reads(predicate, 1)
+
+    def _count_reads(self, predicate: Predicate, change: int) -> None:
+        for field in predicate.fields():
+            name = field.path[0] if field.path else None
+            if count := self._reads.pop(name, 0) + change:
+                self._reads[name] = count
 
     def _needs_content(self) -> bool:
-        return self.tree is not None and bool(self._of_content)
+        return self.tree is not None and None in self._reads
 
-    def _of_objects(self, objects: Objects) -> Iterator[tuple[K, Selected]]:
-        find = self.tree.find
+    def _of_objects(self, batch: Batch, objects: Objects) -> Split[K]:
+        find, unreadable, rest = self.tree.find, objects.unreadable, self._of_always(batch)
         rows: dict[K, list[int]] = {}
-        raised: set[K] = set()
+        raised = dict.fromkeys(self._predicates if unreadable else ())
         for row, content, header in objects:
             for key, answer in find(content, header).items():
                 rows.setdefault(key, []).append(row)
                 if answer is None:
-                    raised.add(key)
-        for key in self._predicates if objects.unreadable else ():
-            rows[key] = sorted(rows.get(key, []) + objects.unreadable)
-            raised.add(key)
-        return ((key, Selected(each, key not in raised)) for key, each in rows.items())
+                    raised[key] = None
+        for key in raised:
+            rest[key] = Selected(sorted(rows.pop(key, []) + unreadable), False)
+        return rows, rest
 
     def _of_columns(self, batch: Batch, matches: Matches) -> Iterator[tuple[K, Selected]]:
         table = self.table
@@ -183,8 +212,13 @@ def _by_predicate(pairs: Ints) -> dict[int, Ints]:
     """The rows of each predicate, in order and once each."""
     if not len(pairs):
         return {}
+    numbers, rows, spans = _spans(pairs)
+    return {n: rows[a:b] for n, (a, b) in zip(numbers, spans, strict=True)}
+
+
+def _spans(pairs: Ints) -> tuple[list[int], Ints, Iterator[tuple[int, int]]]:
+    """The predicates, all their rows, and where those of each begin and end."""
     pairs = each_once(pairs)
     numbers, rows = pairs >> 32, pairs & 0xFFFFFFFF
     firsts = np.flatnonzero(np.append(True, numbers[1:] != numbers[:-1]))
-    spans = pairwise([*firsts.tolist(), len(rows)])
-    return {n: rows[a:b] for n, (a, b) in zip(numbers[firsts].tolist(), spans, strict=True)}
+    return numbers[firsts].tolist(), rows, pairwise([*firsts.tolist(), len(rows)])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from types import SimpleNamespace
@@ -11,10 +11,11 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
-from msgspec import Struct
 
 from activebroker.core.streams import supplier_in
-from activebroker.events import Batch, Event
+from activebroker.events import Batch
+from activebroker.events.columns.generated import Namespace
+from activebroker.events.columns.records import Record
 from activebroker.events.small_batch import SmallBatch
 from predicate_extract import Always, And, Const, Field, Not, Or, Predicate, Term
 from predicate_extract.algebra.header import IS, SUPPLIER, TYPE
@@ -41,30 +42,57 @@ class Header:
     time: int = 0
 
 
-class _StandIn(Struct, gc=False):
-    content: Any
-    seq: int
-    time: int
+Lists = dict[str, Sequence[Any]]  # columns by name, beginning with those of the header
+
+
+def lists_of(batch: Batch, fields: Container[object] | None = None) -> Lists | None:
+    """These fields of a typed batch, or all; None unless they have only plain values."""
+    record, names = batch.type.codec, batch.type.field_names
+    assert isinstance(record, Record)
+    places = {name: at for at, name in enumerate(names, 2) if fields is None or name in fields}
+    if isinstance(batch, SmallBatch):
+        return {name: batch.lists[at] for name, at in ({"$seq": 0, "$time": 1} | places).items()}
+    if any(record.fields[name].native is None for name in places):
+        return None
+    try:
+        read = {n: record.fields[n].decode(batch.columns.column(at)) for n, at in places.items()}
+    except (ValueError, pa.ArrowException):  # invalid UTF-8: reported to the reader
+        return None
+    return {"$seq": batch.seqs.tolist(), "$time": batch.times.tolist(), **read}
+
+
+@lru_cache(maxsize=256)
+def _stand_ins(fields: tuple[str, ...]) -> Callable[..., Iterator[tuple[int, Any, Header]]]:
+    """A generator that gives one content and one header the values of one row after another."""
+    names = Namespace()
+    targets = "".join(f", values[{names.bind(each)}]" for each in fields[2:])
+    fill: Callable[..., Iterator[tuple[int, Any, Header]]] = names.define(
+        [
+            "def generated(c, h, *columns):",
+            "    values = vars(c)",
+            f"    for row, h.seq, h.time{targets} in zip(*columns): yield row, c, h",
+        ]
+    )
+    return fill
 
 
 class Objects:
     """The rows of a batch as objects. The contents of a small batch are built only if they have to
-    be `real`, since that may run code of their class: else stand-ins have the same fields.
+    be `real`, since that may run code of their class: else a stand-in has the same fields, or those
+    of the given `lists`.
 
     `unreadable` are the rows that this process cannot decode.
     """
 
-    def __init__(self, batch: Batch, shared: bool = False, real: bool = False) -> None:
+    def __init__(
+        self, batch: Batch, shared: bool = False, real: bool = False, lists: Lists | None = None
+    ) -> None:
         self._header = Header(supplier_in(batch.supplier), batch.type.name, batch.type.names)
         self.unreadable: list[int] = []
-        self._rows: Sequence[int] = range(len(batch))  # those that can be read
-        self._events: Sequence[Event | _StandIn]
-        if isinstance(batch, SmallBatch) and not real:
-            names = batch.type.field_names
-            self._events = [
-                _StandIn(SimpleNamespace(**dict(zip(names, values, strict=True))), seq, time)
-                for seq, time, *values in zip(*batch.lists, strict=True)
-            ]
+        self._rows: Sequence[int] = range(batch.num_rows)  # those that can be read
+        small = isinstance(batch, SmallBatch) and not real
+        self._lists = lists_of(batch) if small and lists is None else lists
+        if self._lists is not None:
             return
         _, self._events, unreadable = batch.shared() if shared or batch.is_shared else batch.read()
         if unreadable:
@@ -72,7 +100,13 @@ class Objects:
             self._rows = sorted(set(self._rows).difference(self.unreadable))
 
     def __iter__(self) -> Iterator[tuple[int, Any, Header]]:
-        """Row, content and header; the header is one object, which changes."""
+        """Row, content and header; the header is one object, which changes, as does a stand-in."""
+        if (lists := self._lists) is None:
+            return self._real()
+        fill = _stand_ins(tuple(lists))
+        return fill(SimpleNamespace(), self._header, self._rows, *lists.values())
+
+    def _real(self) -> Iterator[tuple[int, Any, Header]]:
         header = self._header
         for row, event in zip(self._rows, self._events, strict=True):
             header.seq, header.time = event.seq, event.time
@@ -82,11 +116,9 @@ class Objects:
         """The rows for which a predicate is true (True), or raises or cannot be asked (None)."""
         function = _function(predicate)
         found: dict[int, bool | None] = dict.fromkeys(self.unreadable)
-        header = self._header
-        for row, event in zip(self._rows, self._events, strict=True):  # a generator costs as much
-            header.seq, header.time = event.seq, event.time
+        for row, content, header in self:
             try:
-                if function(event.content, header):
+                if function(content, header):
                     found[row] = True
             except Exception:  # noqa: BLE001 - whatever the filter would raise
                 found[row] = None

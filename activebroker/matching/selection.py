@@ -8,7 +8,7 @@ import numpy as np
 from msgspec import Struct
 
 from activebroker.events import Batch
-from activebroker.events.slices import Rows, take_each
+from activebroker.events.slices import SHORT, Rows, take_each
 from activebroker.events.small_batch import Ints
 from activebroker.matching.assumptions import Assumptions, undecided
 from activebroker.matching.chunk import Chunk, taken
@@ -98,64 +98,70 @@ class Wanted(Struct, gc=False):
 
     interest: Interest
     names: Collection[str]
-    rows: Rows
+    rows: Rows  # a list, if they are `SHORT`
     certain: bool
+    decided: bool = True  # all of these rows are sent; else the interest has more to ask
 
-    @property
-    def decided(self) -> bool:
-        """Whether all of these rows are sent; else the interest has more to ask."""
-        its = self.interest
-        asks_more = its.tracked or its.keys or its.onward != EVERYTHING.onward
-        return its.predicate is not None and not asks_more
+
+class _Group:
+    """The subscribers with one interest."""
+
+    __slots__ = ("certain", "decided", "interest", "names")
+
+    def __init__(self, interest: Interest) -> None:
+        self.interest, self.certain = interest, interest.certain
+        self.names: dict[str, None] = {}
+        asks_more = interest.tracked or interest.keys or interest.onward != EVERYTHING.onward
+        self.decided = interest.predicate is not None and not asks_more
 
 
 class Audience:
     """Subscribers by their interests. Those with equal interests share one selection."""
 
     def __init__(self) -> None:
-        self._interests: dict[str, Interest] = {}
-        self._names: dict[Interest, dict[str, None]] = {}
-        self._index: Index[Interest] = Index()
-        self._assuming: dict[Assumptions, dict[Interest, None]] = {}
+        self._by_name: dict[str, _Group] = {}
+        self._groups: dict[Interest, _Group] = {}
+        self._index: Index[_Group] = Index()
+        self._assuming: dict[Assumptions, dict[_Group, None]] = {}
 
     def add(self, name: str, interest: Interest) -> None:
         """Note what a subscriber wants from now on."""
-        if self._interests.get(name) == interest:
-            return
-        self.remove(name)
-        self._interests[name] = interest
-        if interest not in self._names:
-            self._index.add(interest, _sufficient(interest))
+        if (group := self._groups.get(interest)) is None:
+            group = self._groups[interest] = _Group(interest)
+            self._index.add(group, _sufficient(interest))
             if interest.assumes:
-                self._assuming.setdefault(interest.assumes, {})[interest] = None
-        self._names.setdefault(interest, {})[name] = None
+                self._assuming.setdefault(interest.assumes, {})[group] = None
+        if name not in group.names:
+            self.remove(name)
+            self._by_name[name], group.names[name] = group, None
 
     def remove(self, name: str) -> None:
-        if (interest := self._interests.pop(name, None)) is not None:
-            del self._names[interest][name]
-            if not self._names[interest]:
-                del self._names[interest]
-                self._index.remove(interest)
-                if interest.assumes:
-                    del self._assuming[interest.assumes][interest]
-                    if not self._assuming[interest.assumes]:
-                        del self._assuming[interest.assumes]
+        if (group := self._by_name.pop(name, None)) is not None:
+            del group.names[name]
+            if not group.names:
+                del self._groups[group.interest]
+                self._index.remove(group)
+                if assumes := group.interest.assumes:
+                    del self._assuming[assumes][group]
+                    if not self._assuming[assumes]:
+                        del self._assuming[assumes]
 
     def find(self, chunk: Chunk, shared: bool = False) -> list[Wanted]:
         """Who wants which rows of a chunk. `shared`: filters in this process look at the same
         objects."""
-        found = self._index.select(chunk.batch, shared)
-        for assumptions, interests in self._assuming.items():
-            if undecided(chunk.batch.type, assumptions):
-                found |= dict.fromkeys(interests, Selected(range(len(chunk.batch)), False))
-        if EVERYTHING in found:
-            found[EVERYTHING] = Selected(found[EVERYTHING].rows, chunk.certain)
-        typed, names = not chunk.batch.type.untyped, self._names
-        return [
-            Wanted(
-                interest, names[interest], each.rows, each.certain and interest.certain and typed
-            )
-            for interest, each in found.items()
+        batch, wanted = chunk.batch, []
+        typed, (short, rest) = not batch.type.untyped, self._index.split(batch, shared)
+        for assumptions, groups in self._assuming.items():
+            if undecided(batch.type, assumptions):
+                rest |= dict.fromkeys(groups, Selected(range(len(batch)), False))
+        for group, each in rest.items():
+            short.pop(group, None)
+            rows = list(map(int, each.rows)) if len(each.rows) <= SHORT else each.rows
+            sure = chunk.certain if group.interest == EVERYTHING else each.certain and group.certain
+            wanted.append(Wanted(group.interest, group.names, rows, sure and typed, group.decided))
+        return wanted + [
+            Wanted(group.interest, group.names, rows, group.certain and typed, group.decided)
+            for group, rows in short.items()
         ]
 
 

@@ -80,6 +80,8 @@ def eager(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runs, "FEW", 1)
     monkeypatch.setattr(operands, "FEW_ROWS", 1)
     monkeypatch.setattr("activebroker.matching.index.SKIPPED", 5)
+    monkeypatch.setattr("activebroker.matching.index.TICK", 20)
+    monkeypatch.setattr("activebroker.matching.index.SHORT", 8)
     monkeypatch.setattr(tree, "COMMON", 2)
     monkeypatch.setattr(lookups, "FEW_TEXTS", 3)
 
@@ -141,7 +143,16 @@ def wrong_by_topic(seed: int) -> str | None:
 
 def wrong_on_batch(each: Index[int], filed: dict[int, Predicate], batch: Batch) -> str | None:
     """Each row that is true or raises is selected; no other, unless the columns cannot tell."""
-    found, events = each.select(batch), batch.events()
+    found, (short, split) = each.select(batch), each.split(batch)
+    split |= {key: Selected(rows, True) for key, rows in short.items()}
+    plain = [{k: (list(s.rows), s.certain) for k, s in one.items()} for one in (found, split)]
+    if plain[0] != plain[1] and (wrong := wrong_in(split, filed, batch)):
+        return f"in lists: {wrong}"
+    return wrong_in(found, filed, batch)
+
+
+def wrong_in(found: dict[int, Selected], filed: dict[int, Predicate], batch: Batch) -> str | None:
+    events = batch.events()
     if not found.keys() <= filed.keys():
         return "a predicate that was removed"
     reads = [reader(event, batch.type) for event in events]
