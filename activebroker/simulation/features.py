@@ -65,6 +65,12 @@ class Feature(StrEnum):
     TABLE = auto()
     AS_OF = auto()
     TABLE_KEYS = auto()  # that go upstream
+    # Many subscribers
+    SHARED_STREAM = auto()
+    WHERE = auto()  # subscriptions with a predicate
+    FOLDED = auto()  # exact filters
+    UNDECIDED = auto()  # rows, on which such a filter raises
+    LAGGING = auto()  # a subscriber leaves a shared stream, and returns
 
 
 F = Feature
@@ -96,6 +102,10 @@ PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.07) | {
     F.KEY_FUNCTION: 0.05,
     F.TABLE: 0.12,
     F.TABLE_KEYS: 0.12,
+    F.SHARED_STREAM: 0.4,
+    F.WHERE: 0.12,
+    F.FOLDED: 0.15,
+    F.LAGGING: 0.12,
 }
 NEEDS: dict[Feature, tuple[Feature, ...]] = {
     F.REPLAY: (F.LOG,),
@@ -111,6 +121,10 @@ NEEDS: dict[Feature, tuple[Feature, ...]] = {
     F.KEY_FUNCTION: (F.EVENT_TIME,),
     F.AS_OF: (F.TABLE,),
     F.TABLE_KEYS: (F.TABLE,),
+    F.WHERE: (F.SHARED_STREAM,),
+    F.FOLDED: (F.SHARED_STREAM,),
+    F.UNDECIDED: (F.FOLDED, F.SHARED_STREAM),
+    F.LAGGING: (F.SHARED_STREAM,),
 }
 # From here on, features have a random stream of their own: one more changes only the jobs with it.
 OWN_STREAM = list(Feature).index(F.MAP)

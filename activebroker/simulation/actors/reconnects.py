@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Generator
 
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, Unreachable
-from activebroker.matching import EVERYTHING
 from activebroker.node.effects import Legacy
 from activebroker.node.inputs import InletOpened
 from activebroker.node.program import Answer, Ask
@@ -149,7 +148,7 @@ class _Subscriber:
     def __init__(self, consumer: Consumer) -> None:
         self.consumer = consumer
         self.channel, self.inlet = consumer.channel.name, consumer.inlet
-        self.interest, self.since = EVERYTHING, consumer.since
+        self.interest, self.since = consumer.interest, consumer.since
 
     @property
     def ended(self) -> bool:

@@ -58,8 +58,14 @@ class Losses:
             return 0
         is_unmarked = reader.has_switched and own.host in self._world.deaths
         # A numbered batch is acknowledged without the subscriptions of its own channel.
-        is_unsent = own.name == BATCHES and not reader.depth and self.was_away(own)
+        is_unsent = own.name == BATCHES and reader.reads_root and self.was_away(own)
+        is_unsent |= self.has_lost_filter(reader, own)
         return self.allowance.gaps(reader.consumer, own.name) + is_unmarked + is_unsent
+
+    def has_lost_filter(self, reader: Reader, own: Publisher) -> bool:
+        """Whether a narrow subscriber's filter ran at a supplier that has lost the fabric."""
+        is_beside = reader.narrow is not None and reader.narrow.by == "supplier"
+        return is_beside and not reader.depth and own.host in self._world.deaths
 
     def was_away(self, own: Publisher) -> bool:
         """Whether its node may have been lost. A source may have run anywhere."""
@@ -78,7 +84,8 @@ class Losses:
         of a supplier that was lost together with a filter."""
         deaths = self._world.deaths
         is_unmarked = bool(reader.depth) and own.host in deaths and len(deaths) > 1
-        has_rejoined = reader.consumer and reader.consumer.gaps and not reader.depth
+        has_rejoined = reader.consumer and reader.consumer.gaps and reader.reads_root
+        has_rejoined = has_rejoined or self.has_lost_filter(reader, own)
         has_rejoined = has_rejoined or self.excuse(own) is Excuse.AT_SUPPLIER
         may = (reader.has_switched and (own.supplier is None or is_unmarked)) or (
             has_rejoined and own.name == BATCHES

@@ -36,6 +36,7 @@ from activebroker.simulation.model.job import (
     RIGHT,
     Job,
     Link,
+    Narrow,
 )
 from activebroker.simulation.model.scenario import Step
 from activebroker.simulation.world.seats import WorkerCrash
@@ -54,6 +55,7 @@ class Chain:
     def __init__(self, programs: Programs, job: Job, suppliers: list[str]) -> None:
         self.job, self.links = job, job.links
         self.channels: dict[str, Channel] = {}
+        self.narrow: dict[str, Narrow] = {}  # the exact filters beside the chain, by channel
         self.depth = 0  # so many links are derived
         self.switched = 0  # the depth at which a subscription has asked to switch
         # By kind, the latest version that was asked for, and the latest whose call has returned.
@@ -282,7 +284,10 @@ class Chain:
 
     def read_letters(self) -> Script[None]:
         for link in self.links[: self.depth]:
-            self.letters[link.kind] = yield from self._read_letters(link)
+            self.letters[link.kind] = yield from self._read_letters(link.kind, link.fails)
+        for name, narrow in self.narrow.items():
+            if narrow.raises and not self._world.era:
+                self.letters[name] = yield from self._read_letters(name, False)
 
     def read_results(self) -> Script[None]:
         yield from self.read_letters()
@@ -292,15 +297,15 @@ class Chain:
             replicas.hear(News(base, tuple((False, each) for each in entries)))
             self.total = replicas.values["total"]
 
-    def _read_letters(self, link: Link) -> Script[list[str]]:
+    def _read_letters(self, name: str, may_mend: bool) -> Script[list[str]]:
         after, traces = 0, list[str]()
         while True:
-            page = yield from self._programs.insist(ReadLetters(link.kind, after))
+            page = yield from self._programs.insist(ReadLetters(name, after))
             if page is None or not page.letters:
                 return traces
             after = page.letters[-1].number
             # After a recovery, the event of such a letter has succeeded.
-            letters = (e for e in page.letters if not (link.fails and e.number in page.doubted))
+            letters = (e for e in page.letters if not (may_mend and e.number in page.doubted))
             traces += (trace for each in letters for trace in _traces_in(each, page))
 
 

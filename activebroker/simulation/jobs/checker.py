@@ -10,7 +10,14 @@ from activebroker.simulation.checks.allowance import Excuse
 from activebroker.simulation.checks.delivery import compare
 from activebroker.simulation.jobs.allowance import Losses
 from activebroker.simulation.jobs.chain import NO_EVENT, Chain
-from activebroker.simulation.jobs.filters import POISONED, TIMER, UNWANTED, WRONG_TIME, as_reading
+from activebroker.simulation.jobs.filters import (
+    POISONED,
+    TIMER,
+    UNDECIDED,
+    UNWANTED,
+    WRONG_TIME,
+    as_reading,
+)
 from activebroker.simulation.jobs.functions import ROWS
 from activebroker.simulation.jobs.oracle import Expected, Row, expect, grouped, origins_of
 from activebroker.simulation.jobs.publishers import Origin, Publishers
@@ -130,6 +137,7 @@ class Checker:
         self._world.counts["events checked"] += len(got)
         if self._is_known(reader.depth):
             yield from self._compared(reader, got)
+            yield from self._undecided(reader)
         else:
             yield from self._accounted(reader, got)
 
@@ -144,7 +152,7 @@ class Checker:
 
         is_right = reader.consumer is not None and reader.consumer.channel.name == RIGHT
         rows = self._published(RIGHT) if is_right else self._expected[reader.depth].rows
-        came, due = grouped(got, lane), grouped(rows, lane)
+        came, due = grouped(got, lane), grouped((e for e in rows if reader.wants(e.group)), lane)
         for key in due | came:
             if wrong := self._lane(reader, came.get(key, []), due.get(key, [])):
                 yield wrong
@@ -173,7 +181,7 @@ class Checker:
 
     def _accounted(self, reader: Reader, got: list[Row]) -> Iterator[str]:
         """Of results that are not known: each event that cannot be lost is in one of them."""
-        due = self._expected[reader.depth].rows
+        due = [row for row in self._expected[reader.depth].rows if reader.wants(row.group)]
         if Counter(row[:4] for row in got) == Counter(row[:4] for row in due):
             return
         self._losses.allowance.use(self._losses.excuse(self.lossy[0]))
@@ -202,7 +210,7 @@ class Checker:
         origins = self._origins(row.trace)
         if self._losses.gaps(reader, origins[0].publisher) and not any(e.is_last for e in origins):
             return False
-        if reader.consumer and not reader.depth and self._losses.is_cut(origins[0].publisher):
+        if reader.consumer and reader.reads_root and self._losses.is_cut(origins[0].publisher):
             return False  # a flush does not wait for the subscriptions of its own channel
         return self._is_owed(reader, row) and not any(map(self._losses.may_lack, origins))
 
@@ -238,6 +246,20 @@ class Checker:
         lacking = sorted(trace for trace in must - set(letters) if not self._is_lossy(trace))
         if lacking and self._is_over:
             yield f"letters: {link.kind} lacks {lacking}"
+
+    def _undecided(self, reader: Reader) -> Iterator[str]:
+        """Each event on which an exact filter raises is a dead letter, once."""
+        name = reader.consumer.channel.name if reader.consumer else ""
+        if name not in self._chain.narrow or name not in self._chain.letters:
+            return
+        got = Counter(self._chain.letters[name])
+        due = Counter(e.trace for e in self._expected[reader.depth].rows if e.group == UNDECIDED)
+        self._world.counts["undecided rows"] += len(got & due)
+        for trace in (got - due) + (due - got) if self._is_over else got - due:
+            lost = (self._losses.has_lost_filter(reader, e.publisher) for e in self._origins(trace))
+            is_report = trace.startswith(NO_EVENT) and self._world.costly
+            if not (is_report or self._is_lossy(trace) or any(lost)):
+                yield f"letters: its filter has {got[trace]} for {trace}"
 
     def _mixes_losses(self, kind: str) -> bool:
         """Whether what one supplier has lost may change a link's marks for the others."""

@@ -25,6 +25,7 @@ TIMER = 10_000  # what a timer adds to a count
 # Gates, counted from a filter's first: those below are wanted from the version of that number on.
 UNWANTED, POISON = 8, 9
 POISONED = 7  # the group of the events on which a filter fails
+UNDECIDED = 3  # and of those on which an exact predicate raises
 
 
 def first_gate(kind: Kind) -> int:
@@ -195,6 +196,18 @@ class Mirror(FIFOFilter):
     def enqueue(self, event: Event) -> None:
         self.seen += 1
         super().enqueue(event)
+
+
+class OfGroup(FIFOFilter):
+    """The exact filter of a narrow subscriber."""
+
+    def __init__(self, group: int, raises: bool) -> None:
+        self.group, self.raises = group, raises
+
+    def enqueue(self, event: Event) -> None:
+        group = event.content.group
+        if (not self.raises or 6 // (UNDECIDED - group) != 0) and group in (0, self.group):
+            super().enqueue(event)
 
 
 class Adapter(FIFOFilter):

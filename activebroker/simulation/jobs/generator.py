@@ -19,8 +19,18 @@ from activebroker.simulation.model.job import (
     Job,
     Kind,
     Link,
+    Narrow,
 )
-from activebroker.simulation.model.scenario import Do, Fault, FaultKind, Options, Scenario, Step
+from activebroker.simulation.model.scenario import (
+    SINK_NAMES,
+    SOURCE_NAMES,
+    Do,
+    Fault,
+    FaultKind,
+    Options,
+    Scenario,
+    Step,
+)
 from activebroker.simulation.model.systems import FAULTY, NARROWS, SPARSE
 from activebroker.simulation.scenarios.generator import AIMS
 from activebroker.simulation.world.registrars import LEADER
@@ -54,6 +64,8 @@ STEPS: dict[Feature, tuple[Do, ...]] = {
     F.MEMBERS: ("publish", "revoke"),
     F.CONSUMER_GROUP: ("join group", "join group", "join group", "leave group", "commit"),
     F.TABLE: ("change table", "move table", "move table"),
+    F.WHERE: ("publish", "unsubscribe"),
+    F.FOLDED: ("publish", "move narrow", "unsubscribe", "status"),
 }
 
 
@@ -83,7 +95,26 @@ def draw_job(
         feed, keeper = rng.choice(["supplier", *feeds, *feeds]), rng.randrange(64)
         job = replace(job, blooms=keeper % 3 == 0)
         job = replace(job, feed=feed, keeper=keeper, compacts=rng.random() < 0.2)
+    if F.SHARED_STREAM in features:
+        job = replace(job, crowd=_crowd(rng, features))
+        options = replace(options, shared_from=rng.choice((1, 2)) if job.crowd else 1)
     return Scenario(seed, options, *_Schedule(rng, features, options).draw(), job)
+
+
+def _crowd(rng: random.Random, features: frozenset[Feature]) -> tuple[Narrow, ...]:
+    """Its subscribers read one channel, most of them in one process."""
+    pick, has = rng.choice, features.__contains__
+    ways: list[Any] = [pick(("supplier", "broker"))] * pick((2, 2, 3)) * has(F.FOLDED)
+    ways += ["where"] * 2 * (has(F.WHERE) or (has(F.LAGGING) and not ways))
+    depth, place = pick((0, rng.randrange(64))), rng.randrange(64)
+    hosts = [pick(("", "", "", SOURCE_NAMES[0]))] * 5 + [SINK_NAMES[0]]
+    crowd = [Narrow(1 + n % 3, by, depth, place, pick(hosts)) for n, by in enumerate(ways)]
+    if has(F.UNDECIDED):
+        crowd[0] = replace(crowd[0], raises=True)
+    if has(F.LAGGING):
+        slow = rng.randrange(len(crowd))
+        crowd[slow] = replace(crowd[slow], pace=pick((0.02, 0.1, 0.3)))
+    return tuple(crowd)
 
 
 def _options(rng: random.Random, features: frozenset[Feature]) -> Options:

@@ -12,7 +12,7 @@ from activebroker.core.timeouts import LOST_AFTER
 from activebroker.node.dataplane.block_cache import SWEEP
 from activebroker.node.dataplane.state_transfer import AHEAD
 from activebroker.protocol.members import BROKER, DERIVE, PUBLISH, SUBSCRIBE, Invited, Revoke
-from activebroker.protocol.requests import CloseChannel
+from activebroker.protocol.requests import CloseChannel, ReportStatus
 from activebroker.protocol.roles import RelayRole
 from activebroker.simulation.actors.consumer_groups import Groups
 from activebroker.simulation.actors.faults import Faults
@@ -60,6 +60,7 @@ BY_COUNTS = {
     F.WORKERS: "workers killed",
     F.CONSUMER_GROUP: "events handed to members",
     F.TABLE: "lookups checked",
+    F.UNDECIDED: "undecided rows",
 }
 
 
@@ -162,11 +163,15 @@ class Play:
             "revoke": self._revoke,
             "change table": self._table.change,
             "move table": self._table.move,
+            "move narrow": readers.move_narrow,
+            "status": lambda _: self._programs.attempt(ReportStatus()),
         }
         if step.do in scripts:
             self._programs.start(scripts[step.do](step))
         elif step.do in Groups.STEPS:
             self._groups.do(step)
+        elif step.do == "unsubscribe":
+            readers.unsubscribe(step)
         elif step.do == "fail server":
             self._fail_server(step)
         else:
@@ -330,6 +335,9 @@ class Play:
             F.ASYNC: any(each.awaits for each in links),
             F.KEY_FUNCTION: any(each.by_function for each in links),
             F.AS_OF: any(each.reads == "as of" for each in links),
+            F.WHERE: any(
+                e.narrow.by == "where" and e.batches() for e in self._readers.all if e.narrow
+            ),
             F.SLOW: world.slow,
             F.LEASE: world.options.lease,
         }

@@ -9,16 +9,17 @@ from dataclasses import dataclass
 from activebroker.core.combinations import Feature as Property
 from activebroker.core.combinations import combine
 from activebroker.directory.access.permissions import FIRST_INLET
-from activebroker.directory.model.parts import CONSUMER
+from activebroker.directory.model.parts import CONSUMER, SUPPLIER
 from activebroker.events import Batch
 from activebroker.filters.shipping.signed_envelope import signed
+from activebroker.matching import EVERYTHING, Interest
 from activebroker.node.inputs import InletClosed
 from activebroker.protocol.requests import Derive, Move, Subscribe, SwitchChannel, Unsubscribe
 from activebroker.protocol.specs import Since
 from activebroker.simulation.features import Feature
 from activebroker.simulation.jobs import code
 from activebroker.simulation.jobs.chain import Chain
-from activebroker.simulation.jobs.filters import WRONG_TIME, Mirror, as_reading
+from activebroker.simulation.jobs.filters import READING, WRONG_TIME, Mirror, OfGroup, as_reading
 from activebroker.simulation.jobs.programs import (
     AGAIN,
     OWNER,
@@ -29,10 +30,20 @@ from activebroker.simulation.jobs.programs import (
 )
 from activebroker.simulation.jobs.publishers import LAST_TIME, connector
 from activebroker.simulation.model.filters import KEY
-from activebroker.simulation.model.job import BATCHES, JOINS, MEMBER, MEMBERS_HOST, RIGHT, SOURCE
+from activebroker.simulation.model.job import (
+    BATCHES,
+    JOINS,
+    MEMBER,
+    MEMBERS_HOST,
+    RIGHT,
+    SOURCE,
+    Narrow,
+)
 from activebroker.simulation.model.scenario import SINK_NAMES, Step
 from activebroker.simulation.model.systems import Store
 from activebroker.simulation.world.user_records import Consumer
+from activebroker.simulation.world.users import pick
+from predicate_extract import Predicate
 
 SINK, MIRROR = "out", "mirror"
 ALWAYS = -math.inf
@@ -47,8 +58,16 @@ class Reader:
     since: float
     batches: Callable[[], list[Batch]]
     consumer: Consumer | None = None
+    narrow: Narrow | None = None
     has_switched: bool = False
     _before_last: int = 0  # so many batches are known to have none of the last events
+
+    @property
+    def reads_root(self) -> bool:
+        return not self.depth and (self.narrow is None or self.narrow.by == "where")
+
+    def wants(self, group: int) -> bool:
+        return self.narrow is None or group in (0, self.narrow.group)
 
     def has_last(self) -> bool:
         """Whether it has something of the events that were published after all faults."""
@@ -96,6 +115,18 @@ class Readers:
         if switches:
             allowed = [combine(Property.SWITCH, *each.properties) for each in chain.links]
             self._switching = yield from self._subscribe(OWNER, [*allowed, False].index(False))
+        for number, narrow in enumerate(self._job.crowd):
+            depth, name = narrow.depth % (chain.depth + 1), ""
+            depth -= chain.type_at(depth) is not READING
+            if narrow.by != "where":
+                name = f"narrow{number}"
+                envelope = code.plain((OfGroup, narrow.group, narrow.raises), READING)
+                at = SUPPLIER if narrow.by == "supplier" else chain.brokers(narrow.place)[0]
+                yield from chain.add(Derive(chain.name_at(depth), name, envelope, at, ""))
+                chain.narrow[name] = narrow
+            yield from self._subscribe(
+                narrow.host or self._last_host, depth, name=name, narrow=narrow
+            )
 
     def open_last(self) -> Script[None]:
         """Those at the end of the chain. A replay waits only for the first."""
@@ -115,7 +146,8 @@ class Readers:
     def ensure_one(self) -> Script[None]:
         """Somebody has to see the last events."""
         depth = self._chain.depth
-        if not any(each.depth == depth and each.consumer and each.has_stayed for each in self.all):
+        wide = (each for each in self.all if each.consumer and not each.narrow)
+        if not any(each.depth == depth and each.has_stayed for each in wide):
             yield from self._subscribe(OWNER, depth, is_late=True)
 
     def subscribe(self, step: Step) -> Script[None]:
@@ -126,16 +158,27 @@ class Readers:
         yield from self._subscribe(host, depth, not is_past, Since(0) if is_past else None)
 
     def _subscribe(
-        self, at: str, depth: int, is_late: bool = False, since: Since | None = None, name: str = ""
+        self,
+        at: str,
+        depth: int,
+        is_late: bool = False,
+        since: Since | None = None,
+        name: str = "",
+        narrow: Narrow | None = None,
     ) -> Script[Reader]:
         name, world = name or self._chain.name_at(depth), self._world
+        pace, interest = (narrow or world.options).pace or None, EVERYTHING
+        if narrow and narrow.by == "where":
+            interest = Interest(Predicate.parse(f"group IN (0, {narrow.group})").to_json())
         while True:
             host, inlet = (
                 (yield from self._programs.host(at)),
                 FIRST_INLET + self._users.new_inlet(),
             )
-            intake = host.open_inlet(inlet, world.options.pace or None, since is not None)
-            answer = yield from self._programs.ask(host, Subscribe(name, "", inlet, since))
+            intake = host.open_inlet(inlet, pace, since is not None)
+            answer = yield from self._programs.ask(
+                host, Subscribe(name, "", inlet, since, interest)
+            )
             if succeeded(answer) and host.alive:
                 break
             host.give(InletClosed(inlet))
@@ -143,6 +186,7 @@ class Readers:
             is_late = since is None  # that attempt may have started a replay
             yield AGAIN
         consumer = Consumer(self._chain.channels[name], host, inlet, intake, True, since=since)
+        consumer.interest = interest
         # After a restart, only a supplier that was open waits for its former subscriptions.
         consumer.strangers = {BATCHES, *(f"{SOURCE}/p{n}" for n in range(world.options.partitions))}
         self._users.consumers.append(consumer)
@@ -150,7 +194,9 @@ class Readers:
             f"consumer {len(self.all)} of {name} at {at}",
             world.env.now if is_late else ALWAYS,
         )
-        self.all.append(reader := Reader(who, depth, began, lambda: intake.batches, consumer))
+        self.all.append(
+            reader := Reader(who, depth, began, lambda: intake.batches, consumer, narrow)
+        )
         return reader
 
     def _logged(self) -> list[Batch]:
@@ -192,3 +238,13 @@ class Readers:
         if SINK in self._chain.channels and not self._job.in_programs:
             (to,) = self._chain.brokers(step.place)
             yield from self._programs.attempt(Move(SINK, to, "", self._world.options.patience))
+
+    def move_narrow(self, step: Step) -> Script[None]:
+        if name := pick(list(self._chain.narrow), step.object):
+            (to,) = self._chain.brokers(step.place)
+            yield from self._programs.attempt(Move(name, to, "", self._world.options.patience))
+
+    def unsubscribe(self, step: Step) -> None:
+        own = pick([e.consumer for e in self.all if e.narrow and e.has_stayed], step.object)
+        if own and is_ready(own.host):
+            self._users.leave(own)

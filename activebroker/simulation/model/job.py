@@ -95,6 +95,19 @@ class Link:
 
 
 @dataclass(frozen=True, slots=True)
+class Narrow:
+    """A subscriber beside the chain. It wants one group, and group 0, which has the last events."""
+
+    group: int = 1
+    by: Literal["where", "supplier", "broker"] = "where"  # or the place of its exact filter
+    depth: int = 0  # counts modulo the channels of the chain
+    place: int = 0  # of a broker
+    host: str = ""  # by default, that of the last consumer
+    raises: bool = False  # its filter does, on the group `UNDECIDED`
+    pace: float = 0.0  # seconds for a batch
+
+
+@dataclass(frozen=True, slots=True)
 class Job:
     """The rest of it is in the scenario's options and steps."""
 
@@ -111,6 +124,7 @@ class Job:
     keeper: int = 0  # their place
     compacts: bool = False  # their rows are large
     blooms: bool = False  # their keys go upstream as a Bloom filter, however few they are
+    crowd: tuple[Narrow, ...] = ()
 
     @property
     def tables(self) -> list[str]:

@@ -71,6 +71,8 @@ Do = Literal[
     "move sink",
     "change table",
     "move table",
+    "move narrow",
+    "status",
 ]
 
 FaultKind = Literal[
@@ -135,6 +137,7 @@ class Options:
     dying: float = 0.0  # that a worker process dies at a job; 0: filters run in threads
     cost: float = 0.0  # seconds that a filter which counts or groups takes for an event
     burst: int = 1  # times the events that a step publishes
+    shared_from: int = 0  # so many flows to one node share a stream; 0: as usual
 
     @property
     def brief(self) -> float:

@@ -138,6 +138,8 @@ def _with(scenario: Scenario, part: Part, items: tuple[Any, ...]) -> Scenario:
 def _simpler_jobs(job: Job) -> Iterator[Job]:
     for at in range(len(job.links)):
         yield replace(job, links=(*job.links[:at], *job.links[at + 1 :]))
+    for at in range(len(job.crowd)):
+        yield replace(job, crowd=(*job.crowd[:at], *job.crowd[at + 1 :]))
     for each in fields(Job):
         yield from _simpler(job, each.name)
     for (at, link), each in product(enumerate(job.links), fields(Link)):

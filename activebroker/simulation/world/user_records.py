@@ -6,6 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from activebroker.filters import FIFOFilter
+from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.specs import Since
 from activebroker.simulation.model.expected_contents import Content
 from activebroker.simulation.model.handles import Intake, Supply
@@ -103,6 +104,7 @@ class Consumer:
     first: dict[str, int] = field(default_factory=dict)
     last: dict[str, int] | None = None
     since: Since | None = None  # where it begins in a log
+    interest: Interest = EVERYTHING
 
     @property
     def there(self) -> bool:
