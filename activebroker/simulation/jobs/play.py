@@ -60,6 +60,8 @@ BY_COUNTS = {
     F.WORKERS: "workers killed",
     F.CONSUMER_GROUP: "events handed to members",
     F.TABLE: "lookups checked",
+    F.SHARED_STREAM: "shared deliveries",
+    F.LAGGING: "returns to a stream",
     F.UNDECIDED: "undecided rows",
 }
 

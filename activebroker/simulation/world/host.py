@@ -20,10 +20,12 @@ from activebroker.node.inputs import (
     BacklogTaken,
     BatchConsumed,
     BatchPublished,
+    FellBehind,
     FrameArrived,
     InletOpened,
     Input,
     RequestMade,
+    SharedConsumed,
     SupplierDrained,
     SyncAsked,
     TimerFired,
@@ -52,6 +54,7 @@ from activebroker.simulation.world.workers import Workers
 
 USER_REQUEST_TIMEOUT = 1000.0  # seconds: the directory's own, shorter timeout is what is tested
 SLOWED = 0.01  # seconds that a slowed host takes for a frame
+NO_FLOW = -1  # pays for the rows of a shared stream
 
 
 NOTHING = Legacy("")  # is left by a process that has not departed yet
@@ -145,6 +148,7 @@ class Host:
         self._tick_at = 0.0  # when the node wants its tick, and when it gets it: then, or later
         self._tick_given = 0.0
         self._free_at: dict[int, float] = {}  # by inlet: when its consumer is free
+        self._has_left: dict[int, bool] = {}  # their stream, of the inlets that fell behind
         self._frame_free = 0.0
         self._waiting: list[tuple[int, Input]] = []  # while it hangs; frames first
 
@@ -353,6 +357,18 @@ class Host:
         head, buffers = frame
         return head, [edge_faults.NONSENSE] * len(buffers)
 
+    def _deliver_shared(self, effect: fx.DeliverShared) -> None:
+        """A consumer falls behind if it is still busy with earlier rows."""
+        world = self.world
+        world.counts["shared deliveries"] += 1
+        for inlet, rows in zip(effect.inlets, effect.rows, strict=True):
+            world.counts["returns to a stream"] += self._has_left.pop(inlet, False)
+            if self._free_at.get(inlet, 0.0) > world.env.now:
+                self._has_left[inlet] = False
+                self.post(FellBehind(inlet))
+            self._deliver(fx.Deliver(inlet, NO_FLOW, effect.batch.take(rows), 0))
+        world.soon(world.work_time(), lambda _: self.give(SharedConsumed(effect.ticket)))
+
     def _deliver(self, effect: fx.Deliver) -> None:
         world = self.world
         if (intake := self.intakes.get(effect.inlet)) is None:
@@ -363,12 +379,13 @@ class Host:
         intake.times.append(world.env.now)
         world.saw(self.name, effect)
         consumed = BatchConsumed(effect.inlet, effect.flow, effect.nbytes)
-        if intake.pace is None:
-            self.post(consumed)
-        else:
-            now = world.env.now
+        now = due = world.env.now
+        if intake.pace is not None:
             due = max(now, self._free_at.get(effect.inlet, 0.0)) + intake.pace
             self._free_at[effect.inlet] = due
+        if effect.flow != NO_FLOW:
+            if effect.inlet in self._has_left:
+                self._has_left[effect.inlet] = True
             world.soon(due - now, lambda _: self.give(consumed))
 
     def _advance(self, effect: fx.Advance) -> None:
@@ -487,6 +504,7 @@ def _by_workers(work: Callable[[Workers, Any], None]) -> Callable[[Host, Any], N
 _PERFORM: dict[type, Callable[[Host, Any], None]] = {
     fx.Transmit: Host._transmit,
     fx.Deliver: Host._deliver,
+    fx.DeliverShared: Host._deliver_shared,
     fx.Advance: Host._advance,
     fx.SwitchSubscription: lambda host, effect: host.switches.pop(effect.inlet)(),
     fx.EndSubscription: Host._end_subscription,
