@@ -6,6 +6,10 @@
 One process publishes events one by one, in ticks of 10 ms. Each is wanted by one of n subscriptions
 with callbacks, in another process. Latency is from the call that publishes to the callback. CPU
 time and resident memory are those of all processes, servers included. Every count is checked.
+
+"derive" runs the filters at the supplier, and "at-broker" at the broker. With the most
+subscriptions, each system also gets 20,000 events/s for twice as long. `--subscriptions 10000`
+takes minutes to set up.
 """
 
 from __future__ import annotations
@@ -36,8 +40,9 @@ from benchmarks.lib.tables import Figures
 
 TICK = 0.01  # seconds
 RATE = 10_000  # events a second
-OTHER_RATES = (2_500, 20_000)  # by default, for two systems with the most subscriptions
-OURS, SYSTEMS = ("derive", "where="), ("derive", "where=", "pyzmq", "NATS")
+LOW_RATE, HIGH_RATE = 2_500, 20_000  # by default, only with the most subscriptions
+OURS = ("derive", "where=", "at-broker")
+SYSTEMS = (*OURS, "pyzmq", "NATS")
 TIMEOUT = 300.0  # seconds for a process to answer
 
 
@@ -111,8 +116,9 @@ def consume(pipe: Connection, system: str, numbers: range, address: str, key: st
 
     def subscribe(channel: ab.Channel, name: str) -> None:
         take = latencies.callback(name)
-        if system == "derive":
-            channel.derive(lambda reading: reading.name == name).subscribe(
+        if system != "where=":
+            place = {"at": "broker"} if system == "at-broker" else {}
+            channel.derive(lambda reading: reading.name == name, **place).subscribe(
                 lambda e: take(e.content)
             )
         else:
@@ -265,7 +271,7 @@ def main() -> None:
     parser.add_argument("--rates", type=int, nargs="+", help="events a second, for all cells")
     parser.add_argument("--processes", type=int, default=1, help="that share the subscriptions")
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS)
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each cell")
+    parser.add_argument("--seconds", type=float, default=5.0, help="of a cell below 20,000/s")
     parser.add_argument("--json", type=Path)
     parser.add_argument("--plot", type=Path, default=FIGURES / "narrow-consumers.svg")
     options = parser.parse_args()
@@ -275,11 +281,14 @@ def main() -> None:
     cells: dict[tuple[str, int, int], Cell] = {}
     setups = [(system, count) for count in options.subscriptions for system in systems]
     for system, count in track(setups, "measuring", transient=True):
-        swept = count == max(options.subscriptions) and system in ("derive", "pyzmq")
+        rates = [RATE]
+        if count == max(options.subscriptions):
+            rates += [LOW_RATE, HIGH_RATE] if system in ("derive", "pyzmq") else [HIGH_RATE]
         with started(system, count, options.processes) as parties:
             measure(*parties, RATE // 2, 1.0)  # fills caches
-            for rate in options.rates or (RATE, *OTHER_RATES * swept):
-                cells[system, count, rate] = measure(*parties, rate, options.seconds)
+            for rate in options.rates or rates:
+                seconds = options.seconds * (2 if rate >= HIGH_RATE else 1)  # a backlog would show
+                cells[system, count, rate] = measure(*parties, rate, seconds)
     columns = "", "n", "events/s", "achieved", "p50, ms", "p99, ms", "CPU, µs an event", "MB"
     rows = [
         (
