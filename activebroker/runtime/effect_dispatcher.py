@@ -16,7 +16,7 @@ from activebroker.node.dataplane.stage.effect_failure import instead
 from activebroker.node.effects import Effect, Legacy
 from activebroker.node.execution.executor import MakeRunner
 from activebroker.node.execution.sink_writer import SinkWriter
-from activebroker.node.inputs import Input
+from activebroker.node.inputs import Input, SharedConsumed
 from activebroker.node.node import Node
 from activebroker.protocol.messages import FailuresReported
 from activebroker.protocol.roles import SinkRole
@@ -65,7 +65,7 @@ class EffectDispatcher:
         self.sources = SourceThreads(driver, key)
         self.supplies = Supplies()
         self.timers = Timers()
-        self.subscriptions = Subscriptions(registry, self.timers)
+        self.subscriptions = Subscriptions(registry, self.timers, post)
         self._writer = None if data is None else DataWriter(data, self.stages.blocks, post)
         self._helper = PortionHelper(helpers, key, registry, post)
         self.departed: Legacy | None = None  # what the node leaves to its successor
@@ -77,6 +77,8 @@ class EffectDispatcher:
                 self._transport.transmit(effect.peer, effect.address, effect.frames)
             case effects.Deliver():
                 self.subscriptions.deliver(effect)
+            case effects.DeliverShared():
+                self._deliver_shared(effect, node)
             case effects.Advance():
                 self.subscriptions.advance(effect)
             case effects.LoadStage(stage):
@@ -141,6 +143,10 @@ class EffectDispatcher:
     def failed(self, effect: Effect, node: Node, error: Exception) -> Sequence[Input]:
         """End the subscription or filter of an effect that could not be carried out. Returns the
         inputs that report it to the node. Raises the error if the effect was for neither."""
+        if isinstance(effect, effects.DeliverShared):
+            parts = [effects.Deliver(inlet, 0, effect.batch, 0) for inlet in effect.inlets]
+            ended = [input for part in parts for input in self.failed(part, node, error)]
+            return [*ended, SharedConsumed(effect.ticket)]
         told = instead(effect, node.plane.stages, error)
         if told is None:
             raise error
@@ -154,6 +160,15 @@ class EffectDispatcher:
         """The calls that end the threads of the parts, in order."""
         parts = self._writer, self.sources, self.stages, self._helper
         return [part.close for part in parts if part is not None]
+
+    def _deliver_shared(self, effect: effects.DeliverShared, node: Node) -> None:
+        for delivery in self.subscriptions.hand_out(effect):
+            try:
+                self.subscriptions.deliver(delivery)
+            except Exception as error:  # noqa: BLE001 - it ends this subscription alone
+                for input in self.failed(delivery, node, error):
+                    self._driver.post(input)
+        self._driver.post(SharedConsumed(effect.ticket))
 
     def _sink_writer(self, payload: Payload, envelope: Envelope, stage: StageSpec) -> SinkWriter:
         assert isinstance(stage.role, SinkRole)

@@ -8,12 +8,17 @@ import threading
 from collections.abc import Callable
 
 from activebroker.core.errors import DeadlineExceeded
-from activebroker.events import Batch, Event
+from activebroker.events import Event
 from activebroker.fabric.callbacks.signature import unawaited
 from activebroker.runtime import EventQueue
+from activebroker.runtime.consume.handout import Call, Handout
 from activebroker.runtime.threads.pool import POOL
 
 log = logging.getLogger(__name__)
+
+# What a callback may have outside its queue, where credit does not bound it.
+MOST_CALLS = 4
+MOST_BYTES = 64 << 10  # of a call
 
 
 class CallbackTask:
@@ -22,8 +27,7 @@ class CallbackTask:
     `timeout` returns how long to wait for the next event; `close` is called when the callback
     raises.
 
-    With many narrow subscriptions most batches are one event, for a callback that has nothing else
-    to do. The way through the queue would be a third of its cost, so it is handed over directly.
+    While the callback keeps up, a few rows of a batch skip its queue; see `Handout`.
     """
 
     def __init__(
@@ -39,15 +43,16 @@ class CallbackTask:
         self._close = close
         self._strand = POOL.strand()
         self._due = False
-        self._rests = False  # unless a run is due, it has had all events so far
-        self._lone: tuple[int, Batch, int] | None = None  # comes before all that is in the queue
+        self._rests = False  # unless a run is due, its queue is empty
+        self._accepted = self._finished = 0  # calls; each number has one writer
+        self._most_calls = MOST_CALLS if events.policy.when_slow == "block" else 1
+        self._most_rows = events.policy.keep
         self._thread: int | None = None  # the one in the callback
         self._over = False
         self._ended = threading.Event()
         self._failure: BaseException | None = None
-        events.attend, events.called = self._attend, True
-        if events.policy.when_slow == "block":
-            events.offer = self._offer
+        self._run_call = self._run  # bound once: a method for each event would be garbage
+        events.attend, events.called, events.offer = self._attend, True, self._offer
         self._attend()
 
     @property
@@ -70,37 +75,37 @@ class CallbackTask:
             raise failure
 
     def _attend(self) -> None:
-        # `_run` resets the flag before it looks, so it sees all that came before.
+        # `_call` resets the flag before it looks, so it sees all that came before.
         if not self._due:
             self._due = True
             self._strand.do(self._run)
 
-    def _offer(self, flow: int, batch: Batch, nbytes: int) -> bool:
-        # `_run` writes these two in the opposite order, so a run that has begun is never missed.
-        if self._due or not self._rests:
+    def _offer(self, handout: Handout, rows: list[int], nbytes: int) -> bool:
+        # `_call` writes these two in the opposite order, so a run that has begun is never missed.
+        # One that becomes due now waits for the pool's lock, and so comes after this call.
+        if self._due or not self._rests or self._accepted - self._finished >= self._most_calls:
             return False
-        self._rests, self._lone = False, (flow, batch, nbytes)
-        self._strand.do(self._run_lone)
+        if len(rows) > self._most_rows or nbytes > MOST_BYTES or self._over:
+            return False
+        self._accepted += 1
+        handout.add(self._strand, self._run_call, rows)
         return True
 
-    def _run(self) -> None:
-        self._rests = False
-        self._due = False
-        self._guard(self._call)
-
-    def _run_lone(self) -> None:
-        self._guard(self._call_lone)
-        if self._timeout() is None:
-            self._rests = not self._over
-        else:
-            self._attend()  # to wait that long
-
-    def _guard(self, call: Callable[[], bool]) -> None:
+    def _run(self, call: Call | None = None) -> None:
+        """Give the callback the events of a call, or else those of its queue."""
         if self._over:
             return
         self._thread = threading.get_ident()
         try:
-            self._over = call()
+            if call is None:
+                self._over = self._call()
+                return
+            for event in call.piece.read(call.first, call.end, self._queue.unreadable):
+                if (result := self._callback(event)) is not None and inspect.isawaitable(result):
+                    raise unawaited(self._callback, result)
+            self._finished += 1
+            if self._timeout() is not None:
+                self._attend()  # to wait that long
         except BaseException as failure:
             channel = self._queue.channel
             log.exception("the callback on channel %r gets no more events", channel)
@@ -112,32 +117,21 @@ class CallbackTask:
                 self._ended.set()
                 self._strand.end()
 
-    def _call_lone(self) -> bool:
-        """Call the callback for the event that was offered, if that is still to be done."""
-        if self._lone is not None:
-            (flow, batch, nbytes), self._lone = self._lone, None
-            self._queue.taken(flow, nbytes)
-            _, events, unreadable = batch.read()
-            if unreadable:
-                self._queue.unreadable(batch, unreadable)
-            elif (result := self._callback(events[0])) is not None and inspect.isawaitable(result):
-                raise unawaited(self._callback, result)
-        return False
-
     def _call(self) -> bool:
         """Call the callback for the events of a batch; return whether the stream has ended."""
+        self._rests = False
+        self._due = False
         queue, callback, timeout = self._queue, self._callback, self._timeout()
         # Events are built just before their calls. If those of all subscriptions waited as objects,
         # they would grow old together, and the garbage collector would take half of the time.
         fetched = queue.fetch()
-        self._call_lone()  # a run that closing has caused may come before the task for it
         while fetched:
             for event in queue.rows:
                 if (result := callback(event)) is not None and inspect.isawaitable(result):
                     raise unawaited(callback, result)
             fetched = bool(queue.ahead) and queue.fetch()
         if queue.release() and timeout is None:
-            self._rests = True
+            self._rests = not queue.has_gap  # which is reported before the next event
             return False
         if not queue.wait(timeout):
             return True

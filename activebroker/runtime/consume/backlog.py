@@ -86,6 +86,7 @@ class Backlog:
     """Batches in order; credit bounds them."""
 
     dropped = 0  # events
+    gap: Gap | None = None  # after all that waits
 
     def __init__(self) -> None:
         self._waiting: deque[QueuedBatch] = deque()
@@ -128,7 +129,6 @@ class DroppingBacklog(Backlog):
         self._newest = newest
         self._rows = 0
         self._bytes = 0
-        self._gap: Gap | None = None  # after all that waits
 
     def put(self, waiting: QueuedBatch) -> None:
         if self._newest:
@@ -136,7 +136,7 @@ class DroppingBacklog(Backlog):
             if len(waiting) > room:
                 waiting, dropped = waiting.split(room)
                 self._append(waiting)
-                self._gap = self._drop(dropped, self._gap)
+                self.gap = self._drop(dropped, self.gap)
             else:
                 self._append(waiting)
             return
@@ -156,12 +156,12 @@ class DroppingBacklog(Backlog):
         if self._waiting:
             gap, self._waiting[0].gap = self._waiting[0].gap, None
         else:
-            gap, self._gap = self._gap, None
+            gap, self.gap = self.gap, None
         return gap
 
     def _append(self, waiting: QueuedBatch) -> None:
         if len(waiting) > 0:
-            waiting.gap, self._gap = self._gap, None
+            waiting.gap, self.gap = self.gap, None
             self._waiting.append(waiting)
             self._rows += len(waiting)
             self._bytes += waiting.nbytes

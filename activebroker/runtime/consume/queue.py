@@ -24,13 +24,16 @@ from activebroker.node.dataplane.flow.window import STEP_SECONDS, TRICKLE_BYTES
 from activebroker.protocol.specs import Since
 from activebroker.runtime.condition import Condition
 from activebroker.runtime.consume.backlog import QueuedBatch, SlowPolicy, backlog_of
+from activebroker.runtime.consume.handout import Handout, Report
+from activebroker.runtime.threads.pool import POOL
 
 log = logging.getLogger(__name__)
 
 REPORT_BYTES = 512 << 10  # consumption is reported in steps of this many bytes
 REPORT_SECONDS = STEP_SECONDS / 2  # or of this time, if the consumer or its link is slow
 FIRST_ROWS = 16  # of a piece, and how much more each next one may have
-Report = Callable[[Batch, list[Unreadable]], None]
+SHARED = -1  # in place of a flow, for the rows of a shared stream: their credit is given back
+BEHIND_BYTES = 256 << 10  # of such rows
 
 
 class Reader(Protocol):
@@ -69,8 +72,10 @@ class EventQueue:
         self._early: list[tuple[Batch, list[Unreadable]]] = []  # lost before there was that
         self.attend: Callable[[], None] = lambda: None  # called when there is something new
         self.called = False  # a callback gets its events
-        # Of that callback: takes a batch of one event in place of the queue, if nothing waits here.
-        self.offer: Callable[[int, Batch, int], bool] | None = None
+        # These may take rows in place of the queue, if nothing waits here: for that callback, with
+        # their bytes, and for an HTTP stream, from a batch that many subscriptions share.
+        self.offer: Callable[[Handout, list[int], int], bool] | None = None
+        self.offer_rows: Callable[[Batch, list[int]], bool] | None = None
         self.unbounded = False  # credit is given back as events come
         self.reached = 0  # for a member of a group: all before this position has come
         self._takes = 0
@@ -80,6 +85,7 @@ class EventQueue:
         self._piece: Batch | None = None
         self._reset()
         self._unreported: dict[int, int] = {}
+        self._shared_in = self._shared_out = 0  # bytes that came by shared streams, and were taken
         self._reported_at = 0.0
         self._flow = self._unpaid = self._rows_ahead = 0  # of the batch in hand
         self._most_rows = FIRST_ROWS  # that the consumer takes in `REPORT_SECONDS`
@@ -96,6 +102,11 @@ class EventQueue:
     def dropped(self) -> int:
         """How many events were dropped."""
         return self._backlog.dropped
+
+    @property
+    def has_gap(self) -> bool:
+        """Whether events were dropped after all that waits, and that is not reported yet."""
+        return self._backlog.gap is not None
 
     @property
     def unreadable(self) -> Report:
@@ -122,8 +133,11 @@ class EventQueue:
     def put(self, flow: int, batch: Batch, nbytes: int, certain: bool = True) -> None:
         """Unless the batch is `certain`, its sender could not tell by columns whether all rows are
         wanted: they are asked as objects here."""
-        if certain and batch.num_rows == 1 and self.offer and self.offer(flow, batch, nbytes):
-            return
+        if certain and batch.num_rows == 1 and self.offer and flow != SHARED:
+            with POOL.lock:  # which also keeps the callback from reporting
+                if self.offer(Handout(batch), [0], nbytes):
+                    self._report(flow, nbytes)
+                    return
         if not certain and self.interest != EVERYTHING:
             objects = Objects(batch, real=True)
             answers = objects.answers(self.interest.whole)
@@ -132,16 +146,24 @@ class EventQueue:
                 (self.undecided or self.warn_once)(batch, row)
             batch = batch.take(sorted(answers))
         if not batch.num_rows:
-            self._consumed(flow, nbytes)
+            if flow != SHARED:
+                self._consumed(flow, nbytes)
             return
+        if flow == SHARED:
+            self._shared_in += nbytes
         with self._lock:
             self._backlog.put(QueuedBatch(flow, batch, nbytes, time.monotonic()))
             self._changed.notify_all()
         self.attend()
         if self.policy.drops:
             self._report(flow, nbytes)
-        elif self.unbounded:
+        elif self.unbounded and flow != SHARED:
             self._consumed(flow, nbytes)  # the node ignores what is reported twice
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether so many rows of shared streams wait that it needs credit of its own."""
+        return self._shared_in - self._shared_out > BEHIND_BYTES
 
     def warn_once(self, batch: Batch, row: int) -> None:
         """The event in this row comes only because the predicate raises."""
@@ -160,7 +182,7 @@ class EventQueue:
         with self._hand:  # the flows of the node before need no credit any more
             self._consumed = consumed
             self._unreported.clear()
-            self._unpaid = 0
+            self._unpaid *= self._flow == SHARED
 
     def end(self, error: ActiveBrokerError | None) -> None:
         """Nothing more comes; only the first call counts."""
@@ -200,20 +222,15 @@ class EventQueue:
                         return False
                     self.ahead += pieces(taken.batch)
                     self._flow, self._unpaid = taken.flow, taken.nbytes
-                    self._rows_ahead = len(taken)
+                    self._rows_ahead = taken.batch.num_rows
                 self._cut_piece()
                 self._piece, events, unreadable = self.ahead[0].read()
                 self.rows, piece = iter(events), self.ahead.popleft()
-                self._pay(len(piece))
+                self._pay(piece.num_rows)
                 if unreadable:
                     self.unreadable(piece, unreadable)
                 if events:
                     return True
-
-    def taken(self, flow: int, nbytes: int) -> None:
-        """The callback has taken a batch that it was offered."""
-        with self._hand:
-            self._report(flow, nbytes)
 
     def release(self) -> bool:
         """Drop the piece in hand, whose events are all taken; return whether the queue is `idle`.
@@ -323,7 +340,7 @@ class EventQueue:
             rows = len(self._piece)
             in_time = int(rows * REPORT_SECONDS / max(now - self._fetched_at, 1e-6))
             self._most_rows = max(1, min(in_time, max(FIRST_ROWS * rows, self._most_rows)))
-        if len(piece) > (most := self._most_rows):
+        if piece.num_rows > (most := self._most_rows):
             self.ahead[0] = piece.slice(most, len(piece) - most)
             self.ahead.appendleft(piece.slice(0, most))
         self._fetched_at = now if len(self.ahead) > 1 or self._backlog else None
@@ -336,6 +353,9 @@ class EventQueue:
             self._report(self._flow, nbytes)
 
     def _report(self, flow: int, nbytes: int) -> None:
+        if flow == SHARED:
+            self._shared_out += nbytes
+            return
         unreported = self._unreported.pop(flow, 0) + nbytes
         is_slow = unreported >= TRICKLE_BYTES or bool(self.ahead) or len(self._backlog) > FIRST_ROWS
         if unreported >= REPORT_BYTES or (

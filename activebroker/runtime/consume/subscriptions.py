@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 
 import numpy as np
 
 from activebroker.core.errors import ActiveBrokerError, SlowConsumer
 from activebroker.events import TypeRegistry
 from activebroker.events.positioned import PositionedBatch
-from activebroker.node.effects import Advance, Deliver, SwitchSubscription
-from activebroker.runtime.consume.queue import EventQueue
+from activebroker.events.slices import take_each
+from activebroker.node.effects import Advance, Deliver, DeliverShared, SwitchSubscription
+from activebroker.node.inputs import FellBehind, Input
+from activebroker.runtime.consume.handout import Handout
+from activebroker.runtime.consume.queue import SHARED, EventQueue
+from activebroker.runtime.threads.pool import POOL
 from activebroker.runtime.timers import Timers
 
 
@@ -18,10 +23,13 @@ class Subscriptions:
     """Fills the queues and ends them. A queue whose consumer may be cut off has a timer, whose key
     is its inlet."""
 
-    def __init__(self, registry: TypeRegistry, timers: Timers) -> None:
+    def __init__(
+        self, registry: TypeRegistry, timers: Timers, post: Callable[[Input], None]
+    ) -> None:
         self.queues: dict[int, EventQueue] = {}
         self._registry = registry
         self._timers = timers
+        self._post = post
 
     def deliver(self, effect: Deliver) -> None:
         if (queue := self.queues.get(effect.inlet)) is None:
@@ -34,8 +42,33 @@ class Subscriptions:
                 positions = np.delete(positions, [each.row for each in misfits])
             batch = PositionedBatch(batch, positions)
         queue.put(effect.flow, batch, effect.nbytes, effect.certain)
+        if effect.flow == SHARED and queue.is_behind:
+            self._post(FellBehind(effect.inlet))
         if queue.policy.disconnects and effect.inlet not in self._timers:
             self._timers.set(effect.inlet, queue.policy.patience)
+
+    def hand_out(self, effect: DeliverShared) -> list[Deliver]:
+        """Give their rows to the callbacks and HTTP streams that keep up. Returns the deliveries
+        for the other queues."""
+        batch, uncertain, queues = effect.batch, set(effect.uncertain), self.queues
+        row_bytes, handout, fitting = batch.nbytes // batch.num_rows, Handout(batch), None
+        inlets, selections = [], []
+        with POOL.lock:
+            for inlet, rows in zip(effect.inlets, effect.rows, strict=True):
+                if (queue := queues.get(inlet)) is None:
+                    continue
+                if inlet not in uncertain and (
+                    queue.type is fitting or batch.type.is_a(queue.type)
+                ):
+                    fitting = queue.type
+                    if queue.offer and queue.offer(handout, rows, row_bytes * len(rows)):
+                        continue
+                    if queue.offer_rows and queue.idle and queue.offer_rows(batch, rows):
+                        continue
+                inlets.append(inlet)
+                selections.append(rows)
+        parts = zip(inlets, take_each(batch, selections), strict=True)
+        return [Deliver(id, SHARED, part, part.nbytes, id not in uncertain) for id, part in parts]
 
     def advance(self, effect: Advance) -> None:
         if (queue := self.queues.get(effect.inlet)) is not None:

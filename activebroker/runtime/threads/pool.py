@@ -5,6 +5,8 @@ on its thread, so that what a filter opened there (a database connection, say) s
 are about as many threads as cores, however many strands there are. If a task runs long, the other
 strands of its thread move to another thread: so a filter that is stuck holds up others for `LONG`
 seconds, once.
+
+A *round* is one task with calls for many strands of a thread. The rules above hold for each call.
 """
 
 from __future__ import annotations
@@ -14,6 +16,8 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
+from functools import partial
+from typing import Any
 
 from activebroker.core.cores import usable_cores
 
@@ -23,6 +27,7 @@ LONG = 0.5  # seconds that a task may take while others wait for its thread
 THREADS = usable_cores() + 2  # two more, since tasks may wait for something
 
 Task = Callable[[], None]
+Round = deque[Any]  # of calls; each has a `strand`, and is made by `call.run(call)`
 
 
 class Strand:
@@ -39,6 +44,13 @@ class Strand:
         with self._pool.lock:
             self.thread.tasks.append((self, task))
             self.thread.wake()
+
+    def begin_round(self) -> Round:
+        """Queue a round on this strand's thread. The caller holds the pool's lock until it has
+        added all calls."""
+        self.thread.tasks.append((self, calls := deque()))
+        self.thread.wake()
+        return calls
 
     def end(self, task: Task = lambda: None) -> None:
         """Leave the thread after all that is queued, and this last task."""
@@ -61,7 +73,8 @@ class _Thread:
 
     def __init__(self, pool: ThreadPool) -> None:
         self.strands: dict[Strand, None] = {}
-        self.tasks: deque[tuple[Strand, Task]] = deque()
+        self.tasks: deque[tuple[Strand, Task | Round]] = deque()
+        self.calls: Round = deque()  # the rest of the round that has begun
         self._bell = threading.Lock()  # cheaper than a condition; each event may be a task
         self._bell.acquire()
         self._sleeps = False
@@ -86,9 +99,21 @@ class _Thread:
                 log.exception("a task failed that should not")
             del task  # else it would hold its filter in memory until the next task
 
+    def _call_all(self) -> None:
+        lock = self._pool.lock
+        while True:
+            with lock:
+                if not self.calls:
+                    return
+                call = self.calls.popleft()
+                self.running, self.since = call.strand, time.monotonic()
+            call.run(call)
+
     def _next(self) -> Task | None:
         while True:
             with self._pool.lock:
+                if self.calls:
+                    return self._call_all
                 while self.tasks and self.tasks[0][0].waits and not self.is_private:
                     if len(self.strands) > 1 and (own := self._pool._start()) is not None:
                         self._pool._move([self.tasks[0][0]], self, own)
@@ -98,7 +123,10 @@ class _Thread:
                 if self.tasks:
                     self.running, task = self.tasks.popleft()
                     self.since = time.monotonic()
-                    return task
+                    if not isinstance(task, deque):
+                        return task
+                    self.calls = task
+                    continue
                 self.running = None
                 if not self.strands and self in self._pool.threads:
                     self._pool.threads.remove(self)
@@ -141,7 +169,7 @@ class ThreadPool:
         call it again, None if no task waits.
         """
         for thread in self.threads:
-            if thread.tasks:
+            if thread.tasks or thread.calls:
                 break
         else:
             return None
@@ -165,8 +193,14 @@ class ThreadPool:
             del thread.strands[strand]
             other.strands[strand] = None
             strand.thread = other
-        other.tasks.extend(each for each in thread.tasks if each[0].thread is other)
-        thread.tasks = deque(each for each in thread.tasks if each[0].thread is thread)
+        tasks = [(strands[0], thread.calls), *thread.tasks]
+        thread.tasks, thread.calls = deque(), deque()
+        for strand, task in tasks:
+            if isinstance(task, deque):
+                for call in task:
+                    call.strand.thread.tasks.append((call.strand, partial(call.run, call)))
+            else:
+                strand.thread.tasks.append((strand, task))
         other.wake()
 
     def _start(self) -> _Thread | None:

@@ -12,10 +12,9 @@ import pytest
 
 from activebroker.core.errors import DeadlineExceeded
 from activebroker.events import EventType, encode
-from activebroker.fabric.callbacks.dispatcher import CallbackTask
+from activebroker.fabric.callbacks.dispatcher import MOST_BYTES, CallbackTask
 from activebroker.runtime import EventQueue
 from activebroker.runtime.consume.backlog import SlowPolicy
-from activebroker.runtime.consume.queue import REPORT_BYTES
 
 
 @dataclass(frozen=True)
@@ -41,7 +40,8 @@ class Consumer:
         self.queue.put(0, encode(self.queue.type, contents, "s", first, 0), nbytes)
 
     def rest(self):
-        while self.calling._due or not self.calling._rests:
+        calling = self.calling
+        while calling._due or not calling._rests or calling._finished < calling._accepted:
             time.sleep(0.001)
 
     def finish(self):
@@ -53,9 +53,9 @@ def test_it_skips_the_queue_and_returns_its_credit():
     consumer = Consumer()
     consumer.rest()
     takes = consumer.queue._takes
-    consumer.put(nbytes=REPORT_BYTES)
+    consumer.put(nbytes=MOST_BYTES)
     consumer.rest()
-    assert (consumer.seen, consumer.credit, consumer.queue._takes) == ([0], [REPORT_BYTES], takes)
+    assert (consumer.seen, consumer.credit, consumer.queue._takes) == ([0], [MOST_BYTES], takes)
     consumer.finish()
 
 
@@ -79,11 +79,11 @@ def test_later_events_wait_in_the_queue_while_the_callback_is_busy():
     go, seen = threading.Event(), []
     consumer = Consumer(lambda event: (go.wait(10), seen.append(event.content.value))[1])
     consumer.rest()
-    for _ in range(5):
+    for _ in range(9):
         consumer.put()
     go.set()
     consumer.finish()
-    assert seen == [0, 1, 2, 3, 4]
+    assert seen == list(range(9))
 
 
 def test_a_callback_that_raises_gets_no_more():

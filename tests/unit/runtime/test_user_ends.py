@@ -101,7 +101,7 @@ def test_a_supplier_is_told_how_many_events_may_be_lost() -> None:
 def subscribed(policy: SlowPolicy) -> tuple[Subscriptions, EventQueue, Timers]:
     registry, timers = TypeRegistry(), Timers()
     registry.register(TICK)
-    subscriptions = Subscriptions(registry, timers)
+    subscriptions = Subscriptions(registry, timers, lambda input: None)
     queue = subscriptions.queues[1] = EventQueue("ticks", TICK, policy)
     return subscriptions, queue, timers
 
