@@ -69,7 +69,7 @@ def application(
     async def get_openapi() -> dict[str, Any]:
         return _document(app)
 
-    guarded: ASGIApp = Guard(app, options, sessions)
+    guarded: ASGIApp = Guard(publish.shortcut(app), options, sessions)
     if options.origins:  # outside, since a preflight request has no credential
         guarded = CORSMiddleware(guarded, options.origins, ["*"], ["*"], allow_credentials=True)
     return app, guarded

@@ -56,6 +56,7 @@ class Connection(HttpToolsProtocol):
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
         self.access_log = False
+        self.app_state = {"transport": transport}  # the `state` in the scope of each request
         if len(self.connections) > most_connections():
             (self._longest_idle() or transport).abort()
         self._await_head()

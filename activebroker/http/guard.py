@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import platform
+from functools import lru_cache
 from urllib.parse import urlsplit
 
 from starlette.requests import cookie_parser
@@ -43,9 +44,18 @@ def too_large(most: int) -> Refusal:
     return Refusal(413, "TooLarge", f"The limit is {most:,} bytes. Send fewer events at a time.")
 
 
+@lru_cache(maxsize=16)
+def _name_in(place: str) -> str | None:
+    """The name in a Host header; None for an IP address."""
+    try:
+        host = urlsplit(f"//{place}").hostname or ""
+    except ValueError:
+        return ""
+    return host if ip_of(host) is None else None
+
+
 class Guard:
-    """Gives the routes the `session` and the `credential` in their scope, and the server's own
-    `send`, which passes no middleware."""
+    """Gives the routes the `session` and the `credential` in their scope."""
 
     def __init__(self, app: ASGIApp, options: Http, sessions: Sessions) -> None:
         self._app, self._options, self._sessions = app, options, sessions
@@ -55,7 +65,6 @@ class Guard:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         # Routes see the path as it was sent, so that a name may have an encoded slash.
         path = scope["path"] = scope["raw_path"].decode("latin-1")
-        scope["send"] = send
         headers = {name: value.decode("latin-1") for name, value in scope["headers"]}
 
         async def sent(message: Message) -> None:
@@ -92,11 +101,7 @@ class Guard:
     def _check_site(self, headers: dict[bytes, str]) -> None:
         """Against DNS rebinding, which needs a name, and against requests of other sites' pages."""
         place = headers.get(b"host", "localhost").lower()
-        try:
-            host = urlsplit(f"//{place}").hostname or ""
-        except ValueError:
-            host = ""
-        if host not in self._hosts and ip_of(host) is None:
+        if (host := _name_in(place)) is not None and host not in self._hosts:
             text = f"This port does not answer to the name {host!r}: add it to --http-hosts."
             raise Refusal(421, "AccessDenied", text)
         origin = headers.get(b"origin")

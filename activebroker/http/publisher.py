@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass
-from functools import partial
-from typing import Any
+from functools import lru_cache, partial
+from typing import Annotated, Any
 
 import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 from pydantic import BaseModel, Field
 
+from activebroker.core import decoding
 from activebroker.core.errors import (
     Closed,
     ConnectorFailed,
@@ -24,13 +24,16 @@ from activebroker.core.timeouts import PUBLISH_TIMEOUT
 from activebroker.events import JSON, Batch, EventType
 from activebroker.events.builder import with_header
 from activebroker.events.columns.json_text import MOST_DEPTH
+from activebroker.events.columns.scalars import Bool, Float, Int, Str
+from activebroker.events.small_batch import TICK, SmallBatch
 from activebroker.fabric import Supplier
 from activebroker.http.errors import BadRecord, Refusal
 from activebroker.http.sessions import Session
 from activebroker.http.suppliers import Slot
 from activebroker.http.typed import typed_channel
 from activebroker.records import Decoded, ReadOptions, splitter_for
-from activebroker.records.target import Unfit, target_of
+from activebroker.records.natives import item_of
+from activebroker.records.target import Target, Unfit, target_of
 from predicate_extract import TRUE
 
 SHOWN = 100  # bad records
@@ -38,6 +41,8 @@ SHOWN = 100  # bad records
 UNUSUAL = r"NaN|Infinity|\\u[dD]|[\s:,\[]-?[\d.]+[eE]\+?\d|\d{300}"
 SHORT = 2 << 10  # bytes
 IN_LOOP = 256 << 10  # bytes; more are parsed in a thread, so that streams do not wait
+_EXACT = Annotated[float, msgspec.Meta(gt=-(2**53), lt=2**53)]  # no integer was rounded for it
+_NATIVES: dict[type, Any] = {Int: Int.native, Float: _EXACT, Str: str, Bool: bool}
 
 
 class Published(BaseModel):
@@ -46,8 +51,7 @@ class Published(BaseModel):
     acknowledged: bool
 
 
-@dataclass(frozen=True, slots=True)
-class Publication:
+class Publication(msgspec.Struct, frozen=True):
     channel: str
     body: bytes
     lines: bool  # NDJSON, so that a bad record ends with its line
@@ -56,15 +60,16 @@ class Publication:
     batch: int | None
 
 
-async def publish(session: Session, asked: Publication) -> Published:
+async def publish(session: Session, asked: Publication) -> dict[str, Any]:
+    """Returns the fields of `Published`."""
     if asked.batch is not None and asked.supplier is None:
         raise InvalidOption("Batches are numbered by their supplier: give its name, too.")
     suppliers, name = session.suppliers, asked.supplier or session.fabric.node
-    async with suppliers.slot(asked.channel, name) as slot:
+    with suppliers.slot(asked.channel, name) as slot:
         async with slot.turn:
             if asked.batch is not None:
                 count = await suppliers.calls.run(partial(_once, session, name, asked))
-                return Published(published=count, supplier=name, acknowledged=True)
+                return {"published": count, "supplier": name, "acknowledged": True}
             was_open = slot.supplier is not None
             try:
                 supplier, count = await _put(session, slot, name, asked)
@@ -75,7 +80,7 @@ async def publish(session: Session, asked: Publication) -> Published:
                 supplier, count = await _put(session, slot, name, asked)
         if asked.ack:
             await suppliers.calls.run(partial(supplier.flush, acknowledged=True))
-    return Published(published=count, supplier=name, acknowledged=asked.ack)
+    return {"published": count, "supplier": name, "acknowledged": asked.ack}
 
 
 def _once(session: Session, name: str, asked: Publication) -> int:
@@ -97,20 +102,58 @@ async def _put(session: Session, slot: Slot, name: str, asked: Publication) -> t
     buffer, type_ = slot.supplier._buffer, slot.channel.type
 
     def parsed() -> list[Batch]:
+        seq, now = buffer.published, time.time_ns()
+        if len(asked.body) <= IN_LOOP and (lists := _native(asked.body, asked.lines, type_)):
+            rows = len(lists[0])
+            batch = SmallBatch(name, type_, [list(range(seq, seq + rows)), [now] * rows, *lists])
+            return [batch if rows <= TICK else Batch(name, type_, batch.columns)]
         if len(asked.body) <= SHORT and (contents := _few(asked.body, type_)) is not None:
             return buffer.batches_of(contents)
         decoded = parsed_body(asked.body, asked.lines, type_)
         if type_ is JSON and decoded is not None and _are_plain(decoded.columns[0]):
-            header = name, buffer.published, time.time_ns()
-            return [with_header(JSON, decoded.columns, len(decoded.rows), *header)]
+            return [with_header(JSON, decoded.columns, len(decoded.rows), name, seq, now)]
         return buffer.batches_of(_rows(decoded, type_))
 
     batches = parsed() if len(asked.body) <= IN_LOOP else await session.run(parsed)
+    slot.linger(buffer)
     while True:
         try:
             return slot.supplier, buffer.put_batches(batches, 0.0)
         except DeadlineExceeded:
+            buffer.wake()
             await buffer.room(PUBLISH_TIMEOUT)
+
+
+def _native(body: bytes, lines: bool, type_: EventType) -> list[tuple[Any, ...]] | None:
+    """The values of each field, if all records have exactly the type's keys, and values that the
+    parser itself can check."""
+    if (decoders := _decoders(target_of(type_))) is None:
+        return None
+    one, array = decoders
+    try:
+        is_array = body.startswith(b"[") and not lines
+        records = array(body) if is_array else map(one, body.removesuffix(b"\n").split(b"\n"))
+        return list(zip(*map(msgspec.structs.astuple, records), strict=True))
+    except decoding.UNDECODABLE:
+        return None
+
+
+@lru_cache(maxsize=256)
+def _decoders(target: Target) -> tuple[Any, Any] | None:
+    """For a record, and for an array of them."""
+    if target.type.listed is None or target.inferred or not target.columnar:
+        return None
+    fields = []
+    for number, kind in enumerate(target.kinds.values()):
+        if (native := _NATIVES.get(type(item_of(kind)))) is None:
+            return None
+        fields.append((f"f{number}", native | None if kind.nullable else native))
+    keys = {f"f{number}": target.keys[name] for number, name in enumerate(target.kinds)}
+    try:
+        row: Any = msgspec.defstruct("Row", fields, rename=keys, forbid_unknown_fields=True)
+    except ValueError:  # msgspec takes no key twice, and none that needs an escape
+        return None
+    return decoding.json_decoder(row).decode, decoding.json_decoder(list[row]).decode
 
 
 def _few(body: bytes, type_: EventType) -> list[Any] | None:

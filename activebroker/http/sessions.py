@@ -14,6 +14,7 @@ import secrets
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import cached_property
 from typing import Annotated, TypeVar
 
 import zmq
@@ -108,6 +109,10 @@ class Sessions:
         self._cookies: dict[str, tuple[str, float]] = {}  # each with its credential and its end
         self._tickets: dict[str, float] = {}  # each with its end
 
+    @cached_property
+    def _public_key(self) -> bytes:
+        return key_pair(self._key)[1]
+
     async def of(self, credential: str) -> Session:
         """Raises a Refusal, AccessDenied and Unreachable."""
         if hmac.compare_digest(credential.encode(errors="replace"), self._key.encode()):
@@ -116,7 +121,7 @@ class Sessions:
             token = token_in(credential)
         except AccessDenied as error:
             raise Refusal(401, "AccessDenied", str(error)) from None
-        if token is None or not hmac.compare_digest(token.fabric, key_pair(self._key)[1]):
+        if token is None or not hmac.compare_digest(token.fabric, self._public_key):
             raise Refusal(401, "AccessDenied", "This is not the key or a token of this fabric.")
         invited = await self._invited(token)
         if (session := self._members.get(invited.public_key)) is None:

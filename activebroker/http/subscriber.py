@@ -7,13 +7,13 @@ A name is only a stored position, so that a client can commit at any broker.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from datetime import datetime
 from functools import partial
-from typing import Any, Literal, NamedTuple
+from typing import Literal
 
-import msgspec
 from pydantic import BaseModel, Field
+from starlette.types import Scope
 
 from activebroker.core.errors import (
     ActiveBrokerError,
@@ -22,21 +22,19 @@ from activebroker.core.errors import (
     NotInLog,
     SlowConsumer,
 )
-from activebroker.core.escaping import encodable
-from activebroker.core.streams import supplier_in
 from activebroker.events import Batch
 from activebroker.fabric import Channel, Fabric
 from activebroker.fabric.requests import consumer_groups
 from activebroker.fabric.requests.conditions import url_where_of
 from activebroker.fabric.requests.since import since_of
-from activebroker.http.errors import problem_of
+from activebroker.http.messages import Message, failure, notice
+from activebroker.http.outbox import outbox_of
 from activebroker.http.typed import typed_channel
-from activebroker.http.wakeups import wakeups_of
-from activebroker.records import json_events
 from activebroker.runtime import Gap
 
 ROWS = 512  # events that are encoded before other clients have their turn
 BATCH = 16  # events that a batch itself counts for
+OFFERED = 4 << 20  # bytes of the shared batches from which rows may wait outside the queue
 
 
 class Wanted(BaseModel):
@@ -64,22 +62,11 @@ class Wanted(BaseModel):
     keep: int = Field(10_000, ge=1, le=100_000)
 
 
-class Events(NamedTuple):
-    texts: list[bytes]  # JSON, each in one line
-    positions: list[int] | None
-
-
-class Notice(NamedTuple):
-    kind: Literal["gap", "skipped", "end", "failure"]
-    fields: dict[str, Any]
-
-    def text(self) -> bytes:
-        return msgspec.json.encode({"type": self.kind, **self.fields})
-
-
 class Subscriber:
     """`after` is the position of the last event that the client has. Making and closing it
     block."""
+
+    _stopped: asyncio.Future[bool]  # the outbox serves it until then; whether the stream has ended
 
     def __init__(
         self,
@@ -91,6 +78,8 @@ class Subscriber:
     ) -> None:
         self._wanted, self._gaps = wanted, list[Gap]()
         self._dropped = dropped
+        self._ready = list[Message]()  # they come before all that is in the queue
+        self._offered = self._served = 0  # bytes; each is written by one thread
         opened = typed_channel(fabric, channel)
         where = url_where_of(wanted.where, opened.type) if wanted.where else None
         self.start = _start(opened, wanted, after)
@@ -107,43 +96,81 @@ class Subscriber:
     def close(self) -> None:
         self._subscription.close()
 
-    async def messages(self) -> AsyncIterator[Events | Notice]:
-        """The last is the notice "end" or "failure"."""
-        queue, arrived = self._subscription._queue, asyncio.Event()
-        try:
-            queue.attend = partial(wakeups_of(asyncio.get_running_loop()).wake, arrived)
-            while True:
-                arrived.clear()
-                ended, cost = queue.ended, 0
-                while (batch := queue.batch(ROWS)) is not None:
-                    while self._gaps:
-                        yield self._gap(self._gaps.pop(0))
-                    for each in encoded(batch):
-                        yield each
-                    if (cost := cost + BATCH + batch.num_rows) >= ROWS:
-                        await asyncio.sleep(cost := 0)
-                if ended:
-                    break
-                await arrived.wait()
-            if queue.error is not None:
-                raise queue.error.with_traceback(None)
-        except ActiveBrokerError as error:
-            yield failure(error)
-        else:
-            yield Notice("end", {})
+    async def send(self, scope: Scope, framed: Callable[[list[Message]], bytes]) -> None:
+        """Write to the client's transport, since ASGI would need a task to wake for each write.
+        The last message is the notice "end" or "failure"."""
+        loop, queue = asyncio.get_running_loop(), self._subscription._queue
+        self._outbox, self._transport = outbox_of(loop), scope["state"]["transport"]
+        self._framed, self._stopped = framed, loop.create_future()
+        queue.attend = partial(self._outbox.put, self._serve, None, [], [])
+        queue.offer_rows = self._offer
+        while not self._transport.is_closing():
+            protocol = self._transport.get_protocol()
+            is_http = scope["type"] == "http"
+            self._writable = protocol.flow._is_writable_event if is_http else protocol.writable
+            queue.attend()
+            if await self._stopped:
+                return
+            await self._writable.wait()
+            self._stopped = loop.create_future()
 
-    def _gap(self, gap: Gap) -> Notice:
+    def _offer(self, batch: Batch, rows: list[int]) -> bool:
+        """In the node's thread, while the queue is empty. What is refused is queued."""
+        if self._stopped.done() or self._offered - self._served > OFFERED:
+            return False
+        self._offered += batch.nbytes + 256 * len(rows)  # with their objects
+        self._outbox.put(self._serve, batch, rows, self._ready)
+        return True
+
+    def _serve(self) -> None:
+        """Write once, and stop if the client has no room for more."""
+        if self._stopped.done():  # also from the moment at which `send` is cancelled
+            return
+        self._served, transport = self._offered, self._transport
+        try:
+            if transport.is_closing():
+                self._stopped.set_result(True)
+                return
+            ended = not self._subscription._queue.idle and self._take_queued()
+            if self._ready:
+                transport.write(self._framed(self._ready))
+                self._ready.clear()
+            if ended or not self._writable.is_set():
+                self._stopped.set_result(ended)
+        except Exception as error:  # noqa: BLE001 - `send` raises it, and other streams continue
+            self._stopped.set_exception(error)
+
+    def _take_queued(self) -> bool:
+        """Make some of the queue ready; return whether the stream has ended."""
+        queue, ready, cost = self._subscription._queue, self._ready, 0
+        ended = queue.ended
+        try:
+            while not queue.empty:
+                if cost >= ROWS:
+                    queue.attend()
+                    return False
+                self._outbox.sort()  # what was offered before; no more is until the queue is empty
+                if (batch := queue.batch(ROWS)) is not None:
+                    while self._gaps:
+                        ready.append(self._gap(self._gaps.pop(0)))
+                    ready += self._outbox.encoded(batch)
+                    cost += BATCH + batch.num_rows + (batch.nbytes >> 10)
+        except ActiveBrokerError as error:
+            ready.append(failure(error))
+            return True
+        if ended:
+            self._outbox.sort()
+            ready.append(notice("end") if queue.error is None else failure(queue.error))
+        return ended
+
+    def _gap(self, gap: Gap) -> Message:
         self._dropped(gap.count)
         if self._wanted.when_slow == "disconnect":
             raise SlowConsumer(
                 f"More than {self._wanted.keep:,} events waited for this client. Read faster, "
                 "narrow the stream with where, or give the channel a log."
             )
-        return Notice("gap", {"count": gap.count, "seqs": gap.seqs})
-
-
-def failure(error: ActiveBrokerError, **fields: Any) -> Notice:
-    return Notice("failure", problem_of(error).model_dump() | fields)
+        return notice("gap", count=gap.count, seqs=gap.seqs)
 
 
 def commit(fabric: Fabric, channel: str, name: str, position: int) -> None:
@@ -183,18 +210,3 @@ def _not_kept(channel: Channel, position: int, kept: range) -> NotInLog:
         f"{kept.start:,} to {kept.stop:,}.",
         kept.start,
     )
-
-
-def encoded(batch: Batch) -> list[Events | Notice]:
-    texts: list[Any] = json_events(batch)
-    positions = None if batch.positions is None else batch.positions.tolist()
-    if set(map(type, texts)) == {bytes}:
-        return [Events(texts, positions)]
-    found: list[Events | Notice] = []
-    for row, text in enumerate(texts):
-        if isinstance(text, bytes):
-            found.append(Events([text], positions and [positions[row]]))
-        else:
-            header = {"supplier": supplier_in(batch.supplier), "seq": int(batch.seqs[row])}
-            found.append(Notice("skipped", header | {"message": encodable(str(text))}))
-    return found

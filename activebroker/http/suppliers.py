@@ -5,17 +5,19 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from activebroker.aio.blocking_calls import Calls
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.fabric import Channel, Supplier
 from activebroker.http.errors import Refusal
+from activebroker.runtime import PublishBuffer
 
 log = logging.getLogger(__name__)
 MAX_SUPPLIERS = 10_000
+LINGER = 0.005  # seconds for which the events of a busy supplier wait for further requests
 
 
 @dataclass(slots=True)
@@ -28,14 +30,26 @@ class Slot:
     requests: int = 0
     used: float = 0.0
 
+    def linger(self, buffer: PublishBuffer) -> None:
+        """A batch costs the node more than a small request costs the port, so requests that follow
+        each other closely share one."""
+
+        def end() -> None:
+            buffer.lingers = False
+            buffer.wake()
+
+        if not buffer.lingers and time.monotonic() - self.used < LINGER / 2:
+            buffer.lingers = True
+            asyncio.get_running_loop().call_later(LINGER, end)
+
 
 class Suppliers:
     def __init__(self) -> None:
         self.calls = Calls()  # apart from the session's, since acknowledgements may take long
         self._slots: dict[tuple[str, str], Slot] = {}
 
-    @asynccontextmanager
-    async def slot(self, channel: str, name: str) -> AsyncIterator[Slot]:
+    @contextmanager
+    def slot(self, channel: str, name: str) -> Iterator[Slot]:
         if (slot := self._slots.get((channel, name))) is None:
             if len(self._slots) >= MAX_SUPPLIERS:
                 text = f"The limit is {MAX_SUPPLIERS:,} suppliers in a minute. Use fewer names."
@@ -62,5 +76,6 @@ class Suppliers:
         """An open supplier holds watermarks back."""
         for key, known in list(self._slots.items()):
             if not known.requests and known.used < since:
-                async with self.slot(*key) as slot, slot.turn:
-                    await self.close(slot)
+                with self.slot(*key) as slot:
+                    async with slot.turn:
+                        await self.close(slot)

@@ -103,7 +103,7 @@ def bare(pipe: Connection, parser: str) -> None:
 
     listener = socket.create_server(("127.0.0.1", 0))
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    pipe.send(listener.getsockname()[1])
+    pipe.send((listener.getsockname()[1], os.getpid()))
     uvicorn.Server(uvicorn.Config(app, lifespan="off", log_level="warning")).run([listener])
 
 
@@ -148,27 +148,40 @@ def count(events: ab.Subscription, counts: list[int], number: int) -> None:
         counts[number] += len(batch)
 
 
+def cpu_of(pid: int) -> float:
+    return sum(psutil.Process(pid).cpu_times()[:2])
+
+
+def measured(port: int, pid: int, lines: int, seconds: float) -> tuple[int, float]:
+    """The events, and the server's CPU seconds for a request."""
+    used, events = cpu_of(pid), posted(port, lines, seconds)
+    return events, (cpu_of(pid) - used) * lines / events
+
+
 def post(seconds: float) -> Table:
     sizes, table = (1000, 10), Table("events a second", "1,000 lines a request", "10 lines")
-    rates: dict[str, list[float]] = {}
+    results: dict[str, list[tuple[int, float]]] = {}
     for parser in ("msgspec", "json"):
         with workers() as start:
-            port = (server := start("bare", bare, parser)).hear()
+            port, pid = (server := start("bare", bare, parser)).hear()
             posted(port, 10, 0.5)
-            rates[f"uvicorn and {parser}"] = [posted(port, n, seconds) / seconds for n in sizes]
+            results[f"uvicorn and {parser}"] = [measured(port, pid, n, seconds) for n in sizes]
             server.kill()
-    with broker() as (address, port, _), workers() as start:
+    with broker() as (address, port, pid), workers() as start:
         (consumer := start("consumer", consume, address)).hear()
-        own = rates["activebroker"] = []
+        own = results["activebroker"] = []
         for lines, length in ((10, 0.5), *((each, seconds) for each in sizes)):
-            consumer.tell(published := posted(port, lines, length))
+            own.append(measured(port, pid, lines, length))
+            consumer.tell(published := own[-1][0])
             assert (came := consumer.hear()) == published, (came, published)
-            own.append(published / length)
         del own[0]
-    for name, each in rates.items():
-        cells = (f"{rate:,.0f} ({mine / rate:.2f})" for rate, mine in zip(each, own, strict=True))
+    for name, each in results.items():
+        cells = (
+            f"{events / seconds:,.0f} ({mine / events:.2f}), {cpu * 1e6:,.0f} µs"
+            for (events, cpu), (mine, _) in zip(each, own, strict=True)
+        )
         table.add_row(name, *cells)
-    table.caption = "in brackets: the port's rate, as a share of this one"
+    table.caption = "the port's rate as a share of this one; the server's CPU for a request"
     return table
 
 

@@ -13,10 +13,11 @@ from fastapi import APIRouter, Header, Request, Response
 from pydantic import AfterValidator, BaseModel, Field
 from starlette.types import Receive, Scope, Send
 
+from activebroker.http.messages import http_chunk, server_sent
 from activebroker.http.parameters import described, parameters_of
 from activebroker.http.routes.channels import Name
 from activebroker.http.sessions import Client, Session, session_of
-from activebroker.http.subscriber import Events, Subscriber, Wanted, commit
+from activebroker.http.subscriber import Subscriber, Wanted, commit
 from activebroker.http.views.sample import Sample
 
 router = APIRouter(tags=["events"])
@@ -37,21 +38,17 @@ class EventStream(Response):
         self._session, self._subscriber, self._ends = session, subscriber, ends
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        directly: Send = scope["send"]
         ending = scope["app"].state.ending
 
         def write(data: bytes) -> Awaitable[None]:
-            return directly({"type": "http.response.body", "body": data, "more_body": True})
+            return send({"type": "http.response.body", "body": data, "more_body": True})
 
         async def events() -> None:
-            async for each in self._subscriber.messages():
-                if not isinstance(each, Events):
-                    await write(b"event: %b\ndata: %b\n\n" % (each.kind.encode(), each.text()))
-                elif each.positions is None:
-                    await write(b"data: %b\n\n" % b"\n\ndata: ".join(each.texts))
-                else:
-                    pairs = zip(each.positions, each.texts, strict=True)
-                    await write(b"".join([b"id: %d\ndata: %b\n\n" % pair for pair in pairs]))
+            if isinstance(self._subscriber, Subscriber):
+                await self._subscriber.send(scope, http_chunk)
+            else:
+                async for each in self._subscriber.messages():
+                    await write(server_sent([each]))
 
         async def heartbeats() -> None:
             while True:

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import gzip
 import io
+import re
 import zlib
-from functools import partial
+from functools import lru_cache, partial
 from urllib.parse import unquote
 
-from fastapi import APIRouter, Request, Response
+import msgspec
+from fastapi import APIRouter, FastAPI, Request, Response
 from pydantic import BaseModel, Field
+from starlette.requests import ClientDisconnect
+from starlette.types import ASGIApp, Receive, Scope, Send
 
-from activebroker.http.errors import Refusal
+from activebroker.core.errors import ActiveBrokerError
+from activebroker.http.errors import Refusal, response_of
 from activebroker.http.guard import too_large
 from activebroker.http.parameters import described, parameters_of
 from activebroker.http.publisher import Publication, Published, publish
@@ -19,6 +24,7 @@ from activebroker.http.sessions import session_of
 from activebroker.protocol.numbered import LAST_BATCH
 
 router = APIRouter(tags=["events"])
+_PATH = re.compile("/channels/([^/]+)/events")
 
 
 class Parameters(BaseModel):
@@ -60,17 +66,46 @@ _BODY = {
 )
 async def publish_events(request: Request) -> Response:
     """All records are published, or none."""
-    session, given = session_of(request), parameters_of(request, Parameters)
-    headers, body = request.headers, await request.body()
-    if (encoding := headers.get("content-encoding", "").lower()) not in ("", "identity"):
+    session, given = session_of(request), _parameters(request.scope["query_string"])
+    headers, body = dict(reversed(request.scope["headers"])), await request.body()
+    encoding = headers.get(b"content-encoding", b"").decode("latin-1").lower()
+    if encoding not in ("", "identity"):
         most = request.app.state.options.max_body
         body = await session.run(partial(_inflated, body, encoding, most))
-    lines = any(each in headers.get("content-type", "") for each in ("ndjson", "jsonl", "lines"))
+    kind = headers.get(b"content-type", b"")
+    lines = b"ndjson" in kind or b"jsonl" in kind or b"lines" in kind
     name = unquote(request.path_params["name"])
     asked = Publication(name, body, lines, given.supplier, given.ack, given.batch)
-    return Response(
-        (await publish(session, asked)).model_dump_json(), media_type="application/json"
-    )
+    answer = msgspec.json.encode(await publish(session, asked))
+    return Response(answer, media_type="application/json")
+
+
+def shortcut(app: FastAPI) -> ASGIApp:
+    """Calls that route without FastAPI's layers, which take longer than to publish some events."""
+
+    async def route(scope: Scope, receive: Receive, send: Send) -> None:
+        if scope.get("method") != "POST" or not (path := _PATH.fullmatch(scope["path"])):
+            return await app(scope, receive, send)
+        scope["app"], scope["path_params"] = app, {"name": path[1]}
+        try:
+            response = await publish_events(Request(scope, receive))
+        except ActiveBrokerError as error:
+            response = response_of(error)
+        except ClientDisconnect:
+            response = Response(status_code=400)  # nobody reads it
+        except Exception:
+            await Response("Internal Server Error", 500)(
+                scope, receive, send
+            )  # the guard counts it
+            raise
+        return await response(scope, receive, send)
+
+    return route
+
+
+@lru_cache(maxsize=256)
+def _parameters(query: bytes) -> Parameters:
+    return parameters_of(Request({"type": "http", "query_string": query}), Parameters)
 
 
 def _inflated(body: bytes, encoding: str, most: int) -> bytes:

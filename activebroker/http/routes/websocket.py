@@ -14,12 +14,13 @@ from pydantic import Field
 
 from activebroker.core import decoding
 from activebroker.core.errors import ActiveBrokerError, InvalidOption
-from activebroker.http.errors import response_of
+from activebroker.http.errors import problem_of, response_of
+from activebroker.http.messages import failure, websocket_frames
 from activebroker.http.parameters import parameters_of
 from activebroker.http.publisher import Publication, publish
 from activebroker.http.routes.event_stream import LAST, first_of
 from activebroker.http.sessions import Session, session_of
-from activebroker.http.subscriber import Events, Subscriber, Wanted, commit, failure
+from activebroker.http.subscriber import Subscriber, Wanted, commit
 from activebroker.http.typed import typed_channel
 from activebroker.protocol.numbered import LAST_BATCH
 
@@ -91,9 +92,7 @@ class Exchange:
     async def _forward(self, subscriber: Subscriber) -> None:
         if isinstance(subscriber.start, int):
             await self._send({"type": "start", "after": subscriber.start - 1})
-        async for each in subscriber.messages():
-            for text in each.texts if isinstance(each, Events) else [each.text()]:
-                await self._socket.send_text(text.decode())
+        await subscriber.send(self._socket.scope, websocket_frames)
 
     async def _watch(self) -> None:
         try:
@@ -101,7 +100,7 @@ class Exchange:
                 await asyncio.sleep(LOOK)
                 self._socket.app.state.sessions.check(self._session)
         except ActiveBrokerError as error:
-            await self._socket.send_text(failure(error).text().decode())
+            await self._socket.send_text(failure(error)[1].decode())
 
     async def _answer(self) -> None:
         while (message := await self._socket.receive())["type"] != "websocket.disconnect":
@@ -112,7 +111,7 @@ class Exchange:
                 self._session.count()
                 answer = await self._carry_out(asked)
             except ActiveBrokerError as error:
-                answer = {"type": "refused", **failure(error).fields}
+                answer = {"type": "refused", **problem_of(error).model_dump()}
             await self._send(answer | {"id": id})
         self._is_open = False
 
@@ -121,7 +120,7 @@ class Exchange:
         if asked.commit is None:
             body = bytes(asked.publish)
             what = Publication(self._channel, body, False, given.supplier, asked.ack, asked.batch)
-            return {"type": "published", **(await publish(session, what)).model_dump()}
+            return {"type": "published", **await publish(session, what)}
         if given.name is None:
             raise InvalidOption("Only a named subscription commits: connect with ?name=.")
         await session.run(partial(commit, session.fabric, self._channel, given.name, asked.commit))

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.fabric import Fabric
 from activebroker.fabric.requests.conditions import url_where_of
-from activebroker.http.subscriber import Events, Notice, encoded, failure
+from activebroker.http.messages import Message, encoded, failure, notice
 from activebroker.http.typed import typed_channel
 from activebroker.runtime import Gap
 
@@ -38,7 +38,7 @@ class Sample:
     def close(self) -> None:
         self._subscription.close()
 
-    async def messages(self) -> AsyncIterator[Events | Notice]:
+    async def messages(self) -> AsyncIterator[Message]:
         """The last is the notice "end" or "failure"."""
         batches = aiter(self._subscription.batches())
         allowance, then = float(BURST), time.monotonic()
@@ -55,7 +55,7 @@ class Sample:
                 allowance -= count
                 self._left_out += len(batch) - count
                 if count and self._left_out:
-                    gap, self._left_out = Notice("gap", {"count": self._left_out}), 0
+                    gap, self._left_out = notice("gap", count=self._left_out), 0
                     yield gap
                 for row in range(len(batch) - count, len(batch)):
                     yield _bounded(*encoded(batch.slice(row, 1)))
@@ -64,13 +64,13 @@ class Sample:
             return
         except TimeoutError:
             assert limit.expired()
-        yield Notice("end", {})
+        yield notice("end")
 
     def _count(self, gap: Gap) -> None:
         self._left_out += gap.count
 
 
-def _bounded(message: Events | Notice) -> Events | Notice:
-    if isinstance(message, Events) and (size := len(message.texts[0])) > LARGEST:
-        return Notice("skipped", {"message": f"An event of {size:,} bytes is too large to show."})
+def _bounded(message: Message) -> Message:
+    if (size := len(message[1])) > LARGEST:
+        return notice("skipped", message=f"An event of {size:,} bytes is too large to show.")
     return message

@@ -24,7 +24,7 @@ import pyarrow as pa
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, EventRefused
 from activebroker.core.limits import MAX_PUBLISH_BUFFER_BYTES
 from activebroker.events import Batch, EventType, concat, encode, from_table
-from activebroker.events.small_batch import FEW, SmallBatch
+from activebroker.events.small_batch import TICK, SmallBatch
 from activebroker.events.unnumbered import Unnumbered, numbered
 from activebroker.matching.chunk import rows_in
 from activebroker.runtime.condition import Condition
@@ -73,6 +73,8 @@ class PublishBuffer:
     ) -> None:
         self.stream = stream
         self.keep = False  # its stream gets no end when it is closed
+        self.lingers = False  # events wait for the node's next turn, or for a call of `wake`
+        self.wake: Callable[[], None] = lambda: None
         self.channel = channel
         self.supplier = supplier
         self.last_sync: Future[Any] | None = None  # once its outlet has ended: of all its events
@@ -168,10 +170,9 @@ class PublishBuffer:
             self._type, rows, self.channel, self.supplier, self._next_seq, time.time_ns()
         )
 
-    def put_batches(self, batches: list[Batch], patience: float, tell: bool = True) -> int:
+    def put_batches(self, batches: list[Batch], patience: float) -> int:
         """Add all events of the batches or, with an error, none. So this waits for room only once,
         and then adds more than there is room for; the caller has them in memory anyway.
-        Without `tell`, they may wait here until the caller calls `tell`.
 
         Raises as `put` does.
         """
@@ -189,16 +190,10 @@ class PublishBuffer:
                 self._parts.extend(_cut(batch) if self.stream is None else [batch])
             self._rows += count
             self._next_seq += count
-        if tell:
-            self.tell()
-        return count
-
-    def tell(self) -> None:
-        """Let the node know that events wait."""
-        with self._lock:
-            if self._parts and not self._told:
+            if not self._told:
                 self._told = True
                 self._filled()
+        return count
 
     async def room(self, patience: float) -> None:
         """Wait until there may be room, in a coroutine whose `put` without patience found none.
@@ -307,7 +302,8 @@ class PublishBuffer:
         Raises EventRefused or Unreachable if events were lost, and DeadlineExceeded once nothing
         was taken for `patience` seconds, or at the monotonic time `until`.
         """
-        self.tell()
+        if self.lingers:
+            self.wake()
         with self._room:
             if not self._wait(lambda: not self._parts, patience, until):
                 raise DeadlineExceeded(
@@ -453,7 +449,7 @@ def _joined(batches: list[Batch]) -> Batch:
     if len(small) == len(batches) > 1:  # Arrow is slow for each of them
         lists = [list(chain.from_iterable(values)) for values in zip(*small, strict=True)]
         whole = SmallBatch(batches[0].supplier, batches[0].type, lists)
-        return whole if len(whole) < FEW else Batch(whole.supplier, whole.type, whole.columns)
+        return whole if len(whole) <= TICK else Batch(whole.supplier, whole.type, whole.columns)
     tables = [each for each in batches if isinstance(each, Unnumbered)]
     return numbered(tables) if len(tables) == len(batches) else concat(batches)
 

@@ -56,8 +56,10 @@ class Supplies:
 
         def filled() -> None:
             self.filled.append(outlet)
-            wake()
+            if not buffer.lingers:
+                wake()
 
+        buffer.wake = wake
         if outlet in self._unclaimed:
             del self.buffers[outlet]
             why = self._unclaimed.pop(outlet)

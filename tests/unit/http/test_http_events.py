@@ -3,7 +3,7 @@
 import gzip
 import json
 import socket
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 
 import pytest
@@ -12,7 +12,7 @@ from http_for_tests import KEY, ask, client, embedded, events_of, stream, told, 
 from websockets.exceptions import InvalidStatus
 
 import activebroker as ab
-from activebroker.http import publisher
+from activebroker.http import messages, publisher, suppliers
 
 NDJSON = {"Content-Type": "application/x-ndjson"}
 HOSTILE = '</script><b x="1">\r\n\ndata: {"a": 1}\n\nid: 99\u2028%s'
@@ -101,6 +101,77 @@ def test_what_a_json_channel_cannot_hold_is_refused(http, monkeypatch, body, sho
     assert http.put("/channels/free").json()["type"]["schema"]["type"] == "object"
     response = http.post(events_of("free"), content=body)
     assert response.status_code in (400, 422) and response.json()["error"] == "EventRefused"
+
+
+@dataclass
+class Scalars:
+    i: int
+    f: float
+    s: str | None
+    b: bool
+
+
+VALUES = [
+    *(b"0", b"-0", b"-0.0", b"1.0", b"0.1", b"1e2", b"1e999", b"NaN", b"true", b"null", b"[]"),
+    *(b"%d" % n for n in (2**53 - 1, 2**53 + 1, -(2**53) - 1, 2**63 - 1, 2**63, 10**400)),
+    *(b'"1"', b'"\\ud800"', b'"\xff"', '"é"'.encode(), b'"\t"', b"\n1", b"\r1", b'1,"x":"\xff"'),
+]
+
+
+@pytest.mark.parametrize("as_lines", [False, True])
+def test_what_the_typed_parser_takes_is_what_a_source_reads(as_lines):
+    type_, usual = publisher.EventType.of(Scalars), [b"1", b"2.5", b'"a"', b"true"]
+    form, taken = b'{"i":%b,"f":%b,"s":%b,"b":%b}', 0
+    for record in (form % (*usual[:n], v, *usual[n + 1 :]) for n in range(4) for v in VALUES):
+        for body in (record, b"[%b]" % record, 2 * record, 2 * (record + b"\r\n")):
+            if lists := publisher._native(body, as_lines, type_):
+                columns = publisher.parsed_body(body, as_lines, type_).columns
+                assert repr(lists) == repr([tuple(each.to_pylist()) for each in columns]), body
+                taken += 1
+    assert taken > 20
+
+
+def test_requests_that_share_a_batch_keep_their_order_and_precede_a_later_subscription(
+    channel, post, monkeypatch
+):
+    monkeypatch.setattr(suppliers, "LINGER", 0.2)
+    with channel.subscribe(timeout=30) as events:
+        for first in range(0, 900, 150):
+            post(orders(*range(first, first + 150)), supplier="busy")
+        with channel.subscribe(timeout=30) as later:
+            post(orders(900), supplier="busy")
+            assert next(iter(later)).content.id == 900
+        found = [next(iter(events)) for _ in range(901)]
+    assert [(each.seq, each.content.id) for each in found] == [(n, n) for n in range(901)]
+
+
+def test_streams_get_their_own_events_in_order_from_shared_and_from_large_batches(
+    http, channel, monkeypatch
+):
+    rows, encode = [], messages.json_events
+    monkeypatch.setattr(messages, "json_events", lambda b: rows.append(len(b)) or encode(b))
+    with ExitStack() as stack, channel.supplier() as shop:
+        streams = [
+            stack.enter_context(stream(http, "orders", where=f"cents = {n % 4}")) for n in range(8)
+        ]
+        first = 0
+        for size in (4, 8, 2400, 4, 4, 400, 40) * 2:
+            first += shop.publish_batch([Order(n, n % 4) for n in range(first, first + size)])
+            shop.flush()
+        channel.close()
+        for n, events in enumerate(streams):
+            found = [data["content"]["id"] if kind == "message" else kind for kind, data in events]
+            assert found == [*range(n % 4, first, 4), "end"]
+    assert sum(rows) < 2 * first  # each event has two clients
+
+
+def test_a_websocket_gets_messages_of_each_length(fabric, channel):
+    sizes = [*range(40), *range(65_410, 65_440)]
+    with websocket(fabric.url, "orders") as socket, channel.supplier("a") as shop:
+        shop.publish_batch([Order(1, 1, "x" * size) for size in sizes])
+        texts = [socket.recv(30) for _ in sizes]
+    assert [len(json.loads(each)["content"]["note"]) for each in texts] == sizes
+    assert {125, 126, 65_535, 65_536} <= set(map(len, texts))
 
 
 def test_a_stream_has_the_header_of_each_event_and_ends_with_its_channel(http, channel):
@@ -261,6 +332,26 @@ def test_a_client_that_does_not_read_stalls_no_supplier(http, channel, tmp_path,
             if expected == 40_000:
                 break
     assert (expected, policy) == (40_000, "drop_oldest" if gaps else "log")
+
+
+@pytest.mark.slow
+def test_clients_that_do_not_read_get_gaps_and_their_neighbours_all(fabric, http, channel):
+    with ExitStack() as stack, channel.supplier() as shop:
+        quick, slow, *_ = (
+            stack.enter_context(stream(http, "orders", where=f"cents = {n}", keep=20))
+            for n in range(5)
+        )
+        socket = stack.enter_context(websocket(fabric.url, "orders", "where=cents=1&keep=20"))
+        for n in range(600):
+            shop.publish_batch([Order(n, 0), Order(n, 1, "x" * 50_000), Order(n, 2), Order(n, 3)])
+            assert quick.contents(1)[0]["id"] == n
+        for received in ((data for _, data in slow), map(json.loads, socket)):
+            expected, gaps = 0, 0
+            while expected < 600:
+                data = next(received)
+                assert data.get("type") == "gap" or data["content"]["id"] == expected
+                expected, gaps = expected + data.get("count", 1), gaps + ("count" in data)
+            assert gaps and expected == 600
 
 
 def test_a_websocket_publishes_receives_and_commits(fabric, logged):
