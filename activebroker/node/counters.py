@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from activebroker.filters.event_time.placeholders import shown
+from activebroker.node.dataplane.folds import Fold
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.stage.log_stage import LogStage
+from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.links.peers import Peers
 from activebroker.node.moves import Moves
 from activebroker.protocol.status import (
@@ -39,31 +43,7 @@ def counters(
             for outlet in plane.outlets.values()
             for flow in outlet.flows.values()
         ],
-        stages=[
-            StageStatus(
-                id=stage.spec.id,
-                channel=stage.spec.channel,
-                taken_events=stage.counters.taken_events,
-                python_events=stage.counters.python_events,
-                emitted_events=stage.outlet.emitted.events,
-                lost_events=stage.counters.lost_events,
-                late_events=stage.counters.late_events,
-                keys=stage.counters.keys,
-                backlog=len(stage.inbox),
-                queue_length=stage.inbox.events,
-                cpu_seconds=stage.counters.cpu_seconds + stage.counters.cpu_in_hand,
-                failure=stage.trouble if isinstance(stage, LogStage) else "",
-                log=stage.outlet.span if isinstance(stage, LogStage) else None,
-                watermark=stage.order.standing.watermark,
-                tables=stage.tables.awaited,
-                waits_for=shown(stage.order.standing.holder),
-                stall=stage.tables.waits or stage.order.stall,
-                waiting_events=stage.order.standing.waiting,
-                usage=stage.counters.usage,
-                state_bytes=stage.checkpointer.state_bytes(plane.blocks.here),
-            )
-            for stage in plane.stages.values()
-        ],
+        stages=[_stage(plane, each) for each in plane.stages.records()],
         cpu_seconds=cpu_seconds,
         own_cpu_seconds=own_cpu_seconds,
         moves=moves.under_way(),
@@ -71,4 +51,34 @@ def counters(
             sum(plane.blocks.here.values()), plane.blocks.sent, plane.blocks.received
         ),
         links={peer: LinkStatus(link.unacknowledged) for peer, link in peers.links.items()},
+    )
+
+
+def _stage(plane: Plane, stage: Stage | Fold) -> StageStatus:
+    counted = StageStatus(
+        id=stage.spec.id,
+        channel=stage.spec.channel,
+        taken_events=stage.counters.taken_events,
+        python_events=stage.counters.python_events,
+        emitted_events=stage.outlet.emitted.events,
+        lost_events=stage.counters.lost_events,
+        late_events=stage.counters.late_events,
+        keys=stage.counters.keys,
+        cpu_seconds=stage.counters.cpu_seconds + stage.counters.cpu_in_hand,
+        usage=stage.counters.usage,
+        state_bytes=stage.checkpointer.state_bytes(plane.blocks.here),
+    )
+    if isinstance(stage, Fold):
+        return counted
+    return replace(
+        counted,
+        backlog=len(stage.inbox),
+        queue_length=stage.inbox.events,
+        failure=stage.trouble if isinstance(stage, LogStage) else "",
+        log=stage.outlet.span if isinstance(stage, LogStage) else None,
+        watermark=stage.order.standing.watermark,
+        tables=stage.tables.awaited,
+        waits_for=shown(stage.order.standing.holder),
+        stall=stage.tables.waits or stage.order.stall,
+        waiting_events=stage.order.standing.waiting,
     )

@@ -238,7 +238,7 @@ class Departure:
             if outlet.supplier is not None:
                 streams.add((outlet.stream, outlet.supplier))
                 for subscriber in outlet.subscribers.values():
-                    for _, _, item in subscriber.retained:
+                    for _, _, item in subscriber.detach():
                         if isinstance(item, Chunk):
                             yield outlet.stream, item.batch
         for stage in self._plane.stages.values():

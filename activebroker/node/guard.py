@@ -217,6 +217,8 @@ class Guard:
         as_ordered = (body.outlet, body.supplier) == (spec.outlet, spec.supplier)
         if not as_ordered or body.subscriber not in ("", spec.subscriber):
             raise Breach("the begin of another flow than the directory has opened")
+        if spec.supplier is not None and body.passed.keys() - {spec.supplier}:
+            raise Breach("the offsets of another supplier")
         return body if spec.supplier is None or permit.relayed else replace(body, recovers=False)
 
     def _check_events(self, source: str, body: Events) -> None:

@@ -32,8 +32,8 @@ from activebroker.node.dataplane.plane import (
     FilterSaved,
     InputBegan,
     InputEnded,
-    NarrowArrival,
     Plane,
+    SharedArrival,
     SwitchAdvanced,
 )
 from activebroker.node.dataplane.stages import Stages
@@ -56,6 +56,7 @@ from activebroker.node.inputs import (
     BlockStored,
     ConnectorReported,
     DataStored,
+    FellBehind,
     FrameArrived,
     HelpGiven,
     InletClosed,
@@ -67,13 +68,13 @@ from activebroker.node.inputs import (
     PeerHungUp,
     RecordsRead,
     RequestMade,
+    SharedConsumed,
     SourceDriven,
     StageMeasured,
     StateRead,
     SupplierDrained,
     SyncAsked,
     TimerFired,
-    WorkDone,
 )
 from activebroker.node.links.calls import Calls
 from activebroker.node.links.detector import FailureDetector
@@ -87,12 +88,12 @@ from activebroker.protocol.copies import Stored
 from activebroker.protocol.flows import (
     Acknowledged,
     AcknowledgementWanted,
-    CreditReturned,
     Events,
     FlowEnded,
     FlowOpened,
     Mark,
     Skipped,
+    StreamAcknowledged,
     StreamEnded,
     TypeAnnounced,
     Upstream,
@@ -117,17 +118,6 @@ from derivation.protocol import Prepared, Refused, Started
 
 log = logging.getLogger(__name__)
 TICK = 0.1  # seconds between looks at the links
-# What comes all the time while events flow. It ends only the bypasses of stages that it reaches.
-DATA_INPUTS = (
-    FrameArrived,
-    BatchPublished,
-    RecordsRead,
-    BatchConsumed,
-    WorkDone,
-    PeerHeard,
-    TimerFired,
-)
-DATA_MESSAGES = (Events, Acknowledged, CreditReturned, Heard)
 
 
 class Node(Components):
@@ -162,7 +152,7 @@ class Node(Components):
         self._ticking = False
         self.plane = Plane(context)
         self.outlets = Outlets(self.plane)
-        self.inlets = Inlets(self.plane)
+        self.inlets = Inlets(self.plane, self.outlets.streams)
         self.stages = Stages(self.plane, self.outlets, self.inlets)
         self.moves = Moves(context, self.plane, self.outlets, self.stages)
         self.orders = Orders(
@@ -198,13 +188,15 @@ class Node(Components):
         may not send; that message has changed nothing.
         """
         self.context.now = now
-        if self.plane.bypasses and not isinstance(input, DATA_INPUTS):
-            self.plane.end_bypasses()
         match input:
             case FrameArrived():
                 self._frame_arrived(decode(input.head), input.buffers, input.source)
             case BatchPublished():
                 self.outlets.publish(input.outlet, Chunk(input.batch))
+            case SharedConsumed(ticket):
+                self.inlets.streams.consumed(ticket)
+            case FellBehind(inlet):
+                self.inlets.streams.fell_behind(inlet)
             case BatchConsumed(inlet, flow, nbytes):
                 self.inlets.consumed(inlet, flow, nbytes)
             case _ if isinstance(input, DriverAnswer):
@@ -288,11 +280,11 @@ class Node(Components):
             raise wrong
 
     def _receive(self, source: str, body: Body, buffers: Sequence[Any]) -> None:
-        if self.plane.bypasses and not isinstance(body, DATA_MESSAGES):
-            self.plane.end_bypasses()
         match body:
             case Events() | StreamEnded() | FlowEnded() | FlowOpened() | Mark() | Skipped():
                 self.inlets.receive(source, body, buffers)
+            case StreamAcknowledged():
+                self.outlets.streams.answered(source, body)
             case AcknowledgementWanted(flow, inlet):
                 self.inlets.hurry(inlet, flow)
             case _ if isinstance(body, Upstream):
@@ -349,8 +341,8 @@ class Node(Components):
                 item = plane.under_way.popleft()
                 if isinstance(item, Arrival):
                     self.inlets.arrived(item)
-                elif isinstance(item, NarrowArrival):
-                    self.inlets.narrow_arrived(item)
+                elif isinstance(item, SharedArrival):
+                    self.inlets.distribute(self.name, item.head, item.whole)
                 elif isinstance(item, Acknowledged):  # one for each batch that is delivered here
                     self.outlets.receive(item)
                 else:
@@ -367,7 +359,6 @@ class Node(Components):
         self.outlets.send_events()
 
     def _learn(self, fact: Fact) -> None:
-        self.plane.end_bypasses()
         match fact:
             case InputBegan(stage, flow):
                 self.moves.flow_opened(stage, flow)
@@ -405,8 +396,6 @@ class Node(Components):
     # --- time and loss ------------------------------------------------------------------------
 
     def _timer_fired(self, key: Timer) -> None:
-        if key != "tick" or self.departure.under_way:
-            self.plane.end_bypasses()
         match key:
             case "tick":
                 self._tick()
@@ -439,6 +428,7 @@ class Node(Components):
             self._settle()  # first handle the loss of one peer, then that of the next
         self.detector.knock()
         self.peers.tick(self.context.now)
+        self.inlets.streams.tick(bool(self.moves.under_way()))
         self.stages.tick(self.peers.links)
         self.inlets.tick()
         if self.directory is not None:
@@ -457,7 +447,6 @@ class Node(Components):
 
     def departed(self, reason: str) -> Legacy:
         """What this node leaves behind if it ends now."""
-        self.plane.end_bypasses()
         return self.departure.departed(reason)
 
     def acknowledged(self) -> dict[int, int]:
@@ -473,7 +462,7 @@ class Node(Components):
     @property
     def active(self) -> bool:
         """Whether something is due by time alone, even without any peer."""
-        return self.inlets.active or self.stages.active
+        return self.inlets.active or bool(self.plane.stages.recent) or self.stages.active
 
     def _time(self) -> float:
         return self.context.now

@@ -35,7 +35,6 @@ def members_changed(node: Components, members: tuple[Member, ...]) -> None:
 
 def lose(node: Components, peer: str) -> None:
     """A peer is gone: free everything here that was for it or from it."""
-    node.plane.end_bypasses()
     acknowledged = node.departure.acknowledged() if peer == node.context.directory else {}
     left = node.departure.left("")  # now, with the subscribers at that peer
     if node.departure.departs and (node.orphaned or peer == node.context.directory):

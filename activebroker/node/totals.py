@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from activebroker.node.dataplane.folds import Fold
 from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.stage.log_stage import LogStage
@@ -21,7 +22,7 @@ def totals(plane: Plane, outlets: Outlets, filters: bool = False) -> NodeTotals:
         counts.blocked_filters += not stage.outlet.ready
         if stage.counters.unsaved_since is not None:
             counts.checkpoint_age = max(counts.checkpoint_age, now - stage.counters.unsaved_since)
-    for stage in plane.watched.values():
+    for stage in [plane.stages.built[id] for id in plane.watched if id in plane.stages.built]:
         counts = found[stage.outlet.totals.channel]
         if isinstance(stage, LogStage):
             logs[stage.spec.channel] = _log(stage)
@@ -30,7 +31,7 @@ def totals(plane: Plane, outlets: Outlets, filters: bool = False) -> NodeTotals:
             counts.waiting_events += standing.waiting
             known = (each for each in (counts.watermark, standing.seconds) if each is not None)
             counts.watermark = min(known, default=None)
-    stages = plane.stages.values() if filters else ()
+    stages = plane.stages.records() if filters else ()
     rows = [_filter(plane.context.here, each) for each in stages if each.spec.envelope is not None]
     return NodeTotals(list(found.values()), logs, filters=rows)
 
@@ -47,7 +48,7 @@ def _log(stage: LogStage) -> LogTotals:
     return LogTotals(outlet.first, outlet.position, stage.nbytes, lag, bool(stage.trouble))
 
 
-def _filter(node: str, stage: Stage) -> FilterTotals:
+def _filter(node: str, stage: Stage | Fold) -> FilterTotals:
     return FilterTotals(
         node,
         stage.spec.id,
@@ -56,6 +57,6 @@ def _filter(node: str, stage: Stage) -> FilterTotals:
         stage.outlet.emitted.events,
         stage.counters.lost_events,
         stage.counters.cpu_seconds + stage.counters.cpu_in_hand,
-        stage.inbox.events if stage.inbox else 0,
+        stage.inbox.events if isinstance(stage, Stage) and stage.inbox else 0,
         not stage.outlet.ready,
     )

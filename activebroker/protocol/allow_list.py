@@ -58,7 +58,7 @@ class Rule(Enum):
 
 
 _KINDS: dict[Rule, tuple[type, ...]] = {
-    Rule.LINK: (messages.Heard, messages.Expelled, messages.Bundle),
+    Rule.LINK: (messages.Heard, messages.Expelled, messages.Bundle, flows.StreamAcknowledged),
     Rule.TYPE: (flows.TypeAnnounced,),
     Rule.IN_FLOW: (
         flows.FlowOpened,
@@ -68,7 +68,13 @@ _KINDS: dict[Rule, tuple[type, ...]] = {
         flows.AcknowledgementWanted,
         flows.FlowEnded,
     ),
-    Rule.OF_FLOW: (flows.CreditReturned, flows.Acknowledged, flows.FlowDropped, flows.FlowRewound),
+    Rule.OF_FLOW: (
+        flows.CreditReturned,
+        flows.Acknowledged,
+        flows.FlowDropped,
+        flows.FlowRewound,
+        flows.FlowShared,
+    ),
     Rule.HAND_OVER: (moves.HandOver,),
     Rule.FAILURES: (messages.FailuresReported,),
     Rule.NO_BLOCKS: (blocks.FetchBlock, blocks.HoldBlocks),

@@ -41,15 +41,27 @@ class FlowOpened(Message, frozen=True):
     began: Offset | None = None  # where it was when the subscriber came, if that is known
     window: Count = FLOW_CREDIT_BYTES  # the credit with which it begins
     elastic: bool = False  # the inlet sizes the window by its pace
+    passed: Offsets = {}  # by a filter that resumes, while it was folded and took no checkpoints
 
 
-class Share(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class Share(msgspec.Struct, array_like=True, gc=False):
     """The rows of a batch that some of its flows get."""
 
     flows: Count  # so many, the next in `Events.to`
     certain: bool  # their predicate raises on none of these rows
     rows: list[Count] | bytes  # their numbers, in order; or a bit for each row
     nbytes: Count  # that each of these flows was charged
+    short: Count = 0  # their offset is so much before that of the batch
+
+
+class StreamHead(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Marks the first shares of a batch as a message of a shared stream."""
+
+    number: Count
+    outlet: int
+    shares: Count
+    nbytes: Count  # that the stream was charged in place of their flows
+    urgent: bool  # events are retained until it is acknowledged
 
 
 class Placement(msgspec.Struct, frozen=True, array_like=True):
@@ -73,6 +85,7 @@ class Events(Message, frozen=True):
     shares: Annotated[tuple[Share, ...], msgspec.Meta(max_length=MAX_FLOWS_PER_MESSAGE)] = ()
     original: bool = True  # it comes from the supplier itself, not from a stage
     placement: Placement | None = None  # if it comes from a log
+    stream: StreamHead | None = None
 
 
 class StreamEnded(Message, frozen=True):
@@ -170,4 +183,20 @@ class FlowRewound(Message, frozen=True):
     since: Offsets  # what the inlet has
 
 
-Upstream = CreditReturned | Acknowledged | FlowDropped | FlowRewound
+class FlowShared(Message, frozen=True):
+    """Inlet to outlet: the flow joins the shared stream, or leaves it."""
+
+    flow: int
+    outlet: int
+    joins: bool
+    nbytes: Count = 0  # that the stream has brought, and that count against the flow's own credit
+
+
+class StreamAcknowledged(Message, frozen=True):
+    """Answers messages of shared streams, by their numbers."""
+
+    received: dict[int, list[int]]  # as `Acknowledged` by all their flows, except these
+    consumed: list[int]  # their credit is returned
+
+
+Upstream = CreditReturned | Acknowledged | FlowDropped | FlowRewound | FlowShared

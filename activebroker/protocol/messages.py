@@ -25,9 +25,11 @@ from activebroker.protocol.flows import (
     FlowEnded,
     FlowOpened,
     FlowRewound,
+    FlowShared,
     Mark,
     Placement,
     Skipped,
+    StreamAcknowledged,
     StreamEnded,
     TypeAnnounced,
 )
@@ -279,6 +281,8 @@ Body = (
     | End
     | FlowDropped
     | FlowRewound
+    | FlowShared
+    | StreamAcknowledged
     | Acknowledged
     | Bundle
     | AcknowledgementWanted

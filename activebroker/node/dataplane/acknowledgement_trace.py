@@ -31,11 +31,13 @@ class Passage:
     def _pending(self, source: Outlet, hurries: bool) -> Iterator[Outlet]:
         supplier, upto = self._supplier, self._upto[source.id]
         for name, outlet in source.beside.items():
+            if not _guards(outlet):
+                continue
             stage = self._plane.stages.get(outlet.id)
             saves = (
                 stage is not None and stage.checkpointer.recovers and not stage.checkpointer.wanted
             )
-            if saves or not _guards(outlet):
+            if saves:
                 continue
             if outlet.id not in self._upto:
                 works = stage is not None and stage.works_on(supplier, upto)

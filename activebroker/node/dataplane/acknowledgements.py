@@ -62,7 +62,6 @@ class Syncs:
         """Answer the waits that are over."""
         if not (waits := self._waits.pop(outlet.id, None)):
             return
-        self._plane.end_bypasses()
         self.following.pop(outlet.id, None)
         acknowledged = _acknowledged(outlet)
         for wait in waits:

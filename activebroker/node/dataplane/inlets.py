@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping, Sequence
-from itertools import takewhile
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from activebroker.core.errors import (
@@ -16,31 +15,29 @@ from activebroker.core.errors import (
     flatten,
     revive,
 )
-from activebroker.core.streams import supplier_in
 from activebroker.events import Batch, load
 from activebroker.events.positioned import as_array
-from activebroker.events.slices import SEVERAL, Rows
+from activebroker.events.slices import Rows
 from activebroker.matching import Chunk, received
 from activebroker.node.dataplane import credit
 from activebroker.node.dataplane.flow.inlet import InFlow, Inlet, Item, offsets_after
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.shared_batch import (
-    Part,
-    Taken,
+    check_stream,
     parts_of,
     positions_of,
     shares_of,
-    take_parts,
 )
 from activebroker.node.dataplane.plane import (
     Arrival,
     InputBegan,
     InputEnded,
-    NarrowArrival,
     Plane,
     SwitchAdvanced,
 )
 from activebroker.node.dataplane.stage.dead_letter_replay import as_published
+from activebroker.node.dataplane.stream_receiver import StreamReceiver
+from activebroker.node.dataplane.stream_sender import StreamSender
 from activebroker.node.effects import Advance, Deliver, EndSubscription
 from activebroker.node.inputs import InletOpened
 from activebroker.protocol.flows import (
@@ -57,33 +54,29 @@ from activebroker.protocol.flows import (
     StreamEnded,
 )
 from activebroker.protocol.messages import FlowRefused
-from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.roles import (
     RelayRole,
 )
-from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets
+from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets, of_suppliers
 
 log = logging.getLogger(__name__)
 ACKNOWLEDGE_EVERY = 0.01  # seconds between a subscription's acknowledgements
-UNHURRIED_DELAY = 1.0  # seconds before an acknowledgement that no checkpoint waits for
 
 
 class Inlets:
     """The receiving ends of a node's flows."""
 
-    def __init__(self, plane: Plane) -> None:
+    def __init__(self, plane: Plane, sender: StreamSender) -> None:
         self._plane = plane
         self._context = plane.context
         self.acknowledging: dict[int, Offsets] = {}  # by subscription: not sent yet
         self._acknowledged_at = 0.0
-        # Subscriptions with narrow parts from filters that are not recovered, and since when. An
-        # acknowledgement at each tick would cost about as much as their events.
-        self.unhurried: dict[int, float] = {}
+        self.streams = StreamReceiver(plane, sender)
 
     @property
     def active(self) -> bool:
         """Whether an acknowledgement waits for a tick."""
-        return bool(self.acknowledging or self.unhurried)
+        return bool(self.acknowledging or self.streams.due)
 
     # --- for users and the directory ----------------------------------------------------------
 
@@ -150,19 +143,22 @@ class Inlets:
             nbytes = min(nbytes, flow.unpaid)  # a switch gives credit in advance
             flow.consume(nbytes)
             credit.give_back(self._plane, flow)
+            if not flow.shared:
+                self.streams.join(flow)
         credit.advance(self._plane, inlet, nbytes)
 
     def lost(self, peer: str, unopened: bool = False) -> None:
         """A node is gone: end its flows. `unopened`: it has a successor already, so end only those
         that have not begun."""
+        if not unopened:
+            self.streams.lost(peer)
         for inlet in list(self._plane.inlets.values()):
-            self._pass(inlet, inlet.lost(peer, unopened))
+            if (free := inlet.lost(peer, unopened)) or inlet.id not in self._plane.stages.folds:
+                self._pass(inlet, free)
 
     def tick(self) -> None:
         """Called several times a second: acknowledges."""
-        before = self._context.now - UNHURRIED_DELAY
-        overdue = takewhile(lambda id: self.unhurried[id] <= before, self.unhurried)
-        for inlet_id in [*self.acknowledging, *overdue]:
+        for inlet_id in list(self.acknowledging):
             self._acknowledge(inlet_id)
 
     # --- events on their way ------------------------------------------------------------------
@@ -193,7 +189,6 @@ class Inlets:
     def arrived(self, arrival: Arrival) -> None:
         if (inlet := self._plane.inlets.get(arrival.inlet)) is None:
             return
-        self._plane.end_bypass(inlet.id)
         if isinstance(arrival.item, AcknowledgementWanted):
             self.hurry(inlet.id, arrival.flow)
         elif not isinstance(arrival.item, Skipped):
@@ -207,17 +202,22 @@ class Inlets:
                 stage.inbox.skipped.update(arrival.item.upto)
                 self._plane.touch(inlet.id)
 
-    def narrow_arrived(self, arrival: NarrowArrival) -> None:
-        inlets, shares = self._plane.inlets, dict(enumerate(arrival.parts))
-        to: list[tuple[Inlet, int, int | None]] = [
-            (inlets[id], flow, number)
-            for number, each in shares.items()
-            for flow, id in each.to
-            if id in inlets
-        ]
-        batch = self._context.registry.renew(arrival.whole.batch)
-        parts = take_parts(batch, shares, [each.rows for each in arrival.parts])
-        self._distribute(arrival.whole, to, parts)
+    def distribute(self, source: str, head: Events, whole: Chunk) -> None:
+        """Give each flow its share of a batch. Raises ProtocolError for a share that is none."""
+        to, inlets = shares_of(head), self._plane.inlets
+        if head.stream is not None and not (to := self.streams.take(source, head, to, whole)):
+            return
+        own = [(inlets[id], flow, n) for (flow, id), n in to.items() if self._has(flow, id)]
+        chunks: dict[int | None, Chunk] = {None: whole}
+        whole.origin = whole.origin or object()
+        if shares := {n: head.shares[n] for _, _, n in own if n is not None}:
+            parts = parts_of(self._context.registry.renew(whole.batch), shares)
+            chunks.update((number, _chunk(whole, *each)) for number, each in parts.items())
+        for inlet, flow, number in own:
+            if flow in inlet.flows:  # what an earlier flow brought may have closed this inlet
+                self._pass(inlet, inlet.arrived(flow, chunks[number]))
+                if head.stream and head.stream.urgent and (number or 0) < head.stream.shares:
+                    self.hurry(inlet.id, flow)  # its outlet counts on the stream, and does not ask
 
     def hurry(self, inlet_id: int, flow_id: int) -> None:
         """Acknowledge what a flow has brought as soon as possible."""
@@ -241,54 +241,19 @@ class Inlets:
     # --- inside -------------------------------------------------------------------------------
 
     def _events_arrived(self, source: str, head: Events, buffers: Sequence[Any]) -> None:
-        inlets = self._plane.inlets
-        to = [
-            (inlet, flow, number)
-            for (flow, id), number in shares_of(head).items()
-            if (inlet := inlets.get(id)) is not None and flow in inlet.flows
-        ]
-        if not to:
-            return
+        whole = None
         try:
-            whole = self._read(head, buffers)
-            shares = {number: head.shares[number] for _, _, number in to if number is not None}
-            parts = parts_of(self._context.registry.renew(whole.batch), shares) if shares else {}
+            if any(self._has(*each) for each in head.to):
+                self.distribute(source, head, whole := self._read(head, buffers))
         except ProtocolError as error:
-            for inlet, flow, _ in to:
-                if flow in inlet.flows:  # an earlier one may have closed this inlet
-                    self._break(inlet, flow, source, head, error)
-        else:
-            self._distribute(whole, to, parts)
+            for flow, id in head.to:
+                if self._has(flow, id):
+                    self._break(self._plane.inlets[id], flow, source, head, error)
+        if whole is None and head.stream is not None:
+            self.streams.take(source, head, shares_of(head), None)
 
-    def _distribute(
-        self, whole: Chunk, to: list[tuple[Inlet, int, int | None]], parts: Mapping[int, Taken]
-    ) -> None:
-        """Give each flow of an inlet the part of a batch with this number, or else all of it."""
-        stages, effects = self._plane.stages, self._context.effects
-        supplier, upto, now = whole.batch.supplier, whole.upto, self._context.now
-        many = len(to) >= SEVERAL and whole.positions is None
-        plain = many and supplier == supplier_in(supplier) and not is_numbered(upto)
-        chunks: dict[int | None, Chunk] = {None: whole}
-        whole.origin = whole.origin or object()
-        for inlet, flow_id, number in to:
-            flow = inlet.takes_at_once(flow_id) if plain and inlet.id not in stages else None
-            if flow is not None and number is not None:
-                # What `_pass` would do, in a third of its time. A tick acknowledges.
-                share, rows, batch = parts[number]
-                inlet.totals.delivered_events += len(rows)
-                inlet.received[supplier] = upto
-                flow.unpaid += share.nbytes
-                effects.append(Deliver(inlet.id, flow_id, batch, share.nbytes, share.certain))
-                if flow.recovers or flow.supplier is not None:
-                    if inlet.sources:
-                        self.acknowledging.setdefault(inlet.id, {})[supplier] = upto
-                else:
-                    self.unhurried.setdefault(inlet.id, now)
-            elif flow_id in inlet.flows:  # what an earlier flow brought may have closed this inlet
-                self._plane.end_bypass(inlet.id)
-                if number is not None and number not in chunks:
-                    chunks[number] = _chunk(whole, *parts[number])
-                self._pass(inlet, inlet.arrived(flow_id, chunks[number]))
+    def _has(self, flow: int, inlet: int) -> bool:
+        return inlet in self._plane.inlets and flow in self._plane.inlets[inlet].flows
 
     def _read(self, head: Events, buffers: Sequence[Any]) -> Chunk:
         if (type_ := self._context.registry.get(head.type)) is None:
@@ -296,6 +261,7 @@ class Inlets:
         chunk = received(load(type_, head.supplier, buffers), head.certain, head.upto, buffers)
         if head.placement is not None:
             chunk.positions = positions_of(head.placement, chunk.batch.num_rows)
+        check_stream(head, chunk.batch.num_rows)
         return chunk
 
     def _break(
@@ -359,7 +325,11 @@ class Inlets:
             opened.window,
             opened.elastic,
         )
+        if (flow := inlet.flows.get(opened.flow)) is not None:
+            flow.shared = stage is None
         if stage is not None:
+            if opened.passed and flow is not None:
+                stage.catch_up(opened.passed)
             if opened.subscriber:
                 # The source may retain events that were filtered before.
                 stage.checkpointer.repeat(opened.supplier)
@@ -447,11 +417,12 @@ class Inlets:
 
     def _acknowledge(self, inlet_id: int) -> None:
         """Acknowledge what a subscription has, if it has anything new."""
+        if self.streams.due:  # first, since it has earlier offsets
+            self.streams.flush()
         upto, inlet = self.acknowledging.pop(inlet_id, None), self._plane.inlets.get(inlet_id)
-        if self.unhurried.pop(inlet_id, None) is not None and inlet is not None:
-            upto = inlet.received | (upto or {})
         if inlet is None or upto is None:
             return
+        upto = of_suppliers(inlet.received, upto)  # a shared stream may have brought more
         for outlet, (node, subscriber) in inlet.sources.items():
             self._plane.tell(node, Acknowledged(outlet, subscriber, upto, outlet in inlet.leaving))
         if inlet.leaving:
@@ -461,9 +432,10 @@ class Inlets:
         return all(node == self._context.here for node, _ in inlet.sources.values())
 
 
-def _chunk(whole: Chunk, share: Share | Part, rows: Rows, batch: Batch) -> Chunk:
+def _chunk(whole: Chunk, share: Share, rows: Rows, batch: Batch) -> Chunk:
     positions = None if whole.positions is None else as_array(whole.positions)[rows]
-    chunk = Chunk(batch, share.certain, whole.upto, positions=positions, origin=whole.origin)
+    upto = whole.upto[0], whole.upto[1] - share.short
+    chunk = Chunk(batch, share.certain, upto, positions=positions, origin=whole.origin)
     chunk.nbytes = share.nbytes
     return chunk
 

@@ -29,7 +29,6 @@ class KeyGrants:
             outlet.subscribers.grants = {**outlet.subscribers.grants, order.table: grant}
         if order.outlets:
             self._given[order.id] = grant, outlets
-        self._plane.end_bypasses()
         offsets = {id: dict(outlet.offsets) for id, outlet in (before | outlets).items()}
         return KeysSet(offsets, tuple(id for id, at in order.old.items() if self._is_past(id, at)))
 

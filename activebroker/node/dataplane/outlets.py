@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from msgspec import structs
 
 from activebroker.core.errors import ActiveBrokerError, ProtocolError
-from activebroker.core.limits import FLOW_CREDIT_BYTES, MAX_FLOWS_PER_MESSAGE
+from activebroker.core.limits import FLOW_CREDIT_BYTES
 from activebroker.core.timeouts import PROGRESS_INTERVAL, SUPPLIER_HOLD_TIMEOUT
 from activebroker.filters.event_time.progress import events_in
 from activebroker.matching import COUNTED, Chunk, Interest
@@ -21,10 +21,10 @@ from activebroker.matching.rights import redacted
 from activebroker.node.dataplane.acknowledgements import Syncs
 from activebroker.node.dataplane.flow.log_outlet import LogOutlet
 from activebroker.node.dataplane.flow.outlet import Outlet
-from activebroker.node.dataplane.flow.shared_batch import Part, Shipment, with_counts
+from activebroker.node.dataplane.flow.shared_batch import Shipment, with_counts
 from activebroker.node.dataplane.flow.subscribers import Item, OutFlow
-from activebroker.node.dataplane.narrow_flows import NarrowFlows
-from activebroker.node.dataplane.plane import Arrival, NarrowArrival, Plane
+from activebroker.node.dataplane.plane import Arrival, Plane, SharedArrival
+from activebroker.node.dataplane.stream_sender import Draft, StreamSender
 from activebroker.node.effects import CancelTimer, EndSupplier, RequiredLog, ResumeOutlet, SetTimer
 from activebroker.protocol.flows import (
     BEGUN,
@@ -34,6 +34,8 @@ from activebroker.protocol.flows import (
     FlowEnded,
     FlowOpened,
     FlowRewound,
+    FlowShared,
+    StreamHead,
     Upstream,
 )
 from activebroker.protocol.numbered import is_batch
@@ -72,7 +74,7 @@ class Outlets:
         self._progressing: set[int] = set()  # outlets whose progress has a timer
         self._warned: set[int] = set()  # and those that a filter has held
         self.syncs = Syncs(plane)
-        self._narrow = NarrowFlows(plane, self._ship).serve
+        self.streams = StreamSender(plane, self._ship)
 
     def succeed(self, before: Succession) -> None:
         """Let outlets wait, when they are opened, until the subscribers of before are back, and
@@ -82,8 +84,9 @@ class Outlets:
     def await_no_more(self) -> None:
         self.awaited = {}
         for outlet in self._plane.outlets.values():
-            outlet.awaited.clear()
-            self._plane.touch(outlet.id)
+            if outlet.awaited:
+                outlet.awaited.clear()
+                self._plane.touch(outlet.id)
 
     # --- for the directory --------------------------------------------------------------------
 
@@ -114,7 +117,7 @@ class Outlets:
         id, channel = outlet.id, outlet.channel
         if id in self._plane.outlets:
             raise ProtocolError(f"{self._context.here!r} has an outlet {id} already.")
-        self._plane.outlets[id], outlet.narrow = outlet, self._narrow
+        self._plane.outlets[id], outlet.serve = outlet, self.streams.serve
         outlet.totals = self._plane.accounts.open(channel, self._context.now, major)
         outlet.awaited.update(dict.fromkeys(self.awaited.get(channel, ())))
         self._wait_if_blocked(outlet)
@@ -165,6 +168,7 @@ class Outlets:
             # A branch or a key group would wait for ever to repeat the streams of the others.
             own = {name: at for name, at in spec.since.items() if name.startswith(prefix)}
             spec = structs.replace(spec, since=own)
+        known = outlet.subscribers.get(spec.subscriber) if outlet and spec.resumes else None
         opened = FlowOpened(
             spec.id,
             spec.inlet,
@@ -179,6 +183,7 @@ class Outlets:
             self._began(spec, before),
             FLOW_CREDIT_BYTES if outlet is None else outlet.first_credit(spec),
             outlet is not None and outlet.is_elastic(spec),
+            dict(known.passed) if known else {},
         )
         self._plane.tell(spec.target, opened)
         if outlet is not None:
@@ -291,8 +296,11 @@ class Outlets:
     def lost(self, peer: str) -> None:
         """A node is gone: close the flows to it."""
         for outlet in self._plane.outlets.values():
+            flows = len(outlet.flows)
             outlet.lost(peer)
-            self._plane.touch(outlet.id)
+            if flows != len(outlet.flows) or outlet.id not in self._plane.stages.folds:
+                self._plane.touch(outlet.id)
+        self.streams.lost(peer)
 
     # --- events on their way ------------------------------------------------------------------
 
@@ -306,6 +314,8 @@ class Outlets:
             match body:
                 case CreditReturned(flow, _, nbytes, batch_bytes):
                     outlet.return_credit(flow, nbytes, batch_bytes)
+                case FlowShared(flow, _, joins, nbytes):
+                    outlet.share(flow, joins, nbytes)
                 case FlowDropped(flow, _, subscriber_too):
                     outlet.close(flow)
                     if subscriber_too:
@@ -387,52 +397,27 @@ class Outlets:
             self._context.send(spec.target, item, ())
             return
         kind = spec.right, None if item.positions is None else spec.cuts
-        shipment = self._shipment(self._plane.outlets[spec.outlet], item, spec.target, 1, kind)
-        shipment.parts.append((item, (spec.id, spec.inlet)))
-
-    def _ship(self, outlet: Outlet, whole: Chunk, target: str, parts: list[Part]) -> None:
-        if target == self._context.here:
-            self._plane.under_way.append(NarrowArrival(whole, parts))
-            return
-        flows = sum([len(each.to) for each in parts])
-        for some in [parts] if flows <= MAX_FLOWS_PER_MESSAGE else _portions(parts):
-            shipment = self._shipment(outlet, whole, target, flows, narrow=True)
-            shipment.whole, shipment.narrow, shipment.outlet = whole, some, outlet.id
-
-    def _shipment(
-        self,
-        outlet: Outlet,
-        chunk: Chunk,
-        target: str,
-        flows: int,
-        kind: tuple[str, bool | None] = ("", None),
-        narrow: bool = False,
-    ) -> Shipment:
-        """The shipment that takes rows of a chunk to so many more flows. They are of one `kind`:
-        they have the same right, since their inlets share its memory; and all have the positions
-        of a log, are `with_counts`, or have neither."""
-        shipments = self._leaving.setdefault(target, [])
-        by_seq = outlet.by_seq and chunk.upto[1] < COUNTED
-        origin = chunk.origin if by_seq and chunk.positions is None else None
-        batch = origin or outlet.id, chunk.upto, chunk.batch.supplier, chunk.batch.type, kind
+        outlet = self._plane.outlets[spec.outlet]
+        new, shipments = _shipment(outlet, item, kind), self._leaving.setdefault(spec.target, [])
         # Share only the last batch: to join an earlier one could overtake what this flow has sent.
-        last = shipments[-1] if shipments and not narrow else None
-        if (
-            last is None
-            or last.batch != batch
-            or last.flows + flows > MAX_FLOWS_PER_MESSAGE
-            or last.outlet not in (None, outlet.id)
-        ):
-            shipments.append(last := Shipment(batch, by_seq, False, []))
-        last.original |= outlet.supplier is not None
-        last.flows += flows
-        return last
+        if not (shipments and shipments[-1].takes(new.batch, outlet.id)):
+            shipments.append(new)
+        shipments[-1].original |= new.original
+        shipments[-1].parts.append((item, (spec.id, spec.inlet)))
+
+    def _ship(self, outlet: Outlet | None, whole: Chunk, draft: Draft, head: StreamHead) -> None:
+        new = _shipment(outlet, whole) if outlet else Shipment(None, True, False, [])
+        new.whole, new.stream, new.to, new.shares = whole, head, draft.to, draft.shares
+        if draft.target == self._context.here:
+            events = new.head(whole, new.to, tuple(new.shares))
+            self._plane.under_way.append(SharedArrival(events, whole))
+        else:
+            self._leaving.setdefault(draft.target, []).append(new)
 
     def _acknowledged(self, body: Acknowledged) -> None:
         plane, id = self._plane, body.outlet
         if (outlet := plane.outlets.get(id)) is None:
             return
-        plane.end_bypass(id)
         # A stage that rests, and could continue, waits for no acknowledgement.
         if id in plane.awake or id not in plane.stages or not outlet.ready or self.syncs.following:
             plane.touch(id)
@@ -484,13 +469,15 @@ class Outlets:
         outlet.totals.blocked_seconds += now - self.blocked_since.pop(outlet.id, now)
 
     def _touched(self, id: int) -> Outlet | None:
-        self._plane.end_bypass(id)
         self._plane.touch(id)
         return self._plane.outlets.get(id)
 
 
-def _portions(parts: list[Part]) -> list[list[Part]]:
-    """The parts, for as many flows at a time as a message may name."""
-    single = [structs.replace(each, to=[to]) for each in parts for to in each.to]
-    step = MAX_FLOWS_PER_MESSAGE
-    return [single[first : first + step] for first in range(0, len(single), step)]
+def _shipment(outlet: Outlet, chunk: Chunk, kind: tuple[str, bool | None] = ("", None)) -> Shipment:
+    """An empty shipment for rows of a chunk. Its flows are of one `kind`: they have the same right,
+    since their inlets share its memory; and all have the positions of a log, are `with_counts`, or
+    have neither."""
+    by_seq = outlet.by_seq and chunk.upto[1] < COUNTED
+    origin = chunk.origin if by_seq and chunk.positions is None else None
+    batch = origin or outlet.id, chunk.upto, chunk.batch.supplier, chunk.batch.type, kind
+    return Shipment(batch, by_seq, outlet.supplier is not None, [])

@@ -12,11 +12,11 @@ from activebroker.node.context import Context
 from activebroker.node.dataplane.block_cache import Blocks
 from activebroker.node.dataplane.flow.inlet import Inlet
 from activebroker.node.dataplane.flow.outlet import Outlet
-from activebroker.node.dataplane.flow.shared_batch import Part
 from activebroker.node.dataplane.flow.subscribers import Item
-from activebroker.node.dataplane.stage.bypass import Bypass
+from activebroker.node.dataplane.folds import StageTable
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.table_replicas import TableReplicas
+from activebroker.protocol.flows import Events
 from activebroker.protocol.messages import Body
 from activebroker.protocol.totals import Accounts
 from derivation.protocol import Error
@@ -30,11 +30,11 @@ class Arrival(Struct, frozen=True, gc=False):
     item: Item
 
 
-class NarrowArrival(Struct, frozen=True):
-    """Narrow parts of a batch, for flows that end at the node where they begin."""
+class SharedArrival(Struct, frozen=True):
+    """A message of a shared stream that ends at the node where it begins."""
 
+    head: Events
     whole: Chunk
-    parts: list[Part]
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,32 +90,23 @@ class Plane:
         self.context = context
         self.outlets: dict[int, Outlet] = {}
         self.inlets: dict[int, Inlet] = {}
-        self.stages: dict[int, Stage] = {}
+        self.stages = StageTable()
         self.awake: dict[int, Stage] = {}  # the stages that do not rest: no others get ticks
         self.accounts = Accounts()
         # Logs, and the stages of channels with counts of their own: they have gauges at rest, too.
-        self.watched: dict[int, Stage] = {}
-        self.bypasses: dict[int, Bypass] = {}  # of stages, which are not up to date meanwhile
+        self.watched: dict[int, None] = {}
         self.blocks = Blocks(context)
         self.tables = TableReplicas(context)
         self.stopped: dict[int, Error] = {}  # outlets whose filter was stopped, and why
-        self.under_way: deque[Body | Arrival | NarrowArrival] = deque()  # within this node
+        self.under_way: deque[Body | Arrival | SharedArrival] = deque()  # within this node
         self.facts: deque[Fact] = deque()  # for other parts of this node
         self.touched: dict[int, None] = {}  # outlets and stages that may be able to continue
 
     def touch(self, id: int) -> None:
         """The outlet and the stage with this id may be able to continue, or may have ended."""
         self.touched[id] = None
-
-    def end_bypass(self, id: int) -> None:
-        """Called before a stage, its inlet or its outlet is used."""
-        if (bypass := self.bypasses.pop(id, None)) is not None:
-            bypass.end()
-
-    def end_bypasses(self) -> None:
-        """Called before anything that may use any stage."""
-        while self.bypasses:
-            self.bypasses.popitem()[1].end()
+        if id in self.stages.folds:
+            self.stages.get(id)  # no rows pass before the stage has had a look
 
     def tell(self, node: str, body: Body) -> None:
         """Send a message about a flow to the node at its other end, which may be this one."""

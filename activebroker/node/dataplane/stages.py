@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from activebroker.core.errors import ProtocolError
 from activebroker.core.timeouts import CLOSE_TIMEOUT
 from activebroker.matching import COUNTED, Chunk
+from activebroker.node.dataplane import folds
 from activebroker.node.dataplane.credit import return_credit
 from activebroker.node.dataplane.flow.inlet import Inlet
 from activebroker.node.dataplane.flow.log_outlet import LogOutlet
@@ -86,12 +87,13 @@ class Stages:
             if isinstance(outlet, LogOutlet)
             else Stage(spec, inlet, outlet)
         )
-        self._plane.stages[spec.id] = self._plane.awake[spec.id] = stage
+        self._plane.stages.add(stage)
+        self._plane.awake[spec.id] = stage
         if (left := self.unfiltered.pop(spec.channel, ())) and not spec.recovers:
             stage.handover.put_first([*left])
         stage.counters.totals.filters += 1
         if isinstance(stage, LogStage) or outlet.totals.channel != OTHER:
-            self._plane.watched[spec.id] = stage
+            self._plane.watched[spec.id] = None
         if stage.replica is not None:
             self._tell_home(JoinHome(spec.id, spec.channel))
         return stage
@@ -149,7 +151,7 @@ class Stages:
         """Drop a stage; its outlet still sends what it has for its flows. `goes_on`: the filter
         continues elsewhere. Without `unloads`, the caller has the driver drop the filter."""
         self._plane.stopped.pop(id, None)
-        if (stage := self._plane.stages.pop(id, None)) is None:
+        if (stage := self._plane.stages.pop(id)) is None:
             return
         self._plane.awake.pop(id, None)
         self._plane.watched.pop(id, None)
@@ -277,7 +279,6 @@ class Stages:
     def tick(self, links: Mapping[str, Link]) -> None:
         """Called several times a second."""
         for id, stage in sorted(self._plane.awake.items()):
-            self._plane.end_bypass(id)
             stage.checkpointer.tick()
             if not stage.checkpointer.is_behind:
                 stage.counters.unsaved_since = None
@@ -295,7 +296,6 @@ class Stages:
         that have ended."""
         touched, self._plane.touched = self._plane.touched, {}
         for id in touched:
-            self._plane.end_bypass(id)
             if (stage := self._plane.stages.get(id)) is not None:
                 self._pump(stage)
             if (outlet := self._plane.outlets.get(id)) is not None:
@@ -359,6 +359,8 @@ class Stages:
             self._plane.facts.append(FilterSaved(stage.spec.id, stage.outlet.error))
         if self._ends and stage.outlet.ended:
             self._tell_end(stage.spec.id, stage.outlet.error[1] if stage.outlet.error else "")
+        if stage.may_fold and len(self._plane.stages) >= folds.MIN_STAGES:
+            self._plane.stages.recent[stage.spec.id] = self._context.now
         if stage.rests:
             self._plane.awake.pop(stage.spec.id, None)
             stage.counters.unsaved_since = None

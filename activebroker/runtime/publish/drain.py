@@ -13,7 +13,7 @@ def progress(node: Node, supplies: Supplies) -> int:
     """A number that grows when something that was sent is taken over. The node may be at work."""
     return (
         sum(buffer.taken for buffer in list(supplies.buffers.values()))
-        + sum(stage.counters.taken_events for stage in list(node.plane.stages.values()))
+        + sum(stage.counters.taken_events for stage in node.plane.stages.records())
         + sum(link.acknowledged for link in list(node.peers.links.values()))
     )
 
@@ -24,10 +24,11 @@ def drain(node: Node, supplies: Supplies) -> bool:
     if drained(node, supplies):
         return True
     for id, outlet in node.plane.outlets.items():
-        stage = node.plane.stages.get(id)
+        stage = node.plane.stages.built.get(id)
         if (stage and stage.batcher and stage.batcher.hurry()) or outlet.unacknowledged:
             outlet.hurry()
-            node.plane.touch(id)
+            if id not in node.plane.stages.folds:
+                node.plane.touch(id)
     return False
 
 
@@ -35,7 +36,7 @@ def drained(node: Node, supplies: Supplies) -> bool:
     """Whether no event waits in a buffer, a stage, an outlet or a link. The node has to rest."""
     return (
         all(buffer.empty for buffer in list(supplies.buffers.values()))
-        and not any(stage.busy for stage in node.plane.stages.values())
+        and not any(stage.busy for stage in node.plane.stages.built.values())
         and all(
             outlet.ready and not (outlet.supplier and outlet.unacknowledged)
             for outlet in node.plane.outlets.values()
@@ -46,8 +47,8 @@ def drained(node: Node, supplies: Supplies) -> bool:
             if buffer.keep and id in node.plane.outlets
         )
         and not any(  # nobody could send again what filters beside suppliers have made
-            _awaits_subscriber(stage.outlet) or _was_bypassed(node, id)
-            for id, stage in node.plane.stages.items()
+            _awaits_subscriber(stage.outlet)
+            for stage in node.plane.stages.records()
             if stage.spec.durable and not stage.checkpointer.recovers
         )
         and all(link.unacknowledged == 0 for link in node.peers.links.values())
@@ -60,9 +61,3 @@ def _awaits_subscriber(outlet: Outlet) -> bool:
     return any(
         e.unacknowledged for name, e in subscribers if e.retains or name not in outlet.beside
     )
-
-
-def _was_bypassed(node: Node, stage: int) -> bool:
-    """Whether events have gone past a stage since its last acknowledgement."""
-    bypass = node.plane.bypasses.get(stage)
-    return bypass is not None and bypass.batches > 0 and bool(bypass.routes)

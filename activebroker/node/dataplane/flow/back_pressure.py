@@ -21,12 +21,13 @@ from activebroker.matching.chunk import cut
 from activebroker.node.dataplane.flow.subscribers import (
     Item,
     OutFlow,
+    Retained,
     Subscriber,
     Subscribers,
     feeds_stage,
 )
 from activebroker.node.dataplane.flow.window import STEPS
-from activebroker.protocol.flows import FlowEnded, StreamEnded
+from activebroker.protocol.flows import FlowEnded
 from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import FlowSpec, Offset
 
@@ -43,6 +44,7 @@ class FlowControl:
         self.subscribers = Subscribers()
         self.awaited: dict[str, None] = {}  # subscribers of before, which will come back
         self.held: dict[str, str] = {}  # by channel whose filter lets the supplier wait: why
+        self.congested: tuple[str, ...] = ()  # the nodes whose shared streams have no credit
         self.by_seq = by_seq  # offsets are sequence numbers
         self.room = math.inf  # bytes that the next batch should have at most
         self._carry = carry
@@ -58,6 +60,7 @@ class FlowControl:
         return not (
             self.awaited
             or self.held
+            or self.congested
             or (self._stalled and any(map(self._is_stalled, self._stalled)))
             or (self._full and any(map(self._is_full, self._full)))
         )
@@ -71,7 +74,7 @@ class FlowControl:
             for each in self.subscribers.values()
             if each.retained_bytes >= MAX_RETAINED_BYTES
         ]
-        return (*waiting, *(flow.spec.target for flow in full if flow is not None))
+        return (*self.congested, *waiting, *(flow.spec.target for flow in full if flow is not None))
 
     def holds_back(self, subscriber: str, supplier: str, upto: Offset) -> bool:
         """Whether events of a supplier up to an offset wait for the credit of a subscriber."""
@@ -84,8 +87,9 @@ class FlowControl:
 
     def lift_credit(self) -> None:
         """Send all that waits: the supplier publishes nothing more."""
+        self.congested = ()
         for flow in list(self.flows.values()):
-            flow.credit = sys.maxsize
+            flow.credit, flow.shared = sys.maxsize, False
             self._send_waiting(flow)
 
     def return_credit(self, flow_id: int, nbytes: int, batch_bytes: int = 0) -> None:
@@ -98,6 +102,11 @@ class FlowControl:
         flow.credit += nbytes
         flow.overdrawn = flow.overdrawn and flow.credit <= 0
         self._send_waiting(flow, everything=has_slowed and not flow.spec.resumes)
+
+    def share(self, flow_id: int, joins: bool, nbytes: int) -> None:
+        """See `FlowShared`."""
+        if (flow := self.flows.get(flow_id)) is not None:
+            flow.shared, flow.credit = joins, flow.credit - nbytes
 
     def first_credit(self, spec: FlowSpec) -> int:
         """The credit with which a flow begins. A filter that moves brings its backlog along, which
@@ -128,7 +137,8 @@ class FlowControl:
             known := self.subscribers.get(name)
         ) is not None and known.retained_bytes >= MAX_RETAINED_BYTES
 
-    def _retain(self, subscriber: Subscriber, supplier: str, item: Chunk | StreamEnded) -> None:
+    def keep(self, subscriber: Subscriber, supplier: str, item: Retained) -> None:
+        """Retain an item for a subscriber."""
         subscriber.retain(supplier, item)
         if subscriber.retained_bytes >= MAX_RETAINED_BYTES:
             self._full[subscriber.name] = None

@@ -9,6 +9,7 @@ not taken.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import reduce
@@ -53,6 +54,8 @@ class InFlow(Window):
     lost: bool = False  # its source is gone
     held: list[Item] = field(default_factory=list)
     marked: int = 0  # the last switch whose last mark has passed
+    shared: bool = False  # it is a member of the shared stream
+    joins_at: float = -math.inf  # at the earliest, after it has left that
 
     @property
     def all_here(self) -> bool:
@@ -198,11 +201,15 @@ class Inlet:
                 if each.supplier == supplier and each.outlet != outlet and each.id < flow_id
             }
 
-    def takes_at_once(self, flow_id: int) -> InFlow | None:
-        """The flow, if its next batch would pass whole. That is not known of a numbered one."""
+    def takes_at_once(self, flow_id: int, chunk: Chunk) -> InFlow | None:
+        """The flow, if any rows of a chunk would pass. That is not known of a numbered one."""
         flow = self.flows.get(flow_id)
-        if flow is None or flow.after or flow.held or flow.repeats or not flow.begun:
+        if flow is None or flow.after or flow.held or not flow.begun:
             return None
+        if flow.repeats:
+            had = self.received.get(chunk.batch.supplier, NOWHERE)
+            if had > (chunk.upto[0], chunk.batch.first_seq):
+                return None
         return flow if self.error is None and self.switch is None and not self.absent else None
 
     def arrived(self, flow_id: int, item: Item) -> list[tuple[InFlow, Item]]:

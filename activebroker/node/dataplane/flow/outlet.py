@@ -56,7 +56,7 @@ from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets, late
 from activebroker.protocol.totals import Counts
 from derivation.protocol import Error
 
-Narrow = Callable[["Outlet", Chunk, list[Wanted]], list[Wanted]]
+Serve = Callable[["Outlet", Chunk, list[Wanted]], list[Wanted]]
 
 
 class Outlet(Retention):
@@ -103,7 +103,7 @@ class Outlet(Retention):
         self.has_retained = False  # it has had a subscriber for which events are retained
         # Of a source, which commits what is acknowledged: so all subscribers acknowledge.
         self.is_source = False
-        self.narrow: Narrow | None = None  # serves subscribers that want few rows
+        self.serve: Serve | None = None  # sends short selections by shared streams
         # By subscriber, progress that waits: mostly, a later event or later progress replaces it.
         self.progress: dict[str, tuple[Chunk, Time]] = {}
         self._finishing: dict[int, Offsets] = {}  # flows that end when the outlet has come so far
@@ -135,7 +135,7 @@ class Outlet(Retention):
             since = {**subscriber.since, **since}
         known = subscriber is not None and not subscriber.closed
         over = self.ended or (spec.resumes and self.begun and not known)
-        retained = subscriber.retained if subscriber is not None else deque()
+        retained, passed = (subscriber.detach(), subscriber.passed) if subscriber else ([], {})
         flow = OutFlow(spec, beside, self.first_credit(spec), tally=self._tally())
         if self.is_elastic(spec):
             flow.elastic, flow.batch_bytes = True, flow.credit // STEPS
@@ -155,6 +155,7 @@ class Outlet(Retention):
             stores=spec.stores,
             right=spec.right,
             member=spec.member,
+            passed=passed,
         )
         self.before.pop(spec.subscriber, None)
         self.has_retained |= retains or spec.recovers
@@ -163,7 +164,7 @@ class Outlet(Retention):
                 self._give(subscriber, supplier, item)
         else:
             for supplier, _, item in retained:
-                self._retain(subscriber, supplier, item)
+                self.keep(subscriber, supplier, item)
         if over:
             # Even if the outlet has ended, the directory may count on this flow.
             self.end_flow(spec.id, finished=self.ended, error=self.error, retains=True)
@@ -176,7 +177,7 @@ class Outlet(Retention):
                 # It may come back with other code, for which the old predicate decides nothing.
                 known.retained = deque(
                     (name, at, doubted(item) if isinstance(item, Chunk) else item)
-                    for name, at, item in known.retained
+                    for name, at, item in known.detach()
                 )
             known.interest = interest
             self.subscribers[subscriber] = known
@@ -203,10 +204,10 @@ class Outlet(Retention):
             self._forget_relieved()
         if self.counts(chunk.upto):
             chunk = renumbered(chunk, self.counted(self.offsets, supplier, chunk.upto[0], rows))
-        self.advance({supplier: chunk.upto}, rows, chunk.nbytes)
+        self.advance(supplier, chunk.upto, rows, chunk.nbytes)
         chunk.origin = chunk.origin or object()
         self.spread, self._fitting = (0, 0), math.inf
-        found = self.subscribers.wanting(chunk, self._serve_narrow)
+        found = self.subscribers.wanting(chunk, self._serve_shared)
         parts, largest = self.spread
         for subscriber, part in found:
             if part is None:
@@ -219,7 +220,7 @@ class Outlet(Retention):
         if self._finishing:
             self._finish()
 
-    def advance(self, upto: Offsets, events: int, nbytes: int) -> None:
+    def advance(self, supplier: str, upto: Offset, events: int, nbytes: int) -> None:
         """Events have come to the outlet."""
         self.emitted.events += events
         self.emitted.bytes += nbytes
@@ -228,8 +229,7 @@ class Outlet(Retention):
         totals.offered_bytes += nbytes * flows
         if self.is_filter:
             totals.forwarded_events += events
-        for supplier, at in upto.items():
-            self.offsets[supplier], self.advanced[supplier] = at, None
+        self.offsets[supplier], self.advanced[supplier] = upto, None
 
     def count_sent(self, events: int, nbytes: int, flows: int = 1) -> None:
         self.totals.sent_events += events * flows
@@ -380,8 +380,8 @@ class Outlet(Retention):
 
     # --- inside -------------------------------------------------------------------------------
 
-    def _serve_narrow(self, chunk: Chunk, wanted: list[Wanted]) -> list[Wanted]:
-        left = wanted if self.narrow is None else self.narrow(self, chunk, wanted)
+    def _serve_shared(self, chunk: Chunk, wanted: list[Wanted]) -> list[Wanted]:
+        left = wanted if self.serve is None else self.serve(self, chunk, wanted)
         if len(left) < len(wanted):
             self.spread = len(wanted) - len(left), max([len(each.rows) for each in wanted])
         return left
@@ -432,7 +432,7 @@ class Outlet(Retention):
         else:
             before, after = (item, None) if item.upto <= since else (None, item)
         if before is not None and subscriber.retains:
-            self._retain(subscriber, supplier, before)
+            self.keep(subscriber, supplier, before)
         if after is not None:
             self._put(subscriber, supplier, after)
 
@@ -476,10 +476,10 @@ class Outlet(Retention):
         else:
             subscriber.sent[supplier] = item.upto
         if subscriber.retains:
-            self._retain(subscriber, supplier, item)
+            self.keep(subscriber, supplier, item)
         if (flow := subscriber.flow) is not None:
+            flow.unasked = True
             if not isinstance(item, Chunk):
-                flow.unasked = True
                 item = StreamEnded(flow.spec.id, flow.spec.inlet, supplier, item.upto)
             self._queue(flow, item)
 

@@ -9,6 +9,7 @@ from activebroker.matching import (
     Chunk,
 )
 from activebroker.node.dataplane.flow.back_pressure import Carry, FlowControl
+from activebroker.node.dataplane.flow.excerpt import Excerpt
 from activebroker.node.dataplane.flow.inlet import supplier_of
 from activebroker.node.dataplane.flow.subscribers import (
     Subscriber,
@@ -39,6 +40,7 @@ class Retention(FlowControl):
             item for subscriber in self.subscribers.values() for _, _, item in subscriber.retained
         ]
         firsts = [each.batch.first_seq for each in waiting + retained if isinstance(each, Chunk)]
+        firsts += [each.first_seq for each in retained if isinstance(each, Excerpt)]
         return min(firsts, default=self.offsets.get(self.supplier or "", NOWHERE)[1])
 
     @property
@@ -54,7 +56,7 @@ class Retention(FlowControl):
         if known is not None and known.flow is not None and not self.ended:
             waiting = [each for each in known.flow.waiting if isinstance(each, Chunk | StreamEnded)]
             for item in () if known.retains else (*backlog, *waiting):
-                self._retain(known, supplier_of(item), item)
+                self.keep(known, supplier_of(item), item)
             known.retains = True
             return {}
         if known is not None:

@@ -4,18 +4,19 @@ rows of each selection."""
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from itertools import accumulate, pairwise
+from itertools import accumulate, islice, pairwise
 
 import numpy as np
 from msgspec import Struct, structs
 
 from activebroker.core.errors import ProtocolError
+from activebroker.core.limits import MAX_FLOWS_PER_MESSAGE
 from activebroker.events import Batch
 from activebroker.events.positioned import Positions, as_array
 from activebroker.events.slices import SEVERAL, SHORT, Rows, merged, take_each
 from activebroker.events.small_batch import Ints
 from activebroker.matching import COUNTED, Chunk
-from activebroker.protocol.flows import Events, Placement, Share
+from activebroker.protocol.flows import Events, Placement, Share, StreamHead
 
 To = tuple[int, int]  # a flow and its inlet
 
@@ -28,9 +29,10 @@ class Part(Struct, gc=False):
     certain: bool
     nbytes: int
     chunk: Chunk | None = None  # its rows, if they were taken out of the batch
+    short: int = 0  # see `Share`
 
 
-Taken = tuple[Share | Part, Rows, Batch]  # a selection, its rows, and a batch of these
+Taken = tuple[Share, Rows, Batch]  # a selection, its rows, and a batch of these
 
 
 class Shipment(Struct):
@@ -40,34 +42,57 @@ class Shipment(Struct):
     by_seq: bool  # its rows are told apart by their sequence numbers
     original: bool  # some of them come from a supplier's outlet
     parts: list[tuple[Chunk, To]]
-    whole: Chunk | None = None  # the batch itself, if there are `narrow` parts
-    narrow: list[Part] = []  # whose rows are still in it
-    outlet: int | None = None  # of that batch: parts from other outlets may have other rows
-    flows: int = 0  # of all parts
+    whole: Chunk | None = None  # the batch itself, if a shared stream has rows of it
+    stream: StreamHead | None = None
+    to: list[To] = []  # of that stream
+    shares: list[Share] = []
+
+    def takes(self, batch: object, outlet: int) -> bool:
+        """Whether one more flow can join. Parts from other outlets may have rows beyond `whole`."""
+        has_room = len(self.parts) + len(self.to) < MAX_FLOWS_PER_MESSAGE
+        return (
+            has_room and batch == self.batch and (not self.stream or self.stream.outlet == outlet)
+        )
 
     def messages(self) -> list[tuple[Events, Chunk]]:
         """One message for all, if that saves bytes or many small messages. Otherwise one for the
         short selections, and one for each long one."""
-        if len(self.parts) == 1 and not self.narrow:
+        if self.whole is not None and not self.parts:
+            return [self._streamed(self.whole)]
+        if len(self.parts) == 1 and not self.stream:
             ((chunk, to),) = self.parts
-            return [(self._head(chunk, (to,)), chunk)]
+            return [(self.head(chunk, (to,)), chunk)]
         taken: dict[int, Part] = {}
         for chunk, to in self.parts:
             if (part := taken.get(id(chunk))) is None:
                 part = taken[id(chunk)] = Part([], _NONE, chunk.certain, chunk.nbytes, chunk)
             part.to.append(to)
-        parts = [*self.narrow, *taken.values()]
+        flows = iter(self.to)
+        parts = [
+            Part([*islice(flows, e.flows)], np.array(e.rows), e.certain, e.nbytes, None, e.short)
+            for e in self.shares
+        ]
+        parts += taken.values()
         if len(parts) > 1:
             self._locate(list(taken.values()))
         short = [each for each in parts if each.chunk is None or len(each.chunk.batch) <= SHORT]
         if len(short) == len(parts) >= SEVERAL or (len(parts) > 1 and _overlap(parts)):
             return [self._joined(parts)]
-        joined = [self._joined(short)] if self.narrow or len(short) >= SEVERAL else []
+        joined = [self._joined(short)] if self.stream or len(short) >= SEVERAL else []
         return joined + [
-            (self._head(each.chunk, each.to), each.chunk)
+            (self.head(each.chunk, each.to), each.chunk)
             for each in taken.values()
             if each.chunk is not None and not (joined and len(each.chunk.batch) <= SHORT)
         ]
+
+    def _streamed(self, whole: Chunk) -> tuple[Events, Chunk]:
+        rows = {row for each in self.shares for row in each.rows}
+        if len(rows) < whole.batch.num_rows:
+            places = {row: place for place, row in enumerate(sorted(rows))}
+            whole = Chunk(whole.batch.take(list(places)), upto=whole.upto)
+            for each in self.shares:
+                each.rows = [places[row] for row in each.rows]
+        return self.head(whole, self.to, tuple(self.shares)), whole
 
     def _locate(self, parts: list[Part]) -> None:
         offsets = None if self.whole is None or not parts else self._offsets(self.whole)
@@ -84,7 +109,7 @@ class Shipment(Struct):
         rows, firsts, places = np.unique(given, return_index=True, return_inverse=True)
         union = self._union(parts, rows, firsts)
         to = [to for each in parts for to in each.to]
-        return self._head(union, to, _shares(parts, places, len(rows))), union
+        return self.head(union, to, _shares(parts, places, len(rows))), union
 
     def _union(self, parts: list[Part], rows: Ints, firsts: Ints) -> Chunk:
         if (whole := self.whole) is not None:
@@ -100,12 +125,10 @@ class Shipment(Struct):
         batch = merged([each.batch for each in chunks], firsts)
         return Chunk(batch, upto=largest.upto, positions=positions)
 
-    def _head(self, chunk: Chunk, to: Sequence[To], shares: tuple[Share, ...] = ()) -> Events:
+    def head(self, chunk: Chunk, to: Sequence[To], shares: tuple[Share, ...] = ()) -> Events:
         supplier, type_ = chunk.batch.supplier, chunk.batch.type.fingerprint
-        placement = placement_of(chunk)
-        return Events(
-            tuple(to), supplier, type_, chunk.certain, chunk.upto, shares, self.original, placement
-        )
+        rest = self.original, placement_of(chunk), self.stream if shares else None
+        return Events(tuple(to), supplier, type_, chunk.certain, chunk.upto, shares, *rest)
 
 
 _NONE: Ints = np.empty(0, np.int64)
@@ -131,7 +154,7 @@ def _shares(parts: list[Part], places: Ints, count: int) -> tuple[Share, ...]:
             bits = np.zeros(count, np.bool_)
             bits[places[first:end]] = True
             rows = np.packbits(bits).tobytes()
-        shares.append(Share(len(each.to), each.certain, rows, each.nbytes))
+        shares.append(Share(len(each.to), each.certain, rows, each.nbytes, each.short))
     return tuple(shares)
 
 
@@ -190,16 +213,16 @@ def rows_of(share: Share, count: int) -> list[int] | Ints:
     raise ProtocolError(f"rows that are no selection from {count} events.")
 
 
+def check_stream(head: Events, count: int) -> None:
+    """Raise ProtocolError unless the shares of a stream are lists of some of `count` rows."""
+    for share in head.shares[: head.stream.shares] if head.stream else ():
+        if rows_of(share, count) is not share.rows or share.short > head.upto[1]:
+            raise ProtocolError("rows that no shared stream has.")
+
+
 def parts_of(whole: Batch, shares: Mapping[int, Share]) -> dict[int, Taken]:
     """The selections again, by their numbers. Raises as `rows_of` does."""
-    count = whole.num_rows
-    return take_parts(whole, shares, [rows_of(each, count) for each in shares.values()])
-
-
-def take_parts(
-    whole: Batch, shares: Mapping[int, Share | Part], rows: Sequence[Rows]
-) -> dict[int, Taken]:
-    """The shares with these rows of a batch."""
+    rows = [rows_of(each, whole.num_rows) for each in shares.values()]
     return dict(
         zip(shares, zip(shares.values(), rows, take_each(whole, rows), strict=True), strict=True)
     )

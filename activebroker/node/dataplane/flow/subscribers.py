@@ -20,6 +20,7 @@ from activebroker.matching import (
     parts_for,
 )
 from activebroker.matching.key_set import Grants
+from activebroker.node.dataplane.flow.excerpt import Excerpt
 from activebroker.node.dataplane.flow.window import STEPS
 from activebroker.protocol.flows import AcknowledgementWanted, FlowEnded, Mark, Skipped, StreamEnded
 from activebroker.protocol.numbered import is_numbered
@@ -30,6 +31,7 @@ FEW = 2  # subscribers whose predicates are evaluated one by one, without the in
 
 
 Item = Chunk | StreamEnded | Mark | Skipped | AcknowledgementWanted | FlowEnded
+Retained = Chunk | StreamEnded | Excerpt
 
 
 @dataclass(slots=True)
@@ -54,7 +56,7 @@ class Subscriber:
     sent: Offsets = field(default_factory=dict)  # how far it was given events
     acknowledged: Offsets = field(default_factory=dict)
     began: Offset | None = None  # where the supplier's stream was when it came
-    retained: deque[tuple[str, Offset, Chunk | StreamEnded]] = field(default_factory=deque)
+    retained: deque[tuple[str, Offset, Retained]] = field(default_factory=deque)
     retained_bytes: int = 0
     closed: bool = False  # another outlet serves it from now on
     left: bool = False  # the end of its last flow has arrived there
@@ -62,21 +64,43 @@ class Subscriber:
     right: str = ""  # of its last flow
     member: str = ""  # see `FlowSpec`
     rank: int = 0  # higher than those of the subscribers that came before it
+    passed: Offsets = field(default_factory=dict)  # what shared streams have freed of `retained`
 
-    def open_flow(self) -> OutFlow | None:
-        """Its flow, if events can leave by that at once, unchecked, and are not retained."""
+    def open_flow(self, supplier: str) -> OutFlow | None:
+        """Its flow, if a supplier's events can leave by that at once, and unchecked."""
         flow = self.flow
-        if flow is None or self.retains or self.closed or self.since or self.right:
+        if flow is None or self.closed or supplier in self.since or self.right:
             return None
         return flow if flow.credit > 0 and not (flow.waiting or flow.spec.cuts) else None
 
     def count(self, supplier: str, upto: Offset, events: int, nbytes: int) -> None:
         """It is given a batch."""
         self.sent[supplier] = upto
-        if self.flow is not None:
-            self.flow.count(events, nbytes)
+        if (flow := self.flow) is not None:
+            flow.sent_events += events
+            flow.sent_bytes += nbytes
+            flow.sent_batches += 1
 
-    def retain(self, supplier: str, item: Chunk | StreamEnded) -> None:
+    def detach(self) -> list[tuple[str, Offset, Chunk | StreamEnded]]:
+        """What is retained for it, from now on in batches of its own."""
+        own = [(n, at, e.chunk() if isinstance(e, Excerpt) else e) for n, at, e in self.retained]
+        if own:
+            self.retained = deque(own)
+        return own
+
+    def acknowledge_shared(self, supplier: str, upto: Offset) -> None:
+        """A shared stream acknowledges for it, perhaps later than it has itself."""
+        if upto <= self.acknowledged.get(supplier, NOWHERE):
+            return
+        self.acknowledged[supplier] = upto
+        if retained := self.retained:
+            self.passed[supplier] = upto
+            if retained[0][:2] == (supplier, upto):
+                self.retained_bytes -= _size(retained.popleft()[2])
+            else:
+                self.acknowledge({})
+
+    def retain(self, supplier: str, item: Retained) -> None:
         if item.upto <= self.acknowledged.get(supplier, NOWHERE):
             return  # made again after a recovery, it was acknowledged before
         self.retained.append((supplier, item.upto, item))
@@ -135,16 +159,14 @@ class OutFlow:
     sent_bytes: int = 0
     sent_batches: int = 0
     tally: Tally = field(default_factory=Tally)  # its outlet's, which counts for all flows at once
+    feeds_stage: bool = field(init=False)
+    shared: bool = field(init=False)  # short selections go by the shared stream
     _before: Tally = field(init=False)
 
     def __post_init__(self) -> None:
         self._before = replace(self.tally)
-
-    def count(self, events: int, nbytes: int, batches: int = 1) -> None:
-        self.unasked = True
-        self.sent_events += events
-        self.sent_bytes += nbytes
-        self.sent_batches += batches
+        self.feeds_stage = feeds_stage(self.spec)
+        self.shared = not self.feeds_stage
 
     @property
     def offered_events(self) -> int:
@@ -270,5 +292,5 @@ def _labels(subscriber: Subscriber) -> list[int | str | None]:
     return [subscriber.last, *subscriber.since, *beside]
 
 
-def _size(item: Chunk | StreamEnded) -> int:
-    return item.nbytes if isinstance(item, Chunk) else ENDED
+def _size(item: Retained) -> int:
+    return ENDED if isinstance(item, StreamEnded) else item.nbytes

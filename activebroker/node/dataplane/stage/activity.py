@@ -32,7 +32,7 @@ class Task(Enum):
     DRAIN = "drain"  # count all input as done
     REST = "rest"  # do without ticks
     SLEEP = "sleep"  # let a node without peers stop its ticks
-    BYPASS = "bypass"  # let events go past the stage
+    FOLD = "fold"  # let shared streams go past the stage
 
     __hash__ = object.__hash__  # that of Enum is written in Python
 

@@ -34,7 +34,7 @@ from activebroker.node.dataplane.stage.table_pins import TablePins
 from activebroker.node.dataplane.stage.termination import Termination
 from activebroker.node.dataplane.stage.watermarks import RecordedOrder, TimeOrder
 from activebroker.protocol.flows import Mark
-from activebroker.protocol.roles import RelayRole
+from activebroker.protocol.roles import FilterRole, RelayRole
 from activebroker.protocol.specs import NOWHERE, Offset
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.totals import Counts
@@ -43,11 +43,14 @@ from activebroker.protocol.totals import Counts
 class Assembly:
     """The base of `Stage`, which makes these parts work."""
 
-    def __init__(self, spec: StageSpec, inlet: Inlet, outlet: Outlet) -> None:
+    def __init__(
+        self, spec: StageSpec, inlet: Inlet, outlet: Outlet, kept: Checkpointer | None = None
+    ) -> None:
+        """`kept`: the filter has been folded here, and continues."""
         self.spec, self.inlet, self.outlet = spec, inlet, outlet
         self.inbox = inbox = Inbox(spec.input.sequenced)
         self.scheduler = Scheduler(outlet)
-        self.checkpointer = checkpointer = Checkpointer(spec, inlet, outlet)
+        self.checkpointer = checkpointer = kept or Checkpointer(spec, inlet, outlet)
         self.order = InputOrder()
         self.operator = operator_for(spec)
         self.output = OutputPolicy(checkpointer, outlet)
@@ -71,7 +74,7 @@ class Assembly:
         if spec.envelope is not None:
             self._equip(spec.envelope)
         self._register()
-        if spec.checkpoint is not None:
+        if spec.checkpoint is not None and kept is None:
             self.handover.take_over(spec.checkpoint.inputs, spec.checkpoint.outputs)
 
     def _equip(self, envelope: Envelope) -> None:
@@ -131,11 +134,28 @@ class Assembly:
         return self.scheduler.allows(Task.REST)
 
     @property
+    def may_fold(self) -> bool:
+        """Whether it is an exact filter that needs no checkpoints. A restart from a data directory
+        has nothing but these."""
+        operator, spec = self.operator, self.spec
+        is_plain = operator.stateless and spec.sequenced and isinstance(spec.role, FilterRole)
+        return is_plain and not (operator.tables or (spec.durable and self.checkpointer.recovers))
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether a transparent stage has nothing that its fold lacks."""
+        has_past = self.counters.lost_events or self.changer.last or self.replay.succeeded
+        idles = self.spec.envelope is not None and self.spec.envelope.idle_after is not None
+        return not (has_past or idles or self.replica or self.inbox.skipped)
+
+    @property
     def is_transparent(self) -> bool:
         """Whether a batch that the predicate has decided would go straight to the outlet, and have
         no other consequence."""
-        passes = self.operator.exact and not self.operator.prefix and self.outlet.only_passes_on
-        return passes and self.rests and self.scheduler.allows(Task.BYPASS)
+        if not (self.may_fold and self.outlet.only_passes_on) or self.inlet.closing:
+            return False
+        allows = self.scheduler.allows
+        return allows(Task.REST, self.checkpointer) and allows(Task.SETTLE) and allows(Task.FOLD)
 
     def works_on(self, supplier: str, upto: Offset) -> bool:
         """Whether events of a supplier up to an offset are here, or their output has not left."""

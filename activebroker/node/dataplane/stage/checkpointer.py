@@ -104,6 +104,7 @@ class Checkpointer(Activity):
         self._made: Offsets = {}
         self._unlogged: deque[tuple[Offsets, Offsets]] = deque()
         self._owed = 0  # checkpoints that have to be stored before the filter continues
+        self._for_letters = 0  # and before it is folded
 
     def lead_subscribers(self) -> None:
         """Hurry the subscribers for each checkpoint that is not just due by time. Key groups get
@@ -224,10 +225,15 @@ class Checkpointer(Activity):
     def can_commit(self) -> bool:
         return self.in_use and not self.needs_input
 
-    @blocks(Task.BYPASS)
-    def is_enabled(self) -> bool:
-        """The stage takes checkpoints."""
-        return self.recovers
+    @blocks(Task.FOLD)
+    def is_needed(self) -> bool:
+        """Only a checkpoint may acknowledge the input so far."""
+        is_new = self.wanted or self._recovered or self.needs_input or self._inlet.leaving
+        return self.recovers and bool(is_new or self._owed or self._for_letters)
+
+    def note_letters(self) -> None:
+        """The filter has failed. The directory has the dead letters when it has a checkpoint."""
+        self._for_letters = 1 if self.state is CheckpointState.IDLE else 2
 
     def tick(self) -> None:
         if self._uncovered:
@@ -342,6 +348,7 @@ class Checkpointer(Activity):
             CheckpointState.IDLE if self._checkpoint is None else CheckpointState.ACKNOWLEDGING
         )
         self.wanted, self.change, self._owed = False, 0, max(0, self._owed - 1)
+        self._for_letters = max(0, self._for_letters - 1)
         # A log has acknowledged more by now.
         inputs = of_suppliers(self.inputs, checkpoint.inputs) if self._is_log else checkpoint.inputs
         self._unlogged.append((self._made, inputs))

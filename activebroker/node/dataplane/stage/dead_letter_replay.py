@@ -60,7 +60,7 @@ class LetterReplay(Job):
         self._unsaved = False  # no checkpoint has been asked for since the last run
         self._untold = False  # the outcome has grown since `take_outcome`
         # A request that was late may be made again before the directory has its outcome.
-        self._succeeded: deque[int] = deque(maxlen=MOST_LETTERS)
+        self.succeeded: deque[int] = deque(maxlen=MOST_LETTERS)
 
     @property
     def under_way(self) -> bool:
@@ -95,7 +95,7 @@ class LetterReplay(Job):
             answer(BUSY)
             return
         self._answer, self._outcome = answer, Replayed()
-        had = set(self._succeeded)
+        had = set(self.succeeded)
         for run in order.runs:
             if not run.letters:
                 self._runs.append((run, run.supplier))
@@ -193,7 +193,7 @@ class LetterReplay(Job):
     def _note(self, succeeded: list[int], failed: list[Letter]) -> None:
         before = self._outcome
         self._outcome = Replayed((*before.succeeded, *succeeded), (*before.failed, *failed))
-        self._succeeded += succeeded
+        self.succeeded += succeeded
         self._untold = True
 
     def _made(self, run: Run, result: RunResult) -> list[Item]:

@@ -109,7 +109,7 @@ class FilterChanger(Activity):
     ) -> None:
         self.change: FilterChange | None = None
         self._begun: FilterChange | None = None  # on which the driver works
-        self._last = 0  # the id of the last change that was carried out
+        self.last = 0  # the id of the last change that was carried out
         self._inlet, self._inbox, self._outlet = inlet, inbox, outlet
         self._checkpointer, self._scheduler = checkpointer, scheduler
 
@@ -138,7 +138,7 @@ class FilterChanger(Activity):
         is_taken = self._scheduler.state in (StageState.CHANGING, StageState.HOLDING)
         if self.change is not None and self.change.outcome is None and not is_taken:
             self.change = None
-        return self.change is None and self._last != id
+        return self.change is None and self.last != id
 
     def start(self, beside: Collection[str]) -> ChangeFilter | None:
         """Between two items: the driver's work for the change, if it is time for that."""
@@ -172,7 +172,7 @@ class FilterChanger(Activity):
             self._scheduler.enter(StageState.PREPARED if error is None else StageState.IDLE)
             change.outcome = True if error is None else error
             return None
-        self._last = change.id
+        self.last = change.id
         return change
 
     def take_outcome(self) -> bool | str | None:

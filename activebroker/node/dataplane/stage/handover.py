@@ -28,7 +28,7 @@ class Handover(Job):
         self._inlet, self._inbox, self._outlet = inlet, inbox, outlet
         self._checkpointer = checkpointer
 
-    @blocks(*UNREPEATABLE, Task.BYPASS)
+    @blocks(*UNREPEATABLE, Task.FOLD)
     def is_under_way(self) -> bool:
         """A move is under way."""
         return self.moving or self._captures

@@ -48,11 +48,6 @@ class Inbox(Activity):
         """Events wait."""
         return bool(self.items)
 
-    @blocks(Task.BYPASS)
-    def expects_repeats(self) -> bool:
-        """Events may come that an earlier place has had."""
-        return bool(self.had)
-
     @blocks(Task.SLEEP)
     def owes_credit(self) -> bool:
         """Credit is returned gradually, during a long run."""

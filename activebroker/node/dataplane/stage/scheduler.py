@@ -42,10 +42,10 @@ class Scheduler(Activity):
     def has_due_job(self) -> bool:
         return any(job.is_due for job in self._jobs)
 
-    def allows(self, task: Task) -> bool:
+    def allows(self, task: Task, despite: Activity | None = None) -> bool:
         activities, rules = self._table
         for position, condition in rules[task]:
-            if getattr(activities[position], condition):
+            if getattr(activities[position], condition) and activities[position] is not despite:
                 return False
         return True
 

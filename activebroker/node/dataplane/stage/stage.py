@@ -54,13 +54,12 @@ class Stage(Assembly):
                     self.inbox.items.append((flow, item))
                     self.order.heard((supplier,))
 
-    def bypassed(self, upto: Offsets, events: int, nbytes: int) -> None:
-        """Batches have gone past it to the subscribers: see `is_transparent`."""
-        self.inbox.is_quiet = False
-        self.counters.took(events)
-        self.inlet.received.update(upto)
-        self.checkpointer.covered(upto, nbytes)
-        self.outlet.advance(upto, events, nbytes)
+    def catch_up(self, passed: Offsets) -> None:
+        """At an earlier place, the filter has come so far after its last checkpoint."""
+        for name, at in passed.items() if self.may_fold else ():
+            if at > self.inlet.received.get(name, NOWHERE):
+                self.checkpointer.go_past({name: at})
+                self.outlet.advance(name, at, 0, 0)
 
     def passed_over(self, suppliers: Iterable[str]) -> None:
         """The inlet has dropped events that these suppliers publish again. They retain them until a
@@ -295,6 +294,7 @@ class Stage(Assembly):
         if lost or unnamed:
             self.outbox.add(lost, unnamed, before, taken if self.checkpointer.recovers else {})
             self.counters.lost(len(lost) + unnamed, result.late)
+            self.checkpointer.note_letters()
         return result
 
     def _is_outdated(self, item: Item) -> bool:

@@ -27,10 +27,10 @@ class SwitchMarks(Activity):
         self.last: Mark | None = None  # to send when the flows are aligned
         self._began: Offsets = {}  # how far the inputs had come at the marks
 
-    @blocks(Task.BYPASS)
-    def is_gated(self) -> bool:
-        """A new filter waits for the marks of a switch."""
-        return self.gated
+    @blocks(Task.FOLD)
+    def awaits_marks(self) -> bool:
+        """The stage waits for the marks of a switch."""
+        return self.gated or self.last is not None
 
     def drops(self, supplier: str) -> bool:
         return self.gated and supplier not in self._began

@@ -1,0 +1,38 @@
+"""Rows that are retained for a member of a shared stream. Nearly all are acknowledged before anyone
+needs them as a batch."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from activebroker.matching.chunk import Chunk, cut_short, taken
+from activebroker.protocol.specs import Offset
+
+SPARSE = 4  # times the bytes of its excerpts that a batch may keep in memory
+
+
+class Excerpt(Struct, gc=False):
+    whole: Chunk
+    rows: list[int]
+    certain: bool
+    upto: Offset
+    nbytes: int
+
+    @property
+    def first_seq(self) -> int:
+        return int(self.whole.batch.seqs[self.rows[0]])
+
+    def chunk(self) -> Chunk:
+        batch = self.whole.batch.take(self.rows)
+        return cut_short(taken(self.whole, self.rows, batch, self.certain), self.upto)
+
+
+def compact(excerpts: list[Excerpt]) -> None:
+    """Let the excerpts of one batch refer to a smaller one, if they need little of it."""
+    if not excerpts or SPARSE * sum([each.nbytes for each in excerpts]) >= excerpts[0].whole.nbytes:
+        return
+    whole, rows = excerpts[0].whole, sorted({row for each in excerpts for row in each.rows})
+    union = taken(whole, rows, whole.batch.take(rows), whole.certain)
+    places = {row: place for place, row in enumerate(rows)}
+    for each in excerpts:
+        each.whole, each.rows = union, [places[row] for row in each.rows]

@@ -1,0 +1,199 @@
+"""The receiving ends of shared streams; see docs/internals/shared-streams.md.
+
+Rows go to subscriptions in one effect, and through folded filters into further streams. Rows that
+an inlet cannot take at once are *declined*: their flow pays for them and acknowledges them itself,
+and leaves the stream.
+"""
+
+from __future__ import annotations
+
+import itertools
+from dataclasses import dataclass, field
+from functools import partial
+
+from activebroker.core.limits import FLOW_CREDIT_BYTES
+from activebroker.matching import Chunk
+from activebroker.node.dataplane import folds
+from activebroker.node.dataplane.flow.inlet import InFlow
+from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.flow.shared_batch import To
+from activebroker.node.dataplane.flow.window import STEPS
+from activebroker.node.dataplane.plane import Plane
+from activebroker.node.dataplane.stream_sender import Drafts, StreamSender, is_shareable
+from activebroker.node.effects import DeliverShared
+from activebroker.protocol.flows import Events, FlowShared, StreamAcknowledged, StreamHead
+from activebroker.protocol.specs import Offset
+
+REJOIN_SECONDS = 1.0  # for which a flow that has left stays out
+PATIENCE = 1.0  # seconds that a message waits for the subscribers of its filters
+REVIEWS = 500  # filters that a tick looks at
+
+
+@dataclass(slots=True)
+class _Receipt:
+    """A message that is not answered in full."""
+
+    source: str
+    head: StreamHead
+    supplier: str
+    at: float
+    excepted: list[int] = field(default_factory=list)  # flows
+    passed: list[tuple[int, Outlet, Offset]] = field(default_factory=list)  # flows into folds
+    waits: int = 1  # before it is acknowledged
+    holds: int = 1  # on its credit
+
+
+class StreamReceiver:
+    def __init__(self, plane: Plane, sender: StreamSender) -> None:
+        self._plane = plane
+        self._context = plane.context
+        self._sender = sender
+        self._tickets = itertools.count()
+        # By ticket: a peer's successor uses the same numbers again.
+        self.unacknowledged: dict[int, _Receipt] = {}
+        self.unpaid: dict[int, _Receipt] = {}
+        self.due: dict[str, StreamAcknowledged] = {}  # by source
+        self._due_bytes = 0
+
+    def take(
+        self, source: str, events: Events, to: dict[To, int | None], whole: Chunk | None
+    ) -> dict[To, int | None]:
+        """Take the stream's shares of a valid message; return the flows that are left, with the
+        numbers of their shares. Without `whole`, nobody here can use it."""
+        assert events.stream is not None
+        ticket, head = next(self._tickets), events.stream
+        receipt = _Receipt(source, head, events.supplier, self._context.now)
+        self.unacknowledged[ticket] = self.unpaid[ticket] = receipt
+        if whole is not None and is_shareable(whole):
+            to = self._distribute(ticket, receipt, events, to, whole)
+        for (flow_id, id), number in to.items():
+            if number is not None and number < head.shares:
+                receipt.excepted.append(flow_id)
+                if (inlet := self._plane.inlets.get(id)) and flow_id in inlet.flows:
+                    self.leave(inlet.flows[flow_id], events.shares[number].nbytes)
+        self.consumed(ticket)
+        self._answered(ticket)
+        return to
+
+    def consumed(self, ticket: int) -> None:
+        """One hold on the credit of a message has ended."""
+        if (receipt := self.unpaid.get(ticket)) is None:
+            return
+        receipt.holds -= 1
+        if not receipt.holds:
+            self._answer(self.unpaid.pop(ticket)).consumed.append(receipt.head.number)
+            self._due_bytes += receipt.head.nbytes
+            if STEPS * self._due_bytes >= FLOW_CREDIT_BYTES:
+                self.flush()
+
+    def fell_behind(self, id: int) -> None:
+        for flow in self._plane.inlets[id].flows.values() if id in self._plane.inlets else ():
+            if flow.shared:
+                self.leave(flow)
+
+    def leave(self, flow: InFlow, nbytes: int = 0) -> None:
+        flow.shared, flow.joins_at = False, self._context.now + REJOIN_SECONDS
+        self._plane.tell(flow.source, FlowShared(flow.id, flow.outlet, False, nbytes))
+
+    def join(self, flow: InFlow) -> None:
+        """Let a flow into the stream, if it has caught up."""
+        is_free = flow.begun and not (flow.shared or flow.unpaid or flow.after)
+        if is_free and self._context.now >= flow.joins_at:
+            flow.shared = True
+            self._plane.tell(flow.source, FlowShared(flow.id, flow.outlet, True))
+
+    def flush(self) -> None:
+        due, self.due, self._due_bytes = self.due, {}, 0
+        for source, answer in due.items():
+            self._plane.tell(source, answer)
+
+    def lost(self, peer: str) -> None:
+        self.due.pop(peer, None)
+        self.unpaid = {n: each for n, each in self.unpaid.items() if each.source != peer}
+        self.unacknowledged = {n: e for n, e in self.unacknowledged.items() if e.source != peer}
+
+    def tick(self, moves: bool) -> None:
+        """Answer, and fold filters. `moves`: some are under way, and refer to their stages."""
+        now, stages = self._context.now, self._plane.stages
+        for ticket in [n for n, e in self.unacknowledged.items() if now - e.at >= PATIENCE]:
+            self._acknowledge(ticket)
+        self.flush()
+        for id in list(itertools.islice(stages.recent, REVIEWS)):
+            worked = stages.recent.pop(id)
+            if (fold := stages.fold(id)) is None:
+                continue  # its next work brings it here again
+            for flow in fold.inlet.flows.values() if fold.members() is not None else ():
+                if fold.checkpointer.recovers or flow.source != self._context.here:
+                    self.join(flow)
+            if moves or now - worked < folds.QUIET_SECONDS:
+                stages.recent[id] = worked
+            elif id not in self._plane.awake:
+                stages.drop(id)
+
+    def _distribute(
+        self, ticket: int, receipt: _Receipt, events: Events, to: dict[To, int | None], whole: Chunk
+    ) -> dict[To, int | None]:
+        inlets, stages, left = self._plane.inlets, self._plane.stages, {}
+        supplier, shares, count = events.supplier, events.shares, receipt.head.shares
+        effect = DeliverShared(ticket, self._context.registry.renew(whole.batch), [], [])
+        drafts, end = Drafts(whole), whole.upto
+        for key, number in to.items():
+            flow_id, id = key
+            inlet = inlets.get(id)
+            flow = inlet and inlet.takes_at_once(flow_id, whole)
+            if number is None or number >= count or not (inlet and flow and flow.shared):
+                left[key] = number
+                continue
+            share = shares[number]
+            rows, upto = share.rows, (end[0], end[1] - share.short) if share.short else end
+            assert isinstance(rows, list)
+            if id not in stages.folds and id not in stages.built:
+                inlet.totals.delivered_events += len(rows)
+                inlet.received[supplier] = upto
+                effect.inlets.append(id)
+                effect.rows.append(rows)
+                if not share.certain:
+                    effect.uncertain.append(id)
+                continue
+            fold = (stages.folds.get(id) or stages.fold(id)) if share.certain else None
+            if not fold or (members := fold.take(supplier, upto, len(rows), share.nbytes)) is None:
+                left[key] = number
+                continue
+            for member in members:
+                drafts.add(member, rows, True, upto, share.nbytes)
+            receipt.passed.append((flow_id, fold.outlet, upto))
+        if effect.inlets:
+            receipt.holds += 1
+            self._context.effects.append(effect)
+        if drafts.all:
+            origin = receipt.source, receipt.head.outlet
+            receipt.waits += len(drafts.all)
+            self._sender.send(origin, drafts, receipt.head.urgent, partial(self._answered, ticket))
+            if origin in self._sender.congested:
+                receipt.holds += 1
+                self._sender.congested[origin].append(partial(self.consumed, ticket))
+        return left
+
+    def _answered(self, ticket: int) -> None:
+        if (receipt := self.unacknowledged.get(ticket)) is not None:
+            receipt.waits -= 1
+            if not receipt.waits:
+                self._acknowledge(ticket)
+
+    def _acknowledge(self, ticket: int) -> None:
+        receipt = self.unacknowledged.pop(ticket)
+        for flow, outlet, upto in receipt.passed:
+            if outlet.ended or not outlet.all_acknowledged({receipt.supplier: upto}):
+                receipt.excepted.append(flow)  # a checkpoint waits for its subscribers instead
+                if (stage := self._plane.stages.get(outlet.id)) is not None:
+                    stage.checkpointer.repeat(receipt.supplier)
+                    stage.checkpointer.urge()
+                    self._plane.touch(outlet.id)
+        self._answer(receipt).received[receipt.head.number] = receipt.excepted
+        if receipt.head.urgent:
+            self.flush()
+
+    def _answer(self, receipt: _Receipt) -> StreamAcknowledged:
+        if receipt.source not in self.due:
+            self.due[receipt.source] = StreamAcknowledged({}, [])
+        return self.due[receipt.source]
