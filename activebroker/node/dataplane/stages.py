@@ -88,6 +88,10 @@ class Stages:
             else Stage(spec, inlet, outlet)
         )
         self._plane.stages.add(stage)
+        if len(stages := self._plane.stages) == folds.MIN_STAGES:
+            stages.recent.update(
+                (n, self._context.now) for n, e in stages.built.items() if e.may_fold
+            )
         self._plane.awake[spec.id] = stage
         if (left := self.unfiltered.pop(spec.channel, ())) and not spec.recovers:
             stage.handover.put_first([*left])

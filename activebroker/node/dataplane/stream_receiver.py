@@ -25,6 +25,7 @@ from activebroker.protocol.flows import Events, FlowShared, StreamAcknowledged, 
 from activebroker.protocol.specs import Offset
 
 REJOIN_SECONDS = 1.0  # for which a flow that has left stays out
+CAUGHT_UP_BYTES = 64 << 10  # of backlog: a driver does not report the last few that were taken
 PATIENCE = 1.0  # seconds that a message waits for the subscribers of its filters
 REVIEWS = 500  # filters that a tick looks at
 
@@ -97,7 +98,7 @@ class StreamReceiver:
 
     def join(self, flow: InFlow) -> None:
         """Let a flow into the stream, if it has caught up."""
-        is_free = flow.begun and not (flow.shared or flow.unpaid or flow.after)
+        is_free = flow.begun and not (flow.shared or flow.after or flow.unpaid > CAUGHT_UP_BYTES)
         if is_free and self._context.now >= flow.joins_at:
             flow.shared = True
             self._plane.tell(flow.source, FlowShared(flow.id, flow.outlet, True))

@@ -26,6 +26,7 @@ from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import FlowSpec, Offset
 
 MIN_MEMBERS = 4  # subscribers of an outlet that has shared streams
+SHARE_BYTES = 64 << 10  # of a selection; a larger one is paced by the credit of its own flow
 FLOW_BYTES = 16  # of credit, for each flow that a message names
 
 Origin = tuple[str, int]  # an outlet, after the node from which its rows came; "" if they did not
@@ -109,7 +110,7 @@ class StreamSender:
             others, certain = [], each.certain
             for name in each.names:
                 member = subscribers[name]
-                if (flow := member.open_flow(supplier)) is None:
+                if (flow := member.open_flow(supplier)) is None or nbytes > SHARE_BYTES:
                     others.append(name)
                 elif flow.shared and (certain or not flow.feeds_stage):
                     drafts.add(member, rows, certain, upto, nbytes)

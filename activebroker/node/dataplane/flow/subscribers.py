@@ -247,7 +247,7 @@ class Subscribers(Indexed[str, Subscriber]):
         """The open subscribers that want some of a chunk, each with its part, in the order in which
         they came; and with None those that resume, and may have some of it already. Of many
         subscribers, only those that `serve` leaves."""
-        if len(self.data) == 1:  # as at nearly each of thousands of derived channels
+        if len(self.data) == 1 <= FEW:  # as at nearly each of thousands of derived channels
             (only,) = self.data.values()
             beside = only.flow is not None and only.flow.beside
             if only.interest == EVERYTHING and not (only.closed or only.since or beside):
