@@ -227,7 +227,7 @@ def leftovers(node: Node) -> dict[str, object]:
         "stopped": plane.stopped,
         "watched": plane.watched,
         "gauges": [e for e in plane.accounts.all.values() if any(getattr(e, n) for n in LEVELS)],
-        "acknowledging": node.inlets.acknowledging | node.inlets.unhurried,
+        "acknowledging": node.inlets.acknowledging,
         "calls": node.calls.pending,
         "backlogs": {} if node.orphaned else node.orders.backlogs.published,
         "deploying": node.orders.deploying,
