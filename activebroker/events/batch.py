@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import chain, repeat
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 import numpy.typing as npt
@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from activebroker.core.errors import EventRefused, ProtocolError
 from activebroker.events.columns.piecewise import piecewise
+from activebroker.events.columns.records import Record
 from activebroker.events.columns.sizes import size
 from activebroker.events.event import Event
 from activebroker.events.types import EventType
@@ -198,6 +199,13 @@ class Batch:
         good = np.ones(self.num_rows, np.bool_)
         good[[each.row for each in unreadable]] = False
         return self.filter(good), events, unreadable
+
+    def _values(self, column: int) -> Sequence[Any]:
+        """The objects in one column of a typed batch. Raises whatever decoding them does."""
+        array, record = self.columns.column(column), self.type.codec
+        if column < 2:
+            return cast("list[int]", array.to_numpy().tolist())
+        return cast(Record, record).fields[self.type.field_names[column - 2]].decode(array)
 
     def _contents(self) -> list[Any]:
         return self.type.codec.decode(self.columns.columns[2:], self.num_rows)

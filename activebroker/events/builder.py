@@ -14,7 +14,7 @@ from activebroker.events.batch import Batch, Mask, int_column
 from activebroker.events.columns.json_text import JsonObjects
 from activebroker.events.columns.scalars import Int
 from activebroker.events.event import Event
-from activebroker.events.small_batch import FEW, SmallBatch
+from activebroker.events.small_batch import FEW, SmallBatch, is_tick
 from activebroker.events.types import JSON, EventType
 
 _INT = Int()
@@ -26,14 +26,16 @@ def encode(
     supplier: str,
     first_seq: int,
     times: int | list[int],
+    live: bool = False,
 ) -> Batch:
     """Make a batch of contents, all of exactly this type and returned by its `check`.
 
     They are numbered from `first_seq`. `times` is one time for all, or one each (ns). Raises
-    `EventRefused` where they have more than `MAX_BATCH_BYTES`.
+    `EventRefused` where they have more than `MAX_BATCH_BYTES`. `live`: they are being published.
     """
-    rows = len(contents)
-    if rows < FEW and (record := type.listed) is not None:
+    rows, record = len(contents), type.listed
+    # A publisher may have changed a content since its check, and lists would take any value.
+    if record and (is_tick(type, rows) and all(map(type.fits, contents)) if live else rows < FEW):
         stamps = [times] * rows if isinstance(times, int) else times
         seqs = list(range(first_seq, first_seq + rows))
         return bounded(SmallBatch(supplier, type, [seqs, stamps, *record.columns(contents)]))
@@ -81,7 +83,7 @@ def build_batch(type: EventType, events: list[Event]) -> Batch:
     seqs, times = [event.seq for event in events], [event.time for event in events]
     deletes = [event.tombstone for event in events]
     tombstones = np.array(deletes, np.bool_) if any(deletes) else None
-    if len(events) < FEW and tombstones is None and (record := type.listed) is not None:
+    if is_tick(type, len(events)) and tombstones is None and (record := type.listed) is not None:
         few = SmallBatch(events[0].supplier, type, [seqs, times, *record.columns(contents)])
         return bounded(few)
     columns = [_INT.encode(seqs), _INT.encode(times), *type.codec.encode(contents)]
@@ -91,6 +93,9 @@ def build_batch(type: EventType, events: list[Event]) -> Batch:
 def with_contents(batch: Batch, rows: list[int], type: EventType, contents: list[Any]) -> Batch:
     """Make a batch of contents that fit a type, with the headers of these rows of another batch.
     Raises `EventRefused` as `encode` does."""
+    if isinstance(batch, SmallBatch) and is_tick(type, len(rows)) and type.listed is not None:
+        header = [[values[row] for row in rows] for values in batch.lists[:2]]
+        return bounded(SmallBatch(batch.supplier, type, header + type.listed.columns(contents)))
     at = np.array(rows, np.int64)
     seqs, times, tombstones = batch.seqs[at], batch.times[at], batch.tombstones_at(at)
     if len(rows) < FEW and tombstones is None and (record := type.listed) is not None:

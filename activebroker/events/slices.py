@@ -14,7 +14,7 @@ import pyarrow as pa
 from activebroker.events.batch import Batch, concat
 from activebroker.events.columns.sizes import sizes
 from activebroker.events.positioned import PositionedBatch
-from activebroker.events.small_batch import Ints, SmallBatch, lengths, listed
+from activebroker.events.small_batch import Ints, SmallBatch, chained, lengths, listed
 
 Rows = Sequence[int] | Ints
 
@@ -113,12 +113,9 @@ def _as_columns(batch: Batch, selections: list[Rows]) -> Iterator[Batch]:
 
 def merged(batches: Sequence[Batch], rows: Ints) -> Batch:
     """These rows of batches of one supplier and type, counted through all of them, in any order."""
-    first = batches[0]
-    small = [each.lists for each in batches if isinstance(each, SmallBatch)]
-    if len(small) == len(batches):  # Arrow is slow for each of them
-        lists = (list(chain.from_iterable(values)) for values in zip(*small, strict=True))
-        picked = [[values[row] for row in rows.tolist()] for values in lists]
-        return SmallBatch(first.supplier, first.type, picked)
+    if (small := chained(batches)) is not None:
+        at = rows.tolist()
+        return SmallBatch(small.supplier, small.type, [[v[row] for row in at] for v in small.lists])
     return concat(batches).copy_of(rows)
 
 

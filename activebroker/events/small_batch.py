@@ -9,7 +9,7 @@ tombstones.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from itertools import repeat
+from itertools import chain, repeat
 from operator import itemgetter
 from typing import Any
 
@@ -30,9 +30,9 @@ from activebroker.events.types import EventType
 Ints = npt.NDArray[np.int64]
 
 FEW = 16  # rows; from here on it is as cheap to encode them for Arrow
-# Rows, for a process that has been idle: on cold caches, each different call of Arrow or numpy
-# costs as much as dozens of rows in lists.
-TICK = 256
+# Rows and values that gather in a process that keeps up. That sleeps between batches, and on cold
+# caches each different call of Arrow or numpy costs as much as hundreds of values in lists.
+TICK, TICK_VALUES = 256, 2560
 
 _HEADER: list[Kind] = [Int(), Int()]
 _encoder = msgspec.msgpack.Encoder()
@@ -115,6 +115,9 @@ class SmallBatch(Batch):
         pick = itemgetter(*(rows.tolist() if isinstance(rows, np.ndarray) else rows))
         return SmallBatch(self.supplier, self.type, [list(pick(each)) for each in self.lists])
 
+    def _values(self, column: int) -> Sequence[Any]:
+        return self.lists[column]
+
     def _contents(self) -> list[Any]:
         return self._record.build(self.num_rows, *self.lists[2:])
 
@@ -134,6 +137,27 @@ class SmallBatch(Batch):
         return record
 
 
+def is_tick(type: EventType, rows: int) -> bool:
+    """Whether so many events are cheaper as lists, when they come at a steady rate."""
+    return rows < FEW or (rows <= TICK and rows * (2 + len(type.field_names)) <= TICK_VALUES)
+
+
+def chained(batches: Sequence[Batch]) -> SmallBatch | None:
+    """Batches of one type as one, if all are small: Arrow is slow for each of them."""
+    small = [each.lists for each in batches if isinstance(each, SmallBatch)]
+    if len(small) < len(batches):
+        return None
+    lists = [list(chain.from_iterable(values)) for values in zip(*small, strict=True)]
+    return SmallBatch(batches[0].supplier, batches[0].type, lists)
+
+
+def in_columns(batch: Batch) -> Batch:
+    """The batch without its lists, unless it has only a few rows."""
+    if isinstance(batch, SmallBatch) and batch.num_rows >= FEW:
+        return Batch(batch.supplier, batch.type, batch.columns)
+    return batch
+
+
 def lengths(values: Sequence[Any]) -> Iterable[int]:
     """The bytes of each value in a column of strings or bytes."""
     try:
@@ -144,13 +168,12 @@ def lengths(values: Sequence[Any]) -> Iterable[int]:
     return [len(each.encode() if each.__class__ is str else each or b"") for each in values]
 
 
-def listed(batch: Batch) -> list[list[Any]] | None:
+def listed(batch: Batch) -> list[Sequence[Any]] | None:
     """The columns of a batch as the `lists` of a small one, if they can be."""
     if (record := batch.type.listed) is None or batch.tombstones is not None:
         return None
-    columns = zip([*_HEADER, *record.fields.values()], batch.columns.columns, strict=True)
     try:
-        return [kind.decode(each) for kind, each in columns]
+        return [batch._values(at) for at in range(2 + len(record.fields))]
     except (ValueError, pa.ArrowException):  # invalid UTF-8: reported to the reader
         return None
 

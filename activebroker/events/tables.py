@@ -82,9 +82,9 @@ def _refuse(row: int, error: BaseException) -> None:
 def _from_objects(
     type: EventType, rows: list[Any], supplier: str, first_seq: int, time: int
 ) -> list[Batch]:
-    contents: list[Any] = []
-    concrete = type
-    for row, content in enumerate(rows):
+    all_fit = all(map(type.fits, rows))  # what fits as it is has exactly this type
+    contents, concrete = rows if all_fit else [], type
+    for row, content in enumerate(() if all_fit else rows):
         try:
             contents.append(type.accept(content, Origin.ROWS))
             own = type.concrete(contents[-1])
@@ -101,7 +101,8 @@ def _from_objects(
 
     def store(part: Sequence[int]) -> Batch:
         some = contents[part[0] : part[-1] + 1] if part else []
-        return encode(concrete, some, supplier, first_seq + (part[0] if part else 0), time)
+        seq = first_seq + (part[0] if part else 0)
+        return encode(concrete, some, supplier, seq, time, live=True)
 
     return piecewise(range(len(contents)), store, _refuse)
 

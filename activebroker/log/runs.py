@@ -3,22 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain
 
 from activebroker.events import Batch
 from activebroker.events.batch import concat
-from activebroker.events.small_batch import FEW, SmallBatch
+from activebroker.events.small_batch import SmallBatch, chained, in_columns
 from activebroker.log.records import Record, Skip
 
 
 def joined(batches: Sequence[Batch]) -> Batch:
     """The rows of batches of one type, in order, as those of the first one's supplier."""
     first = batches[0]
-    if all(isinstance(each, SmallBatch) for each in batches):  # Arrow is slow for each of them
-        parts = (each.lists for each in batches if isinstance(each, SmallBatch))
-        lists = [list(chain.from_iterable(values)) for values in zip(*parts, strict=True)]
-        small = SmallBatch(first.supplier, first.type, lists)
-        return small if len(small) < FEW else Batch(first.supplier, first.type, small.columns)
+    if (small := chained(batches)) is not None:
+        return in_columns(small)
     return concat(
         [Batch(first.supplier, first.type, b.columns, tombstones=b.tombstones) for b in batches]
     )

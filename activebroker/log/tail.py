@@ -8,6 +8,7 @@ import msgspec
 from xxhash import xxh3_64_intdigest as checksum
 
 from activebroker.events import describe, dump
+from activebroker.events.small_batch import in_columns
 from activebroker.log import frames
 from activebroker.log.blocks import BlockWriter
 from activebroker.log.disk import start_writeback, sync_file, write
@@ -46,7 +47,8 @@ class Tail:
                 self._types[type.fingerprint] = self.size
                 self._put(frames.TYPE, memoryview(msgspec.msgpack.encode(describe(type))))
             type_at = self._types[type.fingerprint]
-            (buffer,) = record.buffers or dump(batch)
+            stored = in_columns(batch)  # a log is read in bulk
+            (buffer,) = record.buffers if record.buffers and stored is batch else dump(stored)
             payload = memoryview(buffer).cast("B")
             self.latest = max(self.latest, int(batch.times.max()))
         frame = self._put(kind, payload, record.supplier, record.upto, record.events, type_at)

@@ -49,16 +49,16 @@ def lists_of(batch: Batch, fields: Container[object] | None = None) -> Lists | N
     """These fields of a typed batch, or all; None unless they have only plain values."""
     record, names = batch.type.codec, batch.type.field_names
     assert isinstance(record, Record)
-    places = {name: at for at, name in enumerate(names, 2) if fields is None or name in fields}
-    if isinstance(batch, SmallBatch):
-        return {name: batch.lists[at] for name, at in ({"$seq": 0, "$time": 1} | places).items()}
-    if any(record.fields[name].native is None for name in places):
-        return None
+    lists = {"$seq": batch._values(0), "$time": batch._values(1)}
     try:
-        read = {n: record.fields[n].decode(batch.columns.column(at)) for n, at in places.items()}
+        for at, name in enumerate(names, 2):
+            if fields is None or name in fields:
+                if record.fields[name].native is None:
+                    return None
+                lists[name] = batch._values(at)
     except (ValueError, pa.ArrowException):  # invalid UTF-8: reported to the reader
         return None
-    return {"$seq": batch.seqs.tolist(), "$time": batch.times.tolist(), **read}
+    return lists
 
 
 @lru_cache(maxsize=256)

@@ -16,8 +16,9 @@ import numpy as np
 
 from activebroker.core import decoding
 from activebroker.events import Batch
-from activebroker.events.batch import concat, int_column
-from activebroker.events.small_batch import FEW, Ints, SmallBatch
+from activebroker.events.batch import int_column
+from activebroker.events.slices import merged
+from activebroker.events.small_batch import Ints, in_columns
 from activebroker.events.types import SEQ
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.partitioned.group_stream import AT
@@ -231,25 +232,16 @@ def _arranged(batches: list[Batch], order: Ints) -> list[Batch]:
     """These rows of batches in this order: a batch for each run of one supplier and type."""
     kinds = output_order.numbered((batch.supplier, batch.type) for batch in batches)
     if not any(kinds):
-        return [_rows_of(batches, order)]
+        return [in_columns(merged(batches, order))]
     by_row = np.repeat(kinds, list(map(len, batches)))
     wanted, wholes = by_row[order], {}
     for kind in np.unique(wanted).tolist():
         alike = [batch for batch, its in zip(batches, kinds, strict=True) if its == kind]
-        wholes[kind] = _rows_of(alike, (np.cumsum(by_row == kind) - 1)[order[wanted == kind]])
+        rows = (np.cumsum(by_row == kind) - 1)[order[wanted == kind]]
+        wholes[kind] = in_columns(merged(alike, rows))
     made, taken = [], dict.fromkeys(wholes, 0)
     for first, end in pairwise([0, *(np.flatnonzero(np.diff(wanted)) + 1).tolist(), len(order)]):
         kind = int(wanted[first])
         made.append(wholes[kind].slice(taken[kind], end - first))
         taken[kind] += end - first
     return made
-
-
-def _rows_of(batches: list[Batch], order: Ints) -> Batch:
-    supplier, type = batches[0].supplier, batches[0].type
-    small = [each.lists for each in batches if isinstance(each, SmallBatch)]
-    if len(small) < len(batches):
-        return concat(batches).copy_of(order)
-    columns, at = (list(chain(*each)) for each in zip(*small, strict=True)), order.tolist()
-    merged = SmallBatch(supplier, type, [[values[row] for row in at] for values in columns])
-    return merged if len(merged) < FEW else Batch(supplier, type, merged.columns)

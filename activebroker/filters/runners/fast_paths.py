@@ -7,13 +7,10 @@ from dataclasses import make_dataclass
 from functools import lru_cache
 from typing import Any
 
-import numpy as np
-
 from activebroker.core.errors import InvalidFilter
 from activebroker.events import Batch, Event, sketch
 from activebroker.events.columns.generated import filler
-from activebroker.events.columns.records import Record
-from activebroker.events.small_batch import SmallBatch
+from activebroker.events.small_batch import FEW, SmallBatch
 
 Rows = tuple[Any, Iterator[None]]
 
@@ -22,12 +19,10 @@ def row_reader(batch: Batch, name: str, reads: tuple[str, ...] | None) -> Rows |
     """A stand-in content with the fields that a filter `reads`, and an iterator that fills it with
     one row after another. None if whole events are needed: the batch is small, or a field cannot be
     decoded here."""
-    if not reads or isinstance(batch, SmallBatch):
+    if not reads or (isinstance(batch, SmallBatch) and batch.num_rows < FEW):
         return None
-    assert isinstance(batch.type.codec, Record)
-    kinds, columns = batch.type.codec.fields, batch.columns
     try:
-        values = [kinds[field].decode(columns.column(field)) for field in reads]
+        values = [batch._values(2 + batch.type.field_names.index(field)) for field in reads]
     except Exception:  # noqa: BLE001 - whatever a field's class raises is reported for each event
         return None
     cls, fill = _stand_in(name, reads)
@@ -63,17 +58,17 @@ def is_frozen(cls: type) -> bool:
     return parameters is not None and bool(parameters.frozen)
 
 
-def subsequence(events: list[Event], forwarded: list[Event]) -> np.ndarray | None:
-    """A mask of the events that were forwarded unchanged, or None where others were."""
+def subsequence(events: list[Event], forwarded: list[Event]) -> list[int] | None:
+    """The rows of the events that were forwarded unchanged, or None where others were."""
     if len(forwarded) > len(events):
         return None
-    mask = np.zeros(len(events), dtype=bool)
+    rows = []
     position = iter(enumerate(events))
     for event in forwarded:
         for index, candidate in position:
             if candidate is event:
-                mask[index] = True
+                rows.append(index)
                 break
         else:
             return None
-    return mask
+    return rows

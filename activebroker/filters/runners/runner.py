@@ -219,7 +219,7 @@ class FilterRunner:
         forwarded = instance._forwarded
         function = instance.function if isinstance(instance, FunctionFilter) else None
         header = zip(
-            batch.seqs.tolist(), batch.times.tolist(), filling, WATCH.get().events(), strict=False
+            batch._values(0), batch._values(1), filling, WATCH.get().events(), strict=False
         )
         kept: list[int] = []
         for row, (event.seq, event.time, _, barred) in enumerate(header):
@@ -415,11 +415,11 @@ class FilterRunner:
         """Make batches of what was forwarded of a batch."""
         WATCH.get().rest()
         untouched = self._immutable or self._only_looks
-        mask = subsequence(events, forwarded) if untouched else None
-        if mask is None:
+        rows = subsequence(events, forwarded) if untouched else None
+        if rows is None:
             self._append(forwarded, result)
         elif forwarded:
-            result.forward(batch if mask.all() else batch.filter(mask))
+            result.forward(batch.take(rows))
 
     def _append(self, forwarded: list[Event], result: RunResult) -> None:
         """Encode forwarded events, a batch for each run of one supplier and concrete type."""

@@ -15,7 +15,6 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import chain
 from operator import attrgetter
 from typing import Any
 
@@ -24,7 +23,7 @@ import pyarrow as pa
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, EventRefused
 from activebroker.core.limits import MAX_PUBLISH_BUFFER_BYTES
 from activebroker.events import Batch, EventType, concat, encode, from_table
-from activebroker.events.small_batch import TICK, SmallBatch
+from activebroker.events.small_batch import chained, in_columns, is_tick
 from activebroker.events.unnumbered import Unnumbered, numbered
 from activebroker.matching.chunk import rows_in
 from activebroker.runtime.condition import Condition
@@ -330,7 +329,9 @@ class PublishBuffer:
         large, is left out. The next call that publishes or flushes raises an error about it.
         """
         try:
-            return encode(rows.type, rows.contents, self.supplier, rows.first_seq, rows.times)
+            return encode(
+                rows.type, rows.contents, self.supplier, rows.first_seq, rows.times, live=True
+            )
         except Exception as error:  # noqa: BLE001 - whatever a value's own methods raise
             refusal = error
         with self._lock:
@@ -445,11 +446,8 @@ def _anew(error: ActiveBrokerError) -> ActiveBrokerError:
 
 
 def _joined(batches: list[Batch]) -> Batch:
-    small = [each.lists for each in batches if isinstance(each, SmallBatch)]
-    if len(small) == len(batches) > 1:  # Arrow is slow for each of them
-        lists = [list(chain.from_iterable(values)) for values in zip(*small, strict=True)]
-        whole = SmallBatch(batches[0].supplier, batches[0].type, lists)
-        return whole if len(whole) <= TICK else Batch(whole.supplier, whole.type, whole.columns)
+    if len(batches) > 1 and (small := chained(batches)) is not None:
+        return small if is_tick(small.type, small.num_rows) else in_columns(small)
     tables = [each for each in batches if isinstance(each, Unnumbered)]
     return numbered(tables) if len(tables) == len(batches) else concat(batches)
 

@@ -11,10 +11,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from activebroker.core.errors import ProtocolError
+from activebroker.core.errors import EventRefused, ProtocolError
 from activebroker.events import Batch, EventType, build_batch, dump, encode, load
 from activebroker.events.slices import SEVERAL, SHORT, take_each
-from activebroker.events.small_batch import FEW, SmallBatch
+from activebroker.events.small_batch import FEW, TICK, SmallBatch
+from activebroker.runtime.publish.buffer import PublishBuffer
 
 INTS = st.integers(-(2**63), 2**63 - 1)
 TEXTS = st.text(st.characters(codec="utf-8"))
@@ -65,6 +66,36 @@ def test_it_is_the_batch_that_arrow_would_hold(contents, first_seq, time):
         assert copy.nbytes == arrow.nbytes
         np.testing.assert_array_equal(copy.seqs, arrow.seqs)
         np.testing.assert_array_equal(copy.times, arrow.times)
+
+
+@dataclass
+class Mutable:
+    number: int
+
+
+@pytest.mark.parametrize("together", [False, True])
+@pytest.mark.parametrize("rows", [1, 100, TICK, TICK + 1])
+def test_a_tick_is_published_as_lists(rows, together):
+    buffer, contents = PublishBuffer("c", "S", EventType.of(Mutable)), [*map(Mutable, range(rows))]
+    buffer.want(rows)
+    for each in [contents] if together else contents:
+        (buffer.put_table if together else buffer.put)(each, 0)
+    batch = buffer.take()
+    assert isinstance(batch, SmallBatch) == (rows <= TICK)
+    assert load(batch.type, "S", dump(batch)).contents() == contents
+
+
+@pytest.mark.parametrize("value", ["text", object(), 2**70], ids=type)
+@pytest.mark.parametrize("rows", [1, 3, 50])
+def test_a_content_that_is_spoilt_after_publishing_costs_only_itself(rows, value):
+    buffer, contents = PublishBuffer("c", "S", EventType.of(Mutable)), [*map(Mutable, range(rows))]
+    for each in contents:
+        buffer.put(each, 0)
+    contents[0].number = value
+    batches = [load(each.type, "S", dump(each)) for each in iter(buffer.take, None)]
+    assert [content for each in batches for content in each.contents()] == contents[1:]
+    with pytest.raises(EventRefused, match="could not be encoded"):
+        buffer.check()
 
 
 @given(
