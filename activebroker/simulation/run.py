@@ -5,11 +5,15 @@ from __future__ import annotations
 import logging
 import random
 import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 
 from activebroker.directory.recovery.scheduler import LONGEST_WAIT
 from activebroker.matching import key_set
+from activebroker.node.dataplane import folds, stream_receiver, stream_sender
 from activebroker.node.dataplane.block_cache import SWEEP
+from activebroker.node.dataplane.flow import subscribers
 from activebroker.node.dataplane.state_transfer import AHEAD
 from activebroker.simulation.actors import dead_letters, event_time
 from activebroker.simulation.actors.committed_output import STEPS, Committed
@@ -81,7 +85,8 @@ def run(scenario: Scenario, record: bool = True) -> Outcome:
     )
     try:
         play = play_members if options.members else play_pipelines if options.partitions else _play
-        (play if scenario.job is None else _play_job)(world, scenario)
+        with _lowered_thresholds(scenario):
+            (play if scenario.job is None else _play_job)(world, scenario)
     except Over:
         pass
     except Stuck as stuck:
@@ -100,17 +105,32 @@ def run(scenario: Scenario, record: bool = True) -> Outcome:
     )
 
 
+@contextmanager
+def _lowered_thresholds(scenario: Scenario) -> Iterator[None]:
+    """Let a small and short run reach the code for large and long ones."""
+    low: dict[tuple[object, str], float] = {}
+    if scenario.job and scenario.job.blooms:
+        low[key_set, "MOST_LISTED"] = 2
+    if least := scenario.options.shared_from:
+        low[stream_sender, "MIN_MEMBERS"] = low[folds, "MIN_STAGES"] = least
+        low[subscribers, "FEW"] = least - 1
+        low[stream_receiver, "REJOIN_SECONDS"] = low[folds, "QUIET_SECONDS"] = 0.02
+    usual = {key: getattr(*key) for key in low}
+    try:
+        for key, value in low.items():
+            setattr(*key, value)
+        yield
+    finally:
+        for key, value in usual.items():
+            setattr(*key, value)
+
+
 def _play_job(world: World, scenario: Scenario) -> None:
     world.begin()
     users = Users(world, scenario.options)
     world.rejoin = Reconnector(users).departed
     faults, allowance, durability = _by_data(world, users, scenario)
-    most = key_set.MOST_LISTED
-    key_set.MOST_LISTED = 2 if scenario.job and scenario.job.blooms else most
-    try:
-        Play(users, scenario, allowance).run(faults)
-    finally:
-        key_set.MOST_LISTED = most
+    Play(users, scenario, allowance).run(faults)
     world.violations += durability.nothing_left() if durability else ()
 
 
@@ -160,6 +180,7 @@ def _play(world: World, scenario: Scenario) -> None:
     groups.finish(partial(_calm, world, users))
     world.violations += committed.converged()
     failing.finish()
+    world.violations += delivery.at_rest(world) if options.shared_from else ()
     asker = world.asker
     for channel in users.channels:
         if channel.parent is None and not channel.ended:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from dataclasses import replace
 
 from activebroker.simulation.features import Feature
 from activebroker.simulation.jobs.generator import draw_job
@@ -22,4 +23,7 @@ def scenario_of(
         forced = *forced, Feature.WORKERS
     if seed < AIMED or forced or barred:
         return draw_job(seed, forced, barred)
-    return draw(seed % AIMED if seed // AIMED == MOVES else seed)
+    scenario = draw(seed % AIMED if seed // AIMED == MOVES else seed)
+    if seed % 3 == 2:  # few of these have enough subscribers to share a stream
+        return replace(scenario, options=replace(scenario.options, shared_from=1))
+    return scenario

@@ -1,7 +1,7 @@
 """The contract: what suppliers handed over against what each consumer received.
 
-A violation is a line `kind: what`. Nothing here knows how events travel, but for `bounds` and
-`forgotten`.
+A violation is a line `kind: what`. Nothing here knows how events travel, but for `bounds`,
+`at_rest` and `forgotten`.
 """
 
 from __future__ import annotations
@@ -28,12 +28,14 @@ from activebroker.simulation.model.broken_rows import seen_in
 from activebroker.simulation.model.expected_contents import Content, Element, Fits, Stream
 from activebroker.simulation.model.filters import REASON, Seen
 from activebroker.simulation.model.handles import Intake
-from activebroker.simulation.model.machines import leftovers, served
+from activebroker.simulation.model.machines import leftovers, served, unanswered
 from activebroker.simulation.world.host import Host
 from activebroker.simulation.world.user_records import Consumer
 from activebroker.simulation.world.users import Users
+from activebroker.simulation.world.world import World
 
 MOST_SHOWN = 12
+SETTLING = 15.0  # seconds in which the rarest checkpoints are taken
 # No user is behind these.
 TIMERS = ("tick", "beat", ("copies", ""), ("resume", "brokers"), ("resume", "programs"))
 
@@ -339,7 +341,7 @@ def bounds(host: Host, largest: int) -> Iterator[str]:
             # A flow that resumes begins with all that was retained for its subscriber.
             most = emission + (MAX_RETAINED_BYTES if flow.spec.resumes else 0)
             # A merger emits at once all the rounds that have waited for the slowest key group.
-            most += _held_by_merger(plane.stages.get(outlet.id), emission)
+            most += _held_by_merger(plane.stages.built.get(outlet.id), emission)
             # A node that departs sends what waits, whatever its credit.
             if not (-emission <= flow.credit <= FLOW_CREDIT_BYTES or host.node.orphaned):
                 yield f"bounds: credit {flow.credit} of flow {flow.spec.id} at {host.name}"
@@ -349,18 +351,49 @@ def bounds(host: Host, largest: int) -> Iterator[str]:
             if subscriber.retained_bytes > MAX_RETAINED_BYTES + emission:
                 held = subscriber.retained_bytes
                 yield f"bounds: {held} bytes are retained for {name} at {host.name}"
+    for origin, streams in host.node.outlets.streams.in_flight.items():
+        # A broker passes on what was under way when its own stream became full.
+        if max(streams.values()) > (FLOW_CREDIT_BYTES + emission) * (1 + bool(origin[0])):
+            yield f"bounds: the streams of {origin} at {host.name} have {streams} bytes in flight"
     for inlet in plane.inlets.values():
         for into in inlet.flows.values():
             held = sum(item.nbytes for item in into.held if isinstance(item, Chunk))
             if held > FLOW_CREDIT_BYTES + emission:
                 yield f"bounds: {held} bytes of flow {into.id} are held at {host.name}"
-    for stage in plane.stages.values():
+    for stage in plane.stages.built.values():
         inbox = sum(chunk.nbytes for chunk in stage.inbox.chunks())
         # Also of flows that have ended since; and one more for what a hand-over brought.
         flows = {id(flow) for flow, _ in stage.inbox.items}
         flows |= set(map(id, stage.inlet.flows.values()))
         if inbox > (FLOW_CREDIT_BYTES + emission) * (1 + len(flows)):
             yield f"bounds: {inbox} bytes wait for the filter {stage.spec.id} at {host.name}"
+
+
+def at_rest(world: World) -> list[str]:
+    """Whether credit and acknowledgements come back without further events. Closing would hide a
+    leak, so this is called before."""
+    until = world.env.now + SETTLING
+    while (
+        owed := [e for host in world.alive() for e in _owed(world, host)]
+    ) and world.env.now < until:
+        world.run_for(0.1)
+    return owed
+
+
+def _owed(world: World, host: Host) -> Iterator[str]:
+    """By shared streams, subscriptions and folded filters."""
+    if messages := unanswered(host.node):
+        yield f"rest: {host.name} has the shared messages {messages}"
+    for outlet in host.node.plane.outlets.values():
+        for id, flow in outlet.flows.items():
+            spec, plane = flow.spec, world.hosts[flow.spec.target].node.plane
+            into = plane.inlets[spec.inlet].flows.get(id) if spec.inlet in plane.inlets else None
+            if into is None or (flow.feeds_stage and spec.inlet not in plane.stages.folds):
+                continue
+            if lost := into.window - into.consumed - into.unpaid - flow.credit:
+                yield f"rest: flow {id} from {host.name} has lost {lost} bytes of credit"
+            if outlet.served_by(id) and outlet.subscribers[spec.subscriber].unacknowledged:
+                yield f"rest: {spec.subscriber} owes {host.name} an acknowledgement"
 
 
 def _held_by_merger(stage: Stage | None, emission: int) -> int:
@@ -377,7 +410,7 @@ def forgotten(host: Host) -> Iterator[str]:
     """
     node = host.node
     plane = node.plane
-    for id, stage in plane.stages.items():
+    for id, stage in plane.stages.built.items():
         if isinstance(stage, LogStage) and stage.failure is not None and not stage.inlet.closing:
             if stage.state is StageState.IDLE and not host.expects(("log", id)):
                 yield f"forgotten: log {id} at {host.name} has failed, and is not tried again"
@@ -393,7 +426,7 @@ def forgotten(host: Host) -> Iterator[str]:
             yield f"forgotten: supplier {id} at {host.name} does not hear whether to continue"
         if isinstance(outlet, LogOutlet) and outlet.lacking:
             yield f"forgotten: log {id} at {host.name} is to be read for {outlet.lacking}"
-        if outlet.drained and not (id in plane.stages and plane.stages[id].handover.moving):
+        if outlet.drained and not ((own := plane.stages.built.get(id)) and own.handover.moving):
             yield f"forgotten: outlet {id} at {host.name} has ended"
     for id, inlet in plane.inlets.items():
         if id not in plane.stages and (inlet.complete or inlet.error is not None):

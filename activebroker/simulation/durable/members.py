@@ -126,7 +126,7 @@ class Members:
         world = self.world
         supplying = [each for each in self.processes.values() if each.outlet and each.host.alive]
         if step.do == "revoke":
-            for each in world.hosts[GUEST].node.plane.stages.values():
+            for each in world.hosts[GUEST].node.plane.stages.records():
                 what = "relays" if isinstance(each.spec.role, RelayRole) else "filters"
                 world.counts[f"{what} at a revoked broker"] += 1
             self.operator.run(self._end(member_of(GUEST), expires=False))
@@ -287,7 +287,7 @@ class Members:
     def check_fabric(self) -> Script:
         world = self.world
         for host in world.alive():
-            for stage in host.node.plane.stages.values():
+            for stage in host.node.plane.stages.records():
                 author = "" if stage.spec.envelope is None else stage.spec.envelope.author
                 if host.member.is_guest and not (stage.spec.envelope and stage.spec.envelope.body):
                     continue

@@ -61,6 +61,7 @@ BY_COUNTS = {
     F.CONSUMER_GROUP: "events handed to members",
     F.TABLE: "lookups checked",
     F.SHARED_STREAM: "shared deliveries",
+    F.FOLDED: "inputs with used folds",
     F.LAGGING: "returns to a stream",
     F.UNDECIDED: "undecided rows",
 }
@@ -92,7 +93,7 @@ class Play:
         world.kills = self._job.kills
         self._invite()
         self._complete(self._set_up())
-        stages = (each for host in world.alive() for each in host.node.plane.stages.values())
+        stages = (each for host in world.alive() for each in host.node.plane.stages.records())
         self._programs.took_effect(
             F.ROUTING, any(isinstance(e.spec.role, RelayRole) for e in stages)
         )
@@ -115,6 +116,8 @@ class Play:
         self._wait(self._is_calm)
         self._complete(self._repair())
         self._complete(self._last_events())
+        if self._world.options.shared_from:
+            self._world.violations += delivery.at_rest(self._world)
         self._groups.finish(self._complete)
         self._complete(self._publishers.finish_source())
         self._complete(self._close())

@@ -109,7 +109,7 @@ def checkpointed(hub: Node, node: Node) -> Iterator[tuple[str, Offsets]]:
     at `hub` knows it."""
     assert hub.directory is not None
     graph = hub.directory.graph
-    names = [stage.spec.makes for stage in node.plane.stages.values()]
+    names = [stage.spec.makes for stage in node.plane.stages.records()]
     places = ((made, stage) for made in graph.all_made() for stage in made.stages.values())
     if is_member(hub, node.peers.me):
         names += [made.name for made, stage in places if stage.node == node.name]
@@ -135,7 +135,7 @@ def home_of(hub: Node, channel: str) -> Home:
 
 def replicas_at(node: Node, executors: Mapping[int, Executor], channel: str) -> Iterator[Replicas]:
     """The shared objects of a channel's filter, where that runs at a node."""
-    for id, stage in node.plane.stages.items():
+    for id, stage in node.plane.stages.built.items():
         runs = stage.state is StageState.IDLE and not stage.inlet.closing
         if stage.spec.channel == channel and runs and (replicas := executors[id]._replicas):
             yield replicas
@@ -143,7 +143,7 @@ def replicas_at(node: Node, executors: Mapping[int, Executor], channel: str) -> 
 
 def holds_back(node: Node) -> bool:
     """Whether a filter that commits its output has something left to do."""
-    return any(stage.output.commits and stage.busy for stage in node.plane.stages.values())
+    return any(stage.output.commits and stage.busy for stage in node.plane.stages.built.values())
 
 
 def is_orphan(node: Node) -> bool:
@@ -215,13 +215,28 @@ def awaits_subscribers(node: Node) -> bool:
     return any(each.awaited for each in node.plane.outlets.values())
 
 
+def unanswered(node: Node) -> list[object]:
+    """The messages of shared streams that wait for an acknowledgement, or hold credit."""
+    out, into = node.outlets.streams, node.inlets.streams
+    sent = *out.unacknowledged, *out.unpaid, *out.in_flight, *out.congested
+    return [] if node.orphaned else [*sent, *into.unacknowledged, *into.unpaid, *into.due]
+
+
+def has_used_fold(node: Node) -> bool:
+    """Whether rows have gone past a filter that is still folded."""
+    return any(
+        each._taken < each.counters.taken_events for each in node.plane.stages.folds.values()
+    )
+
+
 def leftovers(node: Node) -> dict[str, object]:
     """What is there once users have closed all they had opened: nothing, if all is well."""
     plane = node.plane
     left: dict[str, object] = {
         "outlets": plane.outlets,
         "inlets": plane.inlets,
-        "stages": plane.stages,
+        "stages": [*plane.stages, *plane.stages.folds],
+        "shared streams": unanswered(node),
         "machines": machines(node),
         "blocked": node.outlets.blocked,
         "stopped": plane.stopped,

@@ -1,5 +1,5 @@
-"""Scenarios in which a channel has so many subscribers that they share messages, and batches bypass
-exact filters; see `dataplane/narrow_flows.py`. Some of these subscribers are slow."""
+"""Scenarios in which a channel has so many subscribers that they share streams, and exact filters
+are folded. Some of these subscribers are slow."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def crowded(rng: random.Random, scenario: Scenario) -> Scenario:
     steps = [subscribe(at * rng.random(), ROOT) for _ in range(pick((2, 3, 4, 5)))]
     for _ in range(pick((1, 2, 3))):
         place = (
-            3 + options.brokers if rng.random() < 0.8 else 2 + rng.randrange(1 + options.brokers)
+            3 + options.brokers if rng.random() < 0.5 else 2 + rng.randrange(1 + options.brokers)
         )
         steps.append(Step(at, "derive", sink, ROOT, CHAINED + pick(EXACT), place))
         steps += [subscribe(at + turn, LAST) for _ in range(pick((1, 1, 2)))]
@@ -50,4 +50,5 @@ def crowded(rng: random.Random, scenario: Scenario) -> Scenario:
             who = rng.randrange(64), rng.randrange(64), 0, rng.randrange(64)
             steps.append(Step(at + rng.random() * turn, do, *who))
     steps = sorted((*scenario.steps, *steps), key=lambda step: step.at)
+    options = replace(options, shared_from=pick((0, 1, 1, 2)))
     return replace(scenario, options=options, steps=tuple(steps))

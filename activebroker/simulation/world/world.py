@@ -28,6 +28,7 @@ from activebroker.simulation.model.machines import (
     checkpointed,
     gave_up,
     hands_over,
+    has_used_fold,
     hears_no_registrar,
     is_member,
     is_orphan,
@@ -481,6 +482,8 @@ class World(Surroundings):
             self.violations += [each for each in self.inspect(host) if each not in self.violations]
         if isinstance(host.node, ReplicatedNode):
             self._watch_registrar(host.node)
+        if has_used_fold(host.node):
+            self.counts["inputs with used folds"] += 1
         if self._crashed and host.name in self.hubs:
             self._count_crashes()
         if host.joined and not host.expelled and is_orphan(host.node):
