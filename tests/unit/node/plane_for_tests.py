@@ -29,7 +29,7 @@ class Parts:
         self.context = Context("here", "hub", registry, self._send, self._announce)
         self.plane = Plane(self.context)
         self.outlets = Outlets(self.plane)
-        self.inlets = Inlets(self.plane)
+        self.inlets = Inlets(self.plane, self.outlets.streams)
         self.stages = Stages(self.plane, self.outlets, self.inlets)
 
     def _send(self, peer: str, body: Body, buffers: Any) -> None:

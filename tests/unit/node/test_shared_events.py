@@ -11,7 +11,8 @@ from peer_for_tests import Peer
 from activebroker.core.errors import ProtocolError
 from activebroker.events import TypeRegistry, describe, dump
 from activebroker.matching import EVERYTHING, Chunk, Interest, Selection
-from activebroker.node.dataplane import outlets
+from activebroker.node.dataplane import stream_sender
+from activebroker.node.dataplane.flow import shared_batch
 from activebroker.node.dataplane.flow.shared_batch import Shipment, parts_of, shares_of
 from activebroker.node.effects import Deliver, Effect
 from activebroker.node.inputs import BatchPublished, InletClosed, InletOpened, SupplierDrained
@@ -56,10 +57,13 @@ def test_a_batch_goes_once_to_each_node_and_an_end_after_it(node: Node) -> None:
     assert sent(user, effects) == [((1, 10), (3, 30), (4, 40)), *["FlowEnded"] * 3]
 
 
+@pytest.mark.parametrize("least", [4, 1000], ids=["in a stream", "by their own credit"])
 def test_more_flows_than_a_message_may_name_share_a_few(
-    node: Node, monkeypatch: pytest.MonkeyPatch
+    node: Node, monkeypatch: pytest.MonkeyPatch, least: int
 ) -> None:
-    monkeypatch.setattr(outlets, "MAX_FLOWS_PER_MESSAGE", 64)
+    monkeypatch.setattr(stream_sender, "MIN_MEMBERS", least)
+    for module in (shared_batch, stream_sender):
+        monkeypatch.setattr(module, "MAX_FLOWS_PER_MESSAGE", 64)
     user = Peer(node, "user")
     node.outlets.open(5, "notes", "A")
     for id in range(129):
