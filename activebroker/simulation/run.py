@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import random
 import traceback
 from collections.abc import Iterator
@@ -115,6 +116,8 @@ def _lowered_thresholds(scenario: Scenario) -> Iterator[None]:
         low[stream_sender, "MIN_MEMBERS"] = low[folds, "MIN_STAGES"] = least
         low[subscribers, "FEW"] = least - 1
         low[stream_receiver, "REJOIN_SECONDS"] = low[folds, "QUIET_SECONDS"] = 0.02
+    if least == 1:  # so that heavy events fill the windows of streams
+        low[stream_sender, "SHARE_BYTES"] = math.inf
     usual = {key: getattr(*key) for key in low}
     try:
         for key, value in low.items():

@@ -392,7 +392,12 @@ def _owed(world: World, host: Host) -> Iterator[str]:
                 continue
             if lost := into.window - into.consumed - into.unpaid - flow.credit:
                 yield f"rest: flow {id} from {host.name} has lost {lost} bytes of credit"
-            if outlet.served_by(id) and outlet.subscribers[spec.subscriber].unacknowledged:
+            acknowledges = spec.recovers or not flow.feeds_stage  # a filter needs checkpoints
+            if (
+                acknowledges
+                and outlet.served_by(id)
+                and outlet.subscribers[spec.subscriber].unacknowledged
+            ):
                 yield f"rest: {spec.subscriber} owes {host.name} an acknowledgement"
 
 

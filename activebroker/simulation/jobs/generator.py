@@ -104,9 +104,10 @@ def draw_job(
 def _crowd(rng: random.Random, features: frozenset[Feature]) -> tuple[Narrow, ...]:
     """Its subscribers read one channel, most of them in one process."""
     pick, has = rng.choice, features.__contains__
-    ways: list[Any] = [pick(("supplier", "broker"))] * pick((2, 2, 3)) * has(F.FOLDED)
+    at_broker = rng.random() < (0.2 if has(F.DATA) else 0.7)  # with data, only suppliers fold
+    ways: list[Any] = ["broker" if at_broker else "supplier"] * pick((2, 2, 3)) * has(F.FOLDED)
     ways += ["where"] * 2 * (has(F.WHERE) or (has(F.LAGGING) and not ways))
-    depth, place = pick((0, rng.randrange(64))), rng.randrange(64)
+    depth, place = pick((0, 0, rng.randrange(64))), rng.randrange(64)
     hosts = [pick(("", "", "", SOURCE_NAMES[0]))] * 5 + [SINK_NAMES[0]]
     crowd = [Narrow(1 + n % 3, by, depth, place, pick(hosts)) for n, by in enumerate(ways)]
     if has(F.UNDECIDED):
