@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import sys
-from typing import Any
+from typing import Any, cast
 
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
@@ -47,6 +47,22 @@ def most_connections() -> int:
     return 1 << 20 if limit == resource.RLIM_INFINITY else limit // 2
 
 
+class _Cork:
+    """Writes a response's head with its body: a second packet costs as much as a small POST."""
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        self._write = transport.write
+        self.close, self.is_closing = transport.close, transport.is_closing
+        self._head: bytes | None = None
+
+    def write(self, data: bytes) -> None:
+        if self._head is None and data.startswith(b"HTTP/1.1 200 "):
+            self._head = data
+        else:
+            self._write((self._head or b"") + data)
+            self._head = b""
+
+
 class Connection(HttpToolsProtocol):
     """uvicorn bounds neither the size of a request's head nor the time that it takes."""
 
@@ -82,6 +98,8 @@ class Connection(HttpToolsProtocol):
         if len(self.url) + sum(len(a) + len(b) for a, b in self.headers) > MAX_HEAD:
             raise ValueError("too long")  # the parser makes a response of it
         super().on_headers_complete()
+        if self.scope["method"] == "POST" and not self.parser.should_upgrade():
+            self.cycle.transport = cast(asyncio.Transport, _Cork(self.transport))
 
     def _longest_idle(self) -> Any:
         """The transport of a connection between two requests, if there is one."""
