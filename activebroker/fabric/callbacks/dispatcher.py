@@ -16,9 +16,7 @@ from activebroker.runtime.threads.pool import POOL
 
 log = logging.getLogger(__name__)
 
-# What a callback may have outside its queue, where credit does not bound it.
-MOST_CALLS = 4
-MOST_BYTES = 64 << 10  # of a call
+MOST_CALLS = 4  # that a callback may have outside its queue, where credit does not bound them
 
 
 class CallbackTask:
@@ -51,7 +49,6 @@ class CallbackTask:
         self._over = False
         self._ended = threading.Event()
         self._failure: BaseException | None = None
-        self._run_call = self._run  # bound once: a method for each event would be garbage
         events.attend, events.called, events.offer = self._attend, True, self._offer
         self._attend()
 
@@ -78,20 +75,20 @@ class CallbackTask:
         # `_call` resets the flag before it looks, so it sees all that came before.
         if not self._due:
             self._due = True
-            self._strand.do(self._run)
+            self._strand.do(self.run)
 
-    def _offer(self, handout: Handout, rows: list[int], nbytes: int) -> bool:
+    def _offer(self, handout: Handout, rows: list[int]) -> bool:
         # `_call` writes these two in the opposite order, so a run that has begun is never missed.
         # One that becomes due now waits for the pool's lock, and so comes after this call.
         if self._due or not self._rests or self._accepted - self._finished >= self._most_calls:
             return False
-        if len(rows) > self._most_rows or nbytes > MOST_BYTES or self._over:
+        if len(rows) > self._most_rows or self._over:
             return False
         self._accepted += 1
-        handout.add(self._strand, self._run_call, rows)
+        handout.add(self._strand, self, rows)
         return True
 
-    def _run(self, call: Call | None = None) -> None:
+    def run(self, call: Call | None = None) -> None:
         """Give the callback the events of a call, or else those of its queue."""
         if self._over:
             return
@@ -100,7 +97,9 @@ class CallbackTask:
             if call is None:
                 self._over = self._call()
                 return
-            for event in call.piece.read(call.first, call.end, self._queue.unreadable):
+            piece, rows = call.piece, slice(call.first, call.end)
+            events = piece.events[rows] or piece.read(rows, self._queue.unreadable)
+            for event in events:
                 if (result := self._callback(event)) is not None and inspect.isawaitable(result):
                     raise unawaited(self._callback, result)
             self._finished += 1

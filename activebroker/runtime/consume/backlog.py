@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Literal, get_args
 
@@ -89,30 +89,24 @@ class Backlog:
     gap: Gap | None = None  # after all that waits
 
     def __init__(self) -> None:
-        self._waiting: deque[QueuedBatch] = deque()
-
-    def __len__(self) -> int:
-        return len(self._waiting)
-
-    def __iter__(self) -> Iterator[QueuedBatch]:
-        return iter(self._waiting)
+        self.waiting: deque[QueuedBatch] = deque()
 
     @property
     def oldest(self) -> float | None:
         """The time since which the first batch waits."""
-        return self._waiting[0].since if self._waiting else None
+        return self.waiting[0].since if self.waiting else None
 
     def put(self, waiting: QueuedBatch) -> None:
-        self._waiting.append(waiting)
+        self.waiting.append(waiting)
 
     def take(self, rows: int | None = None) -> QueuedBatch | None:
         """The first batch, or the first `rows` of it."""
-        if not self._waiting:
+        if not self.waiting:
             return None
-        first = self._waiting.popleft()
-        if rows is not None and len(first) > rows:
+        first = self.waiting.popleft()
+        if rows is not None and first.batch.num_rows > rows:
             first, others = first.split(rows)
-            self._waiting.appendleft(others)
+            self.waiting.appendleft(others)
         return first
 
     def take_gap(self) -> Gap | None:
@@ -143,8 +137,8 @@ class DroppingBacklog(Backlog):
         self._append(waiting)
         while self._rows > self._keep:
             self._drop_first(self._rows - self._keep)
-        while self._bytes > MAX_BACKLOG_BYTES and len(self._waiting) > 1:
-            self._drop_first(len(self._waiting[0]))
+        while self._bytes > MAX_BACKLOG_BYTES and len(self.waiting) > 1:
+            self._drop_first(len(self.waiting[0]))
 
     def take(self, rows: int | None = None) -> QueuedBatch | None:
         if (first := super().take(rows)) is not None:
@@ -153,8 +147,8 @@ class DroppingBacklog(Backlog):
         return first
 
     def take_gap(self) -> Gap | None:
-        if self._waiting:
-            gap, self._waiting[0].gap = self._waiting[0].gap, None
+        if self.waiting:
+            gap, self.waiting[0].gap = self.waiting[0].gap, None
         else:
             gap, self.gap = self.gap, None
         return gap
@@ -162,14 +156,14 @@ class DroppingBacklog(Backlog):
     def _append(self, waiting: QueuedBatch) -> None:
         if len(waiting) > 0:
             waiting.gap, self.gap = self.gap, None
-            self._waiting.append(waiting)
+            self.waiting.append(waiting)
             self._rows += len(waiting)
             self._bytes += waiting.nbytes
 
     def _drop_first(self, rows: int) -> None:
         dropped = self.take(rows)
         assert dropped is not None
-        following = self._waiting[0]
+        following = self.waiting[0]
         gap = self._drop(dropped, dropped.gap)
         following.gap = gap + following.gap if following.gap else gap
 

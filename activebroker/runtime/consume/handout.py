@@ -4,6 +4,7 @@ one task, which builds their events together and calls one callback after the ot
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Protocol
 
 from msgspec import Struct
 
@@ -20,29 +21,35 @@ class Piece:
     once for each callback, so that callbacks share no object."""
 
     def __init__(self, batch: Batch) -> None:
-        self._batch = self._picked = batch
+        self._batch = batch
         self.rows: list[int] = []
-        self._events: list[Event] | None = None
+        self.events: list[Event] = []  # once all are built
+        self._has_unreadable = False
 
-    def read(self, first: int, end: int, report: Report) -> list[Event]:
-        """The events of these rows. Those that cannot be built are reported."""
-        if self._events is None:
-            self._picked = _picked(self._batch, self.rows)
-            self._events = self._picked.read()[1]
-        if len(self._events) == len(self.rows):
-            return self._events[first:end]
-        batch = self._picked.slice(first, end - first)
+    def read(self, rows: slice, report: Report) -> list[Event]:
+        """Build the events of these rows. Those that cannot be built are reported."""
+        if not self._has_unreadable:
+            _, events, unreadable = _picked(self._batch, self.rows).read()
+            if not unreadable:
+                self.events = events
+                return events[rows]
+            self._has_unreadable = True
+        batch = _picked(self._batch, self.rows[rows])
         _, events, unreadable = batch.read()
         if unreadable:
             report(batch, unreadable)
         return events
 
 
+class Caller(Protocol):
+    def run(self, call: Call) -> None: ...
+
+
 class Call(Struct, gc=False):
     """The rows of a piece that one callback gets."""
 
     strand: Strand
-    run: Callable[[Call], None]
+    caller: Caller
     piece: Piece
     first: int
     end: int
@@ -55,7 +62,7 @@ class Handout:
         self._batch = batch
         self._rounds: dict[object, Round] = {}  # by thread
 
-    def add(self, strand: Strand, run: Callable[[Call], None], rows: list[int]) -> None:
+    def add(self, strand: Strand, caller: Caller, rows: list[int]) -> None:
         if (calls := self._rounds.get(strand.thread)) is None:
             if not self._rounds:
                 self._batch = _as_lists(self._batch)
@@ -63,7 +70,7 @@ class Handout:
         piece = calls[-1].piece if calls and calls[-1].end < PIECE else Piece(self._batch)
         first = len(piece.rows)
         piece.rows += rows
-        calls.append(Call(strand, run, piece, first, first + len(rows)))
+        calls.append(Call(strand, caller, piece, first, first + len(rows)))
 
 
 def _as_lists(batch: Batch) -> Batch:

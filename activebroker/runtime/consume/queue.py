@@ -34,6 +34,7 @@ REPORT_SECONDS = STEP_SECONDS / 2  # or of this time, if the consumer or its lin
 FIRST_ROWS = 16  # of a piece, and how much more each next one may have
 SHARED = -1  # in place of a flow, for the rows of a shared stream: their credit is given back
 BEHIND_BYTES = 256 << 10  # of such rows
+LONE_BYTES = 64 << 10  # of a single event that may skip the queue
 
 
 class Reader(Protocol):
@@ -47,6 +48,16 @@ class Reader(Protocol):
 
 class EventQueue:
     """The batches of one subscription, for any number of threads and coroutines."""
+
+    # With over 30 attributes, Python would give each queue a dict of its own, large and slow.
+    __slots__ = (
+        *("_backlog", "_changed", "_consumed", "_early", "_ended", "_error", "_fetched_at"),
+        *("_flow", "_hand", "_has_warned", "_lock", "_most_rows", "_piece", "_reported_at"),
+        *("_rows_ahead", "_shared_in", "_shared_out", "_takes", "_unpaid", "_unreadable"),
+        *("_unreported", "ahead", "attend", "called", "channel", "inlet", "interest", "offer"),
+        *("offer_rows", "policy", "reached", "rows", "since", "switched", "type", "unbounded"),
+        *("undecided", "__dict__", "__weakref__"),
+    )
 
     def __init__(
         self,
@@ -72,9 +83,9 @@ class EventQueue:
         self._early: list[tuple[Batch, list[Unreadable]]] = []  # lost before there was that
         self.attend: Callable[[], None] = lambda: None  # called when there is something new
         self.called = False  # a callback gets its events
-        # These may take rows in place of the queue, if nothing waits here: for that callback, with
-        # their bytes, and for an HTTP stream, from a batch that many subscriptions share.
-        self.offer: Callable[[Handout, list[int], int], bool] | None = None
+        # These may take rows in place of the queue, if nothing waits here: for that callback,
+        # and for an HTTP stream, from a batch that many subscriptions share.
+        self.offer: Callable[[Handout, list[int]], bool] | None = None
         self.offer_rows: Callable[[Batch, list[int]], bool] | None = None
         self.unbounded = False  # credit is given back as events come
         self.reached = 0  # for a member of a group: all before this position has come
@@ -133,9 +144,15 @@ class EventQueue:
     def put(self, flow: int, batch: Batch, nbytes: int, certain: bool = True) -> None:
         """Unless the batch is `certain`, its sender could not tell by columns whether all rows are
         wanted: they are asked as objects here."""
-        if certain and batch.num_rows == 1 and self.offer and flow != SHARED:
+        if (
+            self.offer
+            and flow != SHARED
+            and certain
+            and batch.num_rows == 1
+            and nbytes <= LONE_BYTES
+        ):
             with POOL.lock:  # which also keeps the callback from reporting
-                if self.offer(Handout(batch), [0], nbytes):
+                if self.offer(Handout(batch), [0]):
                     self._report(flow, nbytes)
                     return
         if not certain and self.interest != EVERYTHING:
@@ -293,35 +310,39 @@ class EventQueue:
     def empty(self) -> bool:
         """Whether there is nothing to take."""
         with self._lock:
-            return not (len(self._backlog) or self.ahead or length_hint(self.rows))
+            return not (len(self._backlog.waiting) or self.ahead or length_hint(self.rows))
 
     @property
     def idle(self) -> bool:
         """Whether there is nothing to take, and the stream has not ended."""
         with self._lock:
-            return not (self._ended or self._backlog or self.ahead or length_hint(self.rows))
+            return not (
+                self._ended or self._backlog.waiting or self.ahead or length_hint(self.rows)
+            )
 
     def position(self, flows: Collection[int], supplier: str) -> object:
         """A value that changes with each event that is read. None unless events of this supplier
         wait that have come by one of these flows."""
         with self._lock:
-            if any(e.flow in flows and e.batch.supplier == supplier for e in self._backlog):
+            if any(e.flow in flows and e.batch.supplier == supplier for e in self._backlog.waiting):
                 return self._takes, len(self.ahead), length_hint(self.rows)
         return None
 
     def _has_changed(self) -> bool:
-        return self._ended or len(self._backlog) > 0
+        return self._ended or len(self._backlog.waiting) > 0
 
     def _judge(self, came: bool, patience: float | None) -> bool:
         if not came:
             raise DeadlineExceeded(f"No event came for {patience:g} s on channel {self.channel!r}.")
-        if len(self._backlog) > 0:
+        if len(self._backlog.waiting) > 0:
             return True
         if self._error is not None:
             raise self._error.with_traceback(None)  # it may be raised many times
         return not self._ended
 
     def _take(self, rows: int | None) -> QueuedBatch | None:
+        if not self._backlog.waiting and self._backlog.gap is None:  # as after most batches
+            return None
         while True:
             with self._lock:
                 gap = self._backlog.take_gap() if self.policy.drops else None
@@ -343,7 +364,7 @@ class EventQueue:
         if piece.num_rows > (most := self._most_rows):
             self.ahead[0] = piece.slice(most, len(piece) - most)
             self.ahead.appendleft(piece.slice(0, most))
-        self._fetched_at = now if len(self.ahead) > 1 or self._backlog else None
+        self._fetched_at = now if len(self.ahead) > 1 or self._backlog.waiting else None
 
     def _pay(self, rows: int) -> None:
         """The consumer has taken so many rows of the batch in hand."""
@@ -357,7 +378,11 @@ class EventQueue:
             self._shared_out += nbytes
             return
         unreported = self._unreported.pop(flow, 0) + nbytes
-        is_slow = unreported >= TRICKLE_BYTES or bool(self.ahead) or len(self._backlog) > FIRST_ROWS
+        is_slow = (
+            unreported >= TRICKLE_BYTES
+            or bool(self.ahead)
+            or len(self._backlog.waiting) > FIRST_ROWS
+        )
         if unreported >= REPORT_BYTES or (
             is_slow and time.monotonic() - self._reported_at >= REPORT_SECONDS
         ):

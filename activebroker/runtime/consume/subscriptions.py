@@ -10,7 +10,7 @@ import numpy as np
 from activebroker.core.errors import ActiveBrokerError, SlowConsumer
 from activebroker.events import TypeRegistry
 from activebroker.events.positioned import PositionedBatch
-from activebroker.events.slices import take_each
+from activebroker.events.slices import sizes_of, take_each
 from activebroker.node.effects import Advance, Deliver, DeliverShared, SwitchSubscription
 from activebroker.node.inputs import FellBehind, Input
 from activebroker.runtime.consume.handout import Handout
@@ -51,7 +51,7 @@ class Subscriptions:
         """Give their rows to the callbacks and HTTP streams that keep up. Returns the deliveries
         for the other queues."""
         batch, uncertain, queues = effect.batch, set(effect.uncertain), self.queues
-        row_bytes, handout, fitting = batch.nbytes // batch.num_rows, Handout(batch), None
+        handout, fitting = Handout(batch), None
         inlets, selections = [], []
         with POOL.lock:
             for inlet, rows in zip(effect.inlets, effect.rows, strict=True):
@@ -61,14 +61,16 @@ class Subscriptions:
                     queue.type is fitting or batch.type.is_a(queue.type)
                 ):
                     fitting = queue.type
-                    if queue.offer and queue.offer(handout, rows, row_bytes * len(rows)):
+                    if queue.offer and queue.offer(handout, rows):
                         continue
                     if queue.offer_rows and queue.idle and queue.offer_rows(batch, rows):
                         continue
                 inlets.append(inlet)
                 selections.append(rows)
-        parts = zip(inlets, take_each(batch, selections), strict=True)
-        return [Deliver(id, SHARED, part, part.nbytes, id not in uncertain) for id, part in parts]
+        if not inlets:
+            return []
+        parts = zip(inlets, take_each(batch, selections), sizes_of(batch, selections), strict=True)
+        return [Deliver(id, SHARED, part, size, id not in uncertain) for id, part, size in parts]
 
     def advance(self, effect: Advance) -> None:
         if (queue := self.queues.get(effect.inlet)) is not None:

@@ -27,7 +27,7 @@ LONG = 0.5  # seconds that a task may take while others wait for its thread
 THREADS = usable_cores() + 2  # two more, since tasks may wait for something
 
 Task = Callable[[], None]
-Round = deque[Any]  # of calls; each has a `strand`, and is made by `call.run(call)`
+Round = deque[Any]  # of calls; each has a `strand`, and is made by `call.caller.run(call)`
 
 
 class Strand:
@@ -107,7 +107,7 @@ class _Thread:
                     return
                 call = self.calls.popleft()
                 self.running, self.since = call.strand, time.monotonic()
-            call.run(call)
+            call.caller.run(call)
 
     def _next(self) -> Task | None:
         while True:
@@ -198,7 +198,7 @@ class ThreadPool:
         for strand, task in tasks:
             if isinstance(task, deque):
                 for call in task:
-                    call.strand.thread.tasks.append((call.strand, partial(call.run, call)))
+                    call.strand.thread.tasks.append((call.strand, partial(call.caller.run, call)))
             else:
                 strand.thread.tasks.append((strand, task))
         other.wake()

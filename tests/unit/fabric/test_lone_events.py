@@ -12,9 +12,10 @@ import pytest
 
 from activebroker.core.errors import DeadlineExceeded
 from activebroker.events import EventType, encode
-from activebroker.fabric.callbacks.dispatcher import MOST_BYTES, CallbackTask
+from activebroker.fabric.callbacks.dispatcher import CallbackTask
 from activebroker.runtime import EventQueue
 from activebroker.runtime.consume.backlog import SlowPolicy
+from activebroker.runtime.consume.queue import LONE_BYTES
 
 
 @dataclass(frozen=True)
@@ -53,9 +54,9 @@ def test_it_skips_the_queue_and_returns_its_credit():
     consumer = Consumer()
     consumer.rest()
     takes = consumer.queue._takes
-    consumer.put(nbytes=MOST_BYTES)
+    consumer.put(nbytes=LONE_BYTES)
     consumer.rest()
-    assert (consumer.seen, consumer.credit, consumer.queue._takes) == ([0], [MOST_BYTES], takes)
+    assert (consumer.seen, consumer.credit, consumer.queue._takes) == ([0], [LONE_BYTES], takes)
     consumer.finish()
 
 
