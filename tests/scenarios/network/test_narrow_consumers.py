@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 from collections import Counter
+from itertools import pairwise
 
 import pytest
 from scene_for_tests import Scene, Sink
 
 from activebroker.matching import Interest
-from activebroker.node.dataplane.inlets import UNHURRIED_DELAY
+from activebroker.node.dataplane.folds import Fold
+from activebroker.node.effects import SetTimer, Transmit
+from activebroker.node.inputs import FrameArrived, TimerFired
+from activebroker.node.node import Node
 from activebroker.protocol.frame import decode
-from activebroker.protocol.messages import Heard
+from activebroker.protocol.messages import Bundle, Heard
 from activebroker.protocol.requests import Derive, ReportStatus, Subscribe
+from activebroker.simulation.checks.delivery import at_rest, bounds, forgotten
 from activebroker.simulation.model.filters import Above, envelope_of
+from activebroker.simulation.model.machines import unanswered
 from predicate_extract import Predicate
 
 INLETS = 2_000_000
@@ -31,41 +37,108 @@ def subscribe(scene, how, group, host="west", pace=None):
 
 
 def messages(scene, monkeypatch):
-    """Counts the messages from now on, by sender, receiver and kind."""
+    """Counts the messages from now on, by sender, receiver and kind; also those in bundles."""
     counts, transmit = Counter(), scene.net.network.transmit
 
     def counting(source, peer, address, frames):
         for head, _ in frames:
             if not isinstance(body := decode(head).body, Heard):  # the links' heartbeat
-                counts[source.name, peer, type(body).__name__] += 1
+                for each in body.bodies if isinstance(body, Bundle) else [body]:
+                    counts[source.name, peer, type(each).__name__] += 1
         transmit(source, peer, address, frames)
 
     monkeypatch.setattr(scene.net.network, "transmit", counting)
     return counts
 
 
+def work(monkeypatch):
+    """Counts the inputs and effects of nodes from now on, but for frames and their own clock."""
+    counts, handle = Counter(), Node.handle
+
+    def counting(node, input, now):
+        effects = handle(node, input, now)
+        for each in (input, *effects):
+            is_clock = isinstance(each, SetTimer | TimerFired) and each.key == "tick"
+            if not (is_clock or isinstance(each, FrameArrived | Transmit)):
+                counts[node.name, type(each).__name__] += 1
+        return effects
+
+    monkeypatch.setattr(Node, "handle", counting)
+    return counts
+
+
+def crowd(how, count, suppliers="A"):
+    """A scene in which the subscribers have had time to settle."""
+    scene = Scene()
+    sources = [scene.supplier("east", name) for name in suppliers]
+    sinks = [subscribe(scene, how, group) for group in range(count)]
+    scene.net.run_for(5.0)
+    return scene, sinks, *sources
+
+
 @pytest.mark.parametrize("count", [4, 40, pytest.param(1000, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("how", ["where", "supplier", "atlanta"])
-def test_a_tick_is_one_message_and_one_acknowledgement(how, count, monkeypatch):
-    scene = Scene()
-    source = scene.supplier("east", "A")
-    sinks = [subscribe(scene, how, group) for group in range(count)]
+def test_the_messages_timers_and_effects_of_a_tick_do_not_grow(how, count, monkeypatch):
+    scene, sinks, source = crowd(how, count)
     source.publish(0)
-    scene.net.run_for(5.0)
-    counts = messages(scene, monkeypatch)
+    scene.net.run_for(3.0)
+    sent, done = messages(scene, monkeypatch), work(monkeypatch)
     source.publish(*range(count), *range(count))
-    scene.net.run_for(UNHURRIED_DELAY + 0.4)
-    expected = Counter({("east", "atlanta" if how == "atlanta" else "west", "Events"): 1})
-    if how == "atlanta":
-        expected["atlanta", "west", "Events"] = 1
-        for each in ("atlanta", "hub"), ("hub", "atlanta"), ("atlanta", "east"):
-            expected[*each, "Bundle"] = 1  # the checkpoints, their answers, the acknowledgements
-    if how != "where":
-        expected["west", "east" if how == "supplier" else how, "Bundle"] = 1
-    assert counts == expected
+    scene.net.run_for(3.0)  # checkpoints would be due by now
+    hops = list(pairwise(["east", *[how] * (how == "atlanta"), "west"]))
+    for sender, receiver in hops:
+        assert sent.pop((sender, receiver, "Events")) == 1
+        # An acknowledgement does not wait for the credit.
+        assert sent.pop((receiver, sender, "StreamAcknowledged")) <= 2
+    assert not sent
+    assert done == {
+        ("east", "BatchPublished"): 1,
+        ("west", "DeliverShared"): 1,
+        ("west", "SharedConsumed"): 1,
+    }
+    for host in scene.net.alive():
+        assert not (host.node.active or host.node.plane.stages.built or unanswered(host.node))
+    assert not at_rest(scene.net)
     assert [sink.traces[-2:] for sink in sinks] == [
         [str(1 + group), str(1 + count + group)] for group in range(count)
     ]
+
+
+@pytest.mark.parametrize("how", ["supplier", "atlanta"])
+def test_reports_flushes_neighbours_and_checkers_unfold_nothing(how, monkeypatch):
+    scene, _, source = crowd(how, 5)
+    unfolded, unfold = set(), Fold.unfold
+    monkeypatch.setattr(Fold, "unfold", lambda f, s: unfolded.add(f.spec.channel) or unfold(f, s))
+    scene.net.inspect = lambda host: (*forgotten(host), *bounds(host, 1000))
+    source.publish(*range(5))
+    flush = source.host.sync(source.outlet, lambda _: None)
+    scene.ask("west", ReportStatus())
+    subscribe(scene, how, 5)
+    subscribe(scene, "where", 6)
+    assert not at_rest(scene.net) and not scene.net.violations
+    assert flush.done and flush.error is None
+    assert unfolded <= {"x.5"}
+
+
+@pytest.mark.parametrize("how", ["where", "supplier", "atlanta"])
+def test_a_slow_subscriber_leaves_the_stream_alone_and_returns(how, monkeypatch):
+    scene, sinks, source = crowd(how, 5)
+
+    def own_deliveries(ticks):
+        done.clear()
+        for _ in range(ticks):
+            source.publish(*range(5), blob=60_000)
+            scene.net.run_for(0.4)
+        return done["west", "Deliver"]
+
+    done, sinks[0].intake.pace = work(monkeypatch), 0.6
+    own_deliveries(3)
+    assert own_deliveries(3) == 3
+    sinks[0].intake.pace = None
+    own_deliveries(10)
+    assert own_deliveries(3) == 0 and done["west", "DeliverShared"] == 3
+    for group, sink in enumerate(sinks):
+        assert sink.traces == [str(n) for n in range(group, source.published, 5)]
 
 
 @pytest.mark.slow(sample=3)
@@ -74,7 +147,7 @@ def test_a_tick_is_one_message_and_one_acknowledgement(how, count, monkeypatch):
 def test_a_slow_subscriber_runs_out_of_its_own_credit_and_returns(how, host):
     scene = Scene()
     source = scene.supplier("east", "A")
-    slow, *others = [subscribe(scene, how, g, host, 1.0 if g == 0 else None) for g in range(6)]
+    *others, slow = [subscribe(scene, how, g, host, 1.0 if g == 5 else None) for g in range(6)]
     for _ in range(12):
         source.publish(*range(6), blob=500_000)
     scene.net.run_for(0.9)
@@ -83,17 +156,17 @@ def test_a_slow_subscriber_runs_out_of_its_own_credit_and_returns(how, host):
     scene.net.run_for(20.0)
     source.publish(*range(6))
     scene.settle()
-    for group, sink in enumerate([slow, *others]):
+    for group, sink in enumerate([*others, slow]):
         assert sink.traces == [str(n) for n in range(group, 13 * 6, 6)]
 
 
-def test_a_bypassed_filter_counts_its_events_and_moves():
+def test_a_folded_filter_counts_its_events_and_moves():
     scene = Scene()
     source = scene.supplier("east", "A")
     sinks = [subscribe(scene, "supplier", group) for group in range(5)]
     source.publish(*range(5))
     scene.ask("west", ReportStatus())
-    stages = scene.host("east").node.plane.stages.values()
+    stages = scene.host("east").node.plane.stages.records()
     assert [(each.counters.taken_events, each.outlet.emitted.events) for each in stages] == [
         (1, 1)
     ] * 5
@@ -109,17 +182,17 @@ def test_a_bypassed_filter_counts_its_events_and_moves():
         assert sink.traces == [str(n) for n in range(group, rounds * 5, 5)]
 
 
-def test_a_bypassed_filter_has_the_offsets_of_all_its_suppliers():
+def test_a_folded_filter_has_the_offsets_of_all_its_suppliers():
     scene = Scene()
     sources = [scene.supplier("east", name) for name in "AB"]
     sinks = [subscribe(scene, "supplier", group) for group in range(5)]
     for source in (*sources, sources[0]):
         source.publish(*range(5))
     plane = scene.host("east").node.plane
-    assert len(plane.bypasses) == 5
-    scene.net.run_for(UNHURRIED_DELAY + 0.4)  # the acknowledgements end them
+    assert len(plane.stages.folds) == 5
+    scene.net.run_for(0.5)
     published = {each.name: plane.outlets[each.outlet].offsets[each.name] for each in sources}
-    for stage in plane.stages.values():
+    for stage in plane.stages.records():
         assert (
             stage.inlet.received == stage.checkpointer.inputs == stage.outlet.offsets == published
         )
@@ -145,9 +218,8 @@ def test_the_end_of_a_stream_is_acknowledged_without_delay():
     for group in range(5):
         subscribe(scene, "supplier", group)
     source.publish(*range(5))
-    scene.net.run_for(0.1)
     inlets, began = scene.host("west").node.inlets, scene.net.env.now
-    assert len(inlets.unhurried) == 5
+    scene.net.run_until(lambda: inlets.streams.due)
     scene.close_supplier(source)
     scene.net.run_for(0.3)
-    assert scene.net.env.now - began < UNHURRIED_DELAY and not inlets.active
+    assert scene.net.env.now - began < 1.0 and not inlets.active

@@ -1,158 +1,115 @@
-"""Seeds in which many subscribers share messages are clean, and find planted faults."""
+"""Seeds in which many subscribers share streams are clean, and find planted faults."""
 
 from __future__ import annotations
 
 import sys
 from collections import Counter
-from dataclasses import replace
 
 import pytest
-from planting_for_tests import Plants, found
+from planting_for_tests import found
+from plants_in_streams_for_tests import PLANTS
 
-from activebroker.node.dataplane import inlets
-from activebroker.node.dataplane.flow.inlet import Inlet
-from activebroker.node.dataplane.flow.outlet import Outlet
-from activebroker.node.dataplane.flow.subscribers import Subscriber
-from activebroker.node.dataplane.narrow_flows import NarrowFlows
-from activebroker.node.dataplane.outlets import Outlets
-from activebroker.node.dataplane.plane import Plane
-from activebroker.node.dataplane.stage.activity import Activity
-from activebroker.node.dataplane.stage.bypass import Bypass
+from activebroker.node.dataplane.folds import Fold, StageTable
 from activebroker.node.dataplane.stage.stage import Stage
-from activebroker.node.links import link
+from activebroker.simulation.features import Feature
 from activebroker.simulation.run import run
 from activebroker.simulation.scenarios.crowds import CROWDS
-from activebroker.simulation.scenarios.generator import draw
 from activebroker.simulation.scenarios.rare_kinds import AIMED
+from activebroker.simulation.seeds import scenario_of
 
+F = Feature
 FIRST = CROWDS * AIMED
-PLANTS = Plants()
+# The first seed that finds each: of a job with these features alone, or else of a crowd. The search
+# continues from there if the traffic has changed.
+FOUND = {
+    "all members get the rows of the first": (0, F.WHERE),
+    "a full stream does not pause its outlet": (23,),
+    "the credit of a stream is not returned": (0, F.WHERE),
+    "declined rows are not charged to their flow": (1, F.LAGGING),
+    "a stream does not acknowledge for its members": (0, F.FOLDED),
+    "a stream waits for a node that is lost": (7, F.FOLDED),
+    "shared rows are not retained": (7, F.FOLDED),
+    "excepted flows count as acknowledged": (0, F.UNDECIDED, F.LAGGING),
+    "a broker acknowledges before its subscribers": (0, F.FOLDED),
+    "a recovered filter gets the rows of its neighbours": (0, F.FOLDED),
+    "shared rows overtake the flow that their own follows": (0, F.SHARED_STREAM, F.MOVE, F.RELAY),
+    "shared rows ignore a switch": (0, F.SHARED_STREAM, F.SWITCH),
+    "shared rows that are sent again come twice": (0, F.WHERE, F.DATA, F.RESTART),
+    "undecided rows go past their filter": (0, F.UNDECIDED),
+    "a filter with a backlog is folded": (0, F.UNDECIDED),
+    "a filter that is not exact is folded": (0, F.SHARED_STREAM, F.AT_SUPPLIER),
+    "of a bundle only the first message is sent": (0, F.FOLDED),
+}
 
 
-@PLANTS.add("all flows get the rows of the first", inlets, "parts_of")
-def _(original):
-    def parts_of(whole, shares):
-        parts = original(whole, shares)
-        first = next(iter(parts.values()))
-        return {number: (share, *first[1:]) for number, (share, _, _) in parts.items()}
-
-    return parts_of
-
-
-@PLANTS.add("a narrow part is not charged", NarrowFlows, "_charge")
-def _(original):
-    return lambda self, subscriber, part, supplier, upto, nbytes: original(
-        self, subscriber, part, supplier, upto, 0
-    )
-
-
-@PLANTS.add("a narrow part is not retained", Subscriber, "open_flow")
-def _(original):
-    def open_flow(self):
-        retains, self.retains = self.retains, False
-        try:
-            return original(self)
-        finally:
-            self.retains = retains
-
-    return open_flow
-
-
-@PLANTS.add("a narrow part overtakes the flow that its own follows", Inlet, "takes_at_once")
-def _(original):
-    return lambda self, flow: self.flows.get(flow)
-
-
-@PLANTS.add("a filter with a backlog is bypassed", Stage, "is_transparent")
-def _(original):
-    return property(lambda self: original.fget(self) or (self.operator.exact and self.busy))
-
-
-@PLANTS.add("a filter that is not exact is bypassed", Stage, "is_transparent")
-def _(original):
-    return property(lambda self: self.rests and self.outlet.only_passes_on)
-
-
-@PLANTS.add("a bypass leaves the credit of its subscribers unchanged", Bypass, "end")
-def _(original):
-    return lambda self: original(replace(self, nbytes=0))
-
-
-@PLANTS.add("of a bundle only the first message is sent", link, "Bundle")
-def _(original):
-    return lambda bodies: bodies[0]
+def drawn(number, *features):
+    return scenario_of(number, features, list(Feature)) if features else scenario_of(FIRST + number)
 
 
 @pytest.mark.slow(sample=20)
-@pytest.mark.parametrize("seed", range(FIRST, FIRST + 40))
-def test_each_subscriber_gets_its_events(seed):
-    assert run(draw(seed), record=False).violations == ()
+@pytest.mark.parametrize("number", range(40))
+def test_each_subscriber_gets_its_events(number):
+    assert run(drawn(number), record=False).violations == ()
 
 
-def test_seeds_share_messages_and_bypass_filters(monkeypatch):
-    calls = Counter()
-
-    def count(owner, name):
-        original = getattr(owner, name)
-        monkeypatch.setattr(owner, name, lambda *a: (calls.update([name]), original(*a))[1])
-
-    count(Outlets, "_ship")
-    count(Stage, "bypassed")
-    count(inlets.Inlets, "narrow_arrived")
-    assert any(
-        run(draw(seed), record=False) and len(calls) == 3 for seed in range(FIRST, FIRST + 9)
-    )
+def test_crowds_share_streams_and_fold_filters():
+    counts = (run(drawn(number), record=False).counts for number in range(9))
+    assert any(each["shared deliveries"] and each["inputs with used folds"] for each in counts)
 
 
-def watch_bypasses(monkeypatch):
-    """Returns the places at which the node uses the state of a stage that is being bypassed."""
-    out_of_date, uses = set(), set()
-    of, end = Bypass.of, Bypass.end
-    constant = {"__class__", "id", "supplier", "spec", "channel"}
+def test_one_job_meets_all_features_of_crowds():
+    features = {F.SHARED_STREAM, F.WHERE, F.FOLDED, F.UNDECIDED, F.LAGGING}
+    assert any(run(drawn(n, *features), record=False).met >= features for n in range(30))
 
-    def parts(bypass):
-        stage = bypass.stage
-        return {stage, *(object.__getattribute__(stage, each) for each in ("inlet", "outlet"))}
 
-    def begin(*arguments):
-        if (bypass := of(*arguments)) is not None:
-            out_of_date.update(parts(bypass))
-        return bypass
+def watch_folds(monkeypatch):
+    """Returns the places at which the node works with the stage of a folded filter, and those at
+    which the simulator unfolds one."""
+    folded, uses = {}, Counter()
+    fold, unfold = Fold.__init__, Fold.unfold
+
+    def begin(self, stage):
+        fold(self, stage)
+        folded[self] = stage
+
+    def end(self, stage):
+        user = sys._getframe(1)
+        while user.f_globals["__name__"] in (Fold.__module__, "collections.abc"):
+            user = user.f_back
+        if user.f_globals["__name__"].startswith("activebroker.simulation"):
+            uses[user.f_code.co_qualname] += 1
+        if stage is not None:  # one that was dropped stays out of use
+            del folded[self]
+        return unfold(self, stage)
 
     def get(self, name):
-        if self in out_of_date and name not in constant:
-            user = sys._getframe(1)
-            while isinstance(user.f_locals.get("self"), Stage | Activity | Inlet | Outlet):
-                user = user.f_back
-            module = user.f_globals["__name__"]
-            if module.startswith("activebroker.node") and module != Bypass.__module__:
-                uses.add(f"{user.f_code.co_qualname}: {name}")
-        return object.__getattribute__(self, name)
+        value, user = object.__getattribute__(self, name), sys._getframe(1)
+        if callable(value) and name in vars(Stage) and self in folded.values():
+            uses[f"{user.f_code.co_qualname}: {name}"] += 1
+        return value
 
-    monkeypatch.setattr(Bypass, "of", begin)
-    monkeypatch.setattr(Bypass, "end", lambda b: (out_of_date.difference_update(parts(b)), end(b)))
-    for each in (Stage, Inlet, Outlet):
-        monkeypatch.setattr(each, "__getattribute__", get, raising=False)
+    monkeypatch.setattr(Fold, "__init__", begin)
+    monkeypatch.setattr(Fold, "unfold", end)
+    monkeypatch.setattr(Stage, "__getattribute__", get, raising=False)
     return uses
 
 
 @pytest.mark.slow(sample=10)
-@pytest.mark.parametrize("seed", range(FIRST, FIRST + 20))
-def test_nothing_uses_a_stage_while_it_is_bypassed(seed, monkeypatch):
-    uses = watch_bypasses(monkeypatch)
-    run(draw(seed), record=False)
-    assert not uses
+@pytest.mark.parametrize("number", range(20))
+def test_nothing_uses_a_stage_while_it_is_folded(number, monkeypatch):
+    uses = watch_folds(monkeypatch)
+    assert not run(drawn(number), record=False).violations and not uses
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("ending", ["end_bypass", "end_bypasses"])
-def test_a_bypass_that_is_not_ended_is_noticed(ending, monkeypatch):
-    uses = watch_bypasses(monkeypatch)
-    monkeypatch.setattr(Plane, ending, lambda *_: None)
-    assert any(run(draw(seed), record=False) and uses for seed in range(FIRST, FIRST + 20))
+def test_a_filter_that_is_not_unfolded_is_noticed(monkeypatch):
+    uses = watch_folds(monkeypatch)
+    monkeypatch.setattr(StageTable, "get", lambda self, id: self.built.get(id))
+    assert any(run(drawn(number), record=False) and uses for number in range(20))
 
 
-@pytest.mark.slow
+@pytest.mark.slow(sample=6)
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_planted_fault_is_found(name):
-    assert any(found(draw(seed), PLANTS[name]) for seed in range(FIRST, FIRST + 200))
+    first, *features = FOUND[name]
+    assert any(found(drawn(n, *features), PLANTS[name]) for n in range(first, first + 300))
