@@ -18,6 +18,7 @@ import sys
 from collections import UserDict
 from contextlib import suppress
 from functools import cache
+from importlib import import_module
 from importlib.metadata import EntryPoint, entry_points
 from io import TextIOWrapper
 from pathlib import Path
@@ -116,10 +117,16 @@ def main() -> None:
     if isinstance(sys.stdout, TextIOWrapper):  # users' names and texts may be more than it can show
         sys.stdout.reconfigure(errors="backslashreplace")
     if sys.argv[1:2] in (["run"], ["pub"], ["sub"]):
-        # Collections among the objects of modules take a tenth of a short run.
+        # Collections among the objects of modules, also at the exit, take a tenth of a short run.
+        # Users' modules come later: their objects may have to be finalised.
+        gc.disable()
+        _without_pandas()
+        import_module(f"activebroker.cli.commands.{sys.argv[1]}")
+        if sys.argv[1] == "run":
+            import_module("activebroker.cli.runner.start")
         gc.freeze()
         gc.set_threshold(GARBAGE)
-        _without_pandas()
+        gc.enable()
     app()
 
 

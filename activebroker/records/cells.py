@@ -35,8 +35,8 @@ _CLOCK = (
 )
 ISO_DAY = r"[0-9]{4}-(0[1-9]|1[0-2])-(0[1-9]|[12][0-9]|3[01])([ T][0-9]{2}:[0-9]{2}|$)"
 is_iso = re.compile(ISO_DAY).match
-_DATES = [
-    re.compile(day + _CLOCK, re.ASCII | re.IGNORECASE).fullmatch
+_DATES = [  # these and the next are compiled when they are used: that takes long
+    f"(?ai){day}{_CLOCK}"
     for day in (
         r"(?P<one>\d\d?)(?P<by>[-/.])(?P<two>\d\d?)(?P=by)(?P<year>\d{4})",
         r"(?P<year>\d{4})(?P<by>[/.])(?P<month>\d\d?)(?P=by)(?P<day>\d\d?)",
@@ -47,11 +47,11 @@ _DATES = [
 
 # What other encodings look like in Windows-1252: runs of accented letters, a symbol in a word, a
 # capital after a small letter.
-_NOT_WESTERN = re.compile(
+_NOT_WESTERN = (
     r"[^\0-\x7f]{4}|[÷¤¦¨¬¯\xb8ƒ†‡\u02c6\u02dc‰Ÿ]|[A-Za-z][\u201a„]|[a-z][À-ÖØ-ÞŠŒŽ]"
     r"|[³¹¼¾¥£§±¶”\u203a][a-z]"
     r"|(?<![\w])[À-ÿ]{3}(?![A-Za-z])"
-).search
+)
 
 
 def folded(name: str) -> str:
@@ -66,7 +66,7 @@ def decoded(cell: bytes, guesses: bool) -> str:
         return cell.decode()
     except UnicodeDecodeError:
         text = cell.decode("cp1252", "replace")
-    if guesses and "\ufffd" not in text and not _NOT_WESTERN(text):
+    if guesses and "\ufffd" not in text and not re.search(_NOT_WESTERN, text):
         return text
     raise Unfit(
         f"{cell[:40]!r} is not valid in the file's encoding; give the option encoding, such as "
@@ -131,7 +131,7 @@ def mark_of(cell: str) -> str | None:
 def iso_date(cell: str, order: str) -> str | None:
     """The ISO form of a date that is written otherwise. `order` is "dmy", "mdy", or "" if it is
     unknown; raises `Unfit` if that matters."""
-    if (found := next(filter(None, (each(cell) for each in _DATES)), None)) is None:
+    if (found := next(filter(None, (re.fullmatch(each, cell) for each in _DATES)), None)) is None:
         return None
     parts = found.groupdict()
     if "one" not in parts:
