@@ -25,6 +25,7 @@ from activebroker.records.key_search import KeySearch, is_searchable
 from activebroker.records.message_fields import added_field, keeps_own, repeats, with_members
 from activebroker.records.plain import json_text
 from activebroker.records.pushdown import Judge
+from activebroker.records.search import Searchable
 from activebroker.records.spans import Bools, Ints, bytes_at, cut
 from activebroker.records.target import (
     MISSING,
@@ -42,7 +43,7 @@ _SPACE = b" \t\r\n"
 _decode_digits = msgspec.json.Decoder(float_hook=float_with_digits).decode
 
 
-class JsonTexts(Parsed):
+class JsonTexts(Parsed, Searchable[tuple[dict[str, Values], Bools]]):
     """Records at ascending ranges of a buffer; each range has an index. `lines` are where they
     begin in their file."""
 
@@ -110,19 +111,24 @@ class JsonTexts(Parsed):
         return texts.cast(pa.binary()).view(pa.string()), failed
 
     def _keeps(self, target: Target, judge: Judge, places: Ints) -> Bools:
-        keys = set(judge.keys.values())
+        keys, judge.is_sparse = set(judge.keys.values()), False
         if not keys.isdisjoint(target.decimal_keys):
             return super()._keeps(target, judge, places)
         if not self._can_search(keys) or not judge.searching.is_due(len(places)):
             return super()._keeps(target, judge, places)
-        search = KeySearch(self._data, self._starts, self._ends)
-        values = {key: search.values(key, judge.drops_missing) for key in keys}
+        values, is_undecided = self._searched(judge)
         keep = judge.keeps(values, len(places))
-        undecided = places[search.undecided]
+        judge.note_search(keep | is_undecided)
+        undecided = places[is_undecided]
         judge.searching.note(len(places), len(undecided))
         if len(undecided):
             keep[undecided] = super()._keeps(target, judge, undecided)
         return keep
+
+    def _search(self, judge: Judge) -> tuple[dict[str, Values], Bools]:
+        search = KeySearch(self._data, self._starts, self._ends)
+        values = {key: search.values(key, judge.drops_missing) for key in judge.keys.values()}
+        return values, search.undecided
 
     def has_values(self, target: Target, columns: Mapping[str, pa.Array]) -> bool:
         """Whether the fields of the records, which are known to be valid, make these columns."""

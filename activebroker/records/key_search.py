@@ -26,6 +26,8 @@ is_searchable = re.compile(r"[\w@$][\w@$. -]{0,99}", re.ASCII).fullmatch
 _QUOTE, _BACKSLASH, _COLON, _SPACE = b'"\\: '
 _BEGINS_WORD = marked(256, list(b"-0123456789tfn"))  # a number, true, false or null
 _ASCII_HEX = marked(256, list(b"234567"))
+_IS_SHORT = re.compile(rb"[^,}]{1,7}[,}]").match
+_PADDING = np.uint64(int.from_bytes(b"       ,", "little"))
 _SAMPLE = 2048  # bytes in which the rarest part of a key is chosen
 
 
@@ -37,6 +39,7 @@ class KeySearch:
         self._data, self._starts, self._ends = data, starts, ends
         self.undecided: Bools = np.zeros(len(starts), np.bool_)
         escapes = spans.positions(data, b"\\")
+        self._has_escapes = bool(len(escapes))
         escapes = escapes[bytes_at(data, escapes + 1) == ord("u")]
         escapes = escapes[_ASCII_HEX[bytes_at(data, escapes + 4)]]
         for digit in (2, 3):
@@ -50,16 +53,21 @@ class KeySearch:
         after = found + len(needle)
         begins = after + 1
         begins += bytes_at(data, begins) == _SPACE
-        good = (bytes_at(data, after) == _COLON) & (bytes_at(data, found - 1) != _BACKSLASH)
+        good = bytes_at(data, after) == _COLON
+        if self._has_escapes:
+            good &= bytes_at(data, found - 1) != _BACKSLASH
         repeats = records[1:] == records[:-1]
         good[1:] &= ~repeats
         good[:-1] &= ~repeats
         if not inner_counts and (inner := self._inner_starts) is not None:
             good &= found < inner[records]
-        ends = self._value_ends(begins, self._ends[records] - 1, good)
+        if short := _short_values(data, begins[good]):
+            (coded, items), all_read = short, True
+        else:
+            ends = self._value_ends(begins, self._ends[records] - 1, good)
+            coded = spans.cut(data, begins[good], ends[good]).dictionary_encode()
+            items, all_read = _parsed(coded.dictionary)
         self.undecided[records[~good]] = True
-        coded = spans.cut(data, begins[good], ends[good]).dictionary_encode()
-        items, all_read = _parsed(coded.dictionary)
         codes = np.full(len(self._starts), len(items))
         codes[records[good]] = coded.indices.to_numpy()
         if not all_read:
@@ -106,14 +114,10 @@ def occurrences(data: bytes, needle: bytes) -> Ints:
         return spans.NO_ROWS
     one, two = _rare_pair(spans.octets(data[:_SAMPLE]), needle)
     windows = np.ndarray(size, f"S{len(needle)}", data, strides=(1,))
-    octets, found = spans.octets(data), []
-    for start in range(0, size, spans.CACHED):
-        end = min(start + spans.CACHED, size)
-        hits = octets[start + one : end + one] == needle[one]
-        hits &= octets[start + two : end + two] == needle[two]
-        starts = hits.nonzero()[0] + start
-        found.append(starts[windows[starts] == needle])
-    return np.concatenate(found)
+    ones, twos = spans.octets(data)[one:], spans.octets(data)[two:]
+    starts = spans.scan(size, lambda at: (ones[at] == needle[one]) & (twos[at] == needle[two]))
+    parts = np.array_split(starts, len(starts) // spans.CACHED + 1)  # the windows are copied
+    return np.concatenate([part[windows[part] == needle] for part in parts])
 
 
 def _rare_pair(sample: spans.Octets, needle: bytes) -> tuple[int, int]:
@@ -124,6 +128,28 @@ def _rare_pair(sample: spans.Octets, needle: bytes) -> tuple[int, int]:
     windows = np.lib.stride_tricks.sliding_window_view(sample, len(needle))
     one = int(np.bincount(sample, minlength=256)[octets].argmin())
     return one, int((windows[windows[:, one] == needle[one]] == octets).sum(axis=0).argmin())
+
+
+def _short_values(data: bytes, begins: Ints) -> tuple[pa.DictionaryArray, list[object]] | None:
+    """The values coded as integers, and the distinct ones parsed. None unless each is valid, and
+    has a `,` or `}` after at most 7 bytes. Its record ends with `}`, so no value goes beyond it."""
+    if not len(begins) or len(data) < 8 or not _IS_SHORT(data, int(begins[0])):
+        return None
+    starts = np.minimum(begins, len(data) - 8)
+    words = np.ndarray(len(data) - 7, "<u8", data, strides=(1,))[starts]
+    words[-8:] >>= (8 * (begins[-8:] - starts[-8:])).astype(np.uint64)  # at the end of the data
+    octets = words.view(np.uint8)
+    stops = ((octets == ord(",")) | (octets == ord("}"))).view("<u8")
+    if not stops.all():
+        return None
+    before = (stops - 1) & ~stops  # the bits of the bytes before the first stop
+    coded = pa.array(words & before | _PADDING & ~before).dictionary_encode()
+    try:
+        items = msgspec.json.decode(b"[%s0]" % coded.dictionary.to_numpy().astype("<u8").tobytes())
+    except ValueError:
+        return None
+    # A string or an array that was cut at a comma may have swallowed its neighbour.
+    return (coded, items[:-1]) if len(items) == len(coded.dictionary) + 1 else None
 
 
 def _parsed(tokens: pa.Array) -> tuple[list[object], bool]:

@@ -55,10 +55,13 @@ class Habit:
 
 
 class Judge:
-    """`keys` are those that it needs of each record, by the names of their fields."""
+    """`keys` are those that it needs of each record, by the names of their fields. `predicate` is
+    the part of `wanted` that raw values can answer."""
 
-    def __init__(self, target: Target, predicate: Predicate) -> None:
-        self._target = target
+    is_sparse = False  # the last byte search has left few records to the parser
+
+    def __init__(self, target: Target, predicate: Predicate, wanted: Predicate) -> None:
+        self.target, self.wanted = target, wanted
         self._root = _Condition(predicate, target)
         self.keys = {name: target.raw.get(name, name) for name in self._root.names}
         self.judging, self.searching = Habit(), Habit()
@@ -70,11 +73,14 @@ class Judge:
         with using_keys({}):  # the answer outlives a table's keys
             return len(missing) == 1 and not self.keeps(missing, 1)[0]
 
+    def note_search(self, left: Bools) -> None:
+        self.is_sparse = 8 * int(np.count_nonzero(left)) <= len(left)
+
     def keeps(self, values: Mapping[str, Values], records: int) -> Bools:
         """The records that may be wanted, or have a value that does not fit its field."""
         seen, keep = {}, np.zeros(records, np.bool_)
         for name, key in self.keys.items():
-            seen[name], unfit = self._target.seen(name, values[key])
+            seen[name], unfit = self.target.seen(name, values[key])
             if unfit is not None:
                 keep |= unfit
         keep |= self._root.answers(seen, None, records) != _FALSE
@@ -91,10 +97,9 @@ def judge_of(target: Target, wanted: Predicate) -> Judge | None:
             return Const(field.path[-1] in types)
         return Const(types[0]) if field == TYPE else _with_items(field, target)
 
-    if any(map(known, wanted.fields())):
-        wanted = substituted(wanted, known)
-    weaker = _weakened(wanted, target)
-    return None if weaker == TRUE else Judge(target, weaker)
+    read = substituted(wanted, known) if any(map(known, wanted.fields())) else wanted
+    weaker = _weakened(read, target)
+    return None if weaker == TRUE else Judge(target, weaker, wanted)
 
 
 def _with_items(field: Field, target: Target) -> Field | None:

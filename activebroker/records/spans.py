@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
@@ -15,7 +17,7 @@ NO_ROWS: Ints = np.empty(0, np.int64)
 MOST_BYTES = 16 << 20  # of one record
 TOO_LONG = f"the record has more than {MOST_BYTES >> 20} MiB, which is the limit; split it"
 SHOWN_BYTES = 1024  # of such a record in its dead letter
-CACHED = 1 << 18  # bytes that stay in the processor's cache from one step to the next
+CACHED = 1 << 17  # bytes that stay in the processor's cache from one step to the next
 
 
 def octets(data: bytes) -> Octets:
@@ -27,8 +29,25 @@ def positions(data: bytes, byte: bytes) -> Ints:
     if byte not in data:  # far quicker than numpy
         return NO_ROWS
     whole = octets(data)
-    parts = ((start, whole[start : start + CACHED]) for start in range(0, len(data), CACHED))
-    return np.concatenate([(part == byte[0]).nonzero()[0] + start for start, part in parts])
+    return scan(len(data), lambda part: whole[part] == byte[0])
+
+
+def scan(size: int, test: Callable[[slice], Bools]) -> Ints:
+    """The places below `size` that pass a test, which is asked for one part at a time."""
+    if size <= CACHED:
+        return test(slice(max(size, 0))).nonzero()[0]
+    # Few places pass, and they are found more quickly among bits than among bytes.
+    parts = (slice(start, min(start + CACHED, size)) for start in range(0, size, CACHED))
+    bits = [np.packbits(test(part), bitorder="little") for part in parts]
+    words = np.concatenate([*bits, np.zeros(-size % 64 // 8, np.uint8)]).view("<u8")
+    places = (words != 0).nonzero()[0]
+    words, found = words[places], [NO_ROWS]
+    while len(words):  # takes the lowest bit of each
+        found.append(64 * places + np.bitwise_count((words - 1) & ~words))
+        words &= words - 1
+        left = (words != 0).nonzero()[0]
+        places, words = places[left], words[left]
+    return np.sort(np.concatenate(found), kind="stable") if len(found) > 2 else found[-1]
 
 
 def count(data: bytes, byte: bytes, end: int) -> int:

@@ -11,6 +11,7 @@ from typing import Any
 
 import xxhash
 
+from activebroker.core.cores import usable_cores
 from activebroker.core.errors import ConnectorFailed, suggestion
 from activebroker.io.files import positions
 from activebroker.io.files.identity import reader_of
@@ -18,10 +19,18 @@ from activebroker.io.files.listing import Listing, entries, order, shown, status
 from activebroker.io.files.positions import Cursor, InOrder, Summary, named, stored
 from activebroker.io.files.reader import CHUNK, Demand, Feed, Options, Piece, Reader, Replaced
 from activebroker.io.files.rotation import has_rotations, oldest_first
+from activebroker.io.files.text_reader import TextReader
 from activebroker.io.source import Position, Records
+from activebroker.records import Block, JsonLines
+from activebroker.records.logs.blocks import LogRecords
+from activebroker.records.pushdown import judge_of
+from activebroker.records.search import Searchable
+from activebroker.records.target import target_of
 
 CURSORS = 16  # the last files by name have one; the others are summed up, to keep positions small
 MOST_PIECES = 256  # of one read
+SPARSE_CHUNKS = 4  # in a block of which little is parsed, so that its fixed costs would dominate
+MOST_AHEAD = 3  # blocks; one thread reads and parses, and cannot keep more cores busy
 log = logging.getLogger(__name__)
 
 
@@ -48,8 +57,33 @@ class FileSequence(Feed):
         self._total = sum(each.st_size for each in self._files.values())
         self._left = sum(self._files[name].st_size for name in self._due)
         self._reader: Reader | None = None
+        self._ahead: deque[Records] = deque()
+        self._most_ahead = min(usable_cores() - 1, MOST_AHEAD)
 
     def read(self, demand: Demand, timeout: float) -> Sequence[Records] | None:
+        if found := [self._ahead.popleft()] if self._ahead else self._next(demand):
+            try:
+                self._read_ahead(demand, found[-1].block)
+            except (ConnectorFailed, OSError) as error:
+                self._failure = error
+        return found
+
+    def _read_ahead(self, demand: Demand, last: Block) -> None:
+        """While a byte search rules out most lines, let other cores search the next blocks. These
+        have all their records and their own positions, so they suit any later predicate."""
+        if self._failure is not None or not isinstance(reader := self._reader, TextReader):
+            return
+        judge, reader.chunks = judge_of(target_of(demand.type), demand.predicate), 1
+        if judge is None or not judge.is_sparse or type(last) not in (JsonLines, LogRecords):
+            return
+        reader.chunks = SPARSE_CHUNKS
+        while self._reader is reader and len(self._ahead) < self._most_ahead:
+            piece = self._piece(self._due[0], demand)
+            self._ahead.append(self._records(piece))
+            if isinstance(piece.block, Searchable):
+                piece.block.search_ahead(judge)
+
+    def _next(self, demand: Demand) -> Sequence[Records] | None:
         if self._failure is not None:
             raise self._failure
         if not self._due:

@@ -35,6 +35,8 @@ _HOLE = bytes(4)  # text in UTF-32 begins with fewer
 
 
 class TextReader(Reader):
+    chunks = 1  # that it reads at a time, unless the file is compressed
+
     def __init__(self, file: FileIO, shown: str, cursor: Cursor, options: Options) -> None:
         super().__init__(file, shown, cursor)
         compression = formats.compression_of(read_at(file, 0, formats.MAGIC))
@@ -92,11 +94,12 @@ class TextReader(Reader):
         """Of the next read. If that ends with a line, the splitter need not copy the one after."""
         if not self._is_plain:
             return CHUNK
-        if (left := file_size - self._raw.offset) < CHUNK:
-            return min(CHUNK, max(left, 0) + _LINE)
+        most = self.chunks * CHUNK
+        if (left := file_size - self._raw.offset) < most:
+            return min(most, max(left, 0) + _LINE)
         near = min(_LINE, CHUNK // 2)
-        end = read_at(self.file, self._raw.offset + CHUNK - near, near).rfind(b"\n")
-        return CHUNK if end < 0 else CHUNK - near + end + 1
+        end = read_at(self.file, self._raw.offset + most - near, near).rfind(b"\n")
+        return most if end < 0 else most - near + end + 1
 
     def _skip(self) -> bool:
         """One step towards the cursor: an archive is decompressed from its beginning."""

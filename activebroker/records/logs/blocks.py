@@ -26,7 +26,8 @@ from activebroker.records.logs.timestamps import Calendar
 from activebroker.records.natives import item_of, native_classes
 from activebroker.records.plain import plain
 from activebroker.records.pushdown import Judge, judge_of
-from activebroker.records.spans import Ints
+from activebroker.records.search import Searchable
+from activebroker.records.spans import Bools, Ints
 from activebroker.records.target import MISSING, Target, Unfit, Values, target_of
 from predicate_extract import TRUE, Predicate
 
@@ -34,7 +35,7 @@ _encode_lines = msgspec.json.Encoder().encode_lines
 
 
 @dataclass(eq=False, repr=False)
-class LogRecords(Block):
+class LogRecords(Block, Searchable[Bools]):
     """Records at ascending ranges of a buffer. Each has the index of its first line, in `rows`."""
 
     data: bytes
@@ -54,16 +55,20 @@ class LogRecords(Block):
 
     def decode(self, type: EventType, wanted: Predicate) -> Decoded:
         target, filled = target_of(type), self.ends > self.starts
-        search = LiteralSearch(self.data, self.starts, self.grammar, target)
-        mask = search.candidates(wanted).mask | (self.ends - self.starts > spans.MOST_BYTES)
+        mask = filled.copy()
+        if judge := judge_of(target, wanted):
+            mask = self._searched(judge) | (self.ends - self.starts > spans.MOST_BYTES)
+            judge.note_search(mask)
         mask[0] |= self.checks_first
-        json, places, bad = self._parsed(
-            np.flatnonzero(mask & filled), target, judge_of(target, wanted)
-        )
+        json, places, bad = self._parsed(np.flatnonzero(mask & filled), target, judge)
         found = json.decode(type, TRUE)
         bad += [replace(self._bad(places[e.row], e.reason), field=e.field) for e in found.bad]
         bad.sort(key=lambda each: each.row)
         return Decoded(self.rows[places[found.rows]], found.columns, bad, int(filled.sum()))
+
+    def _search(self, judge: Judge) -> Bools:
+        search = LiteralSearch(self.data, self.starts, self.grammar, judge.target)
+        return search.candidates(judge.wanted).mask
 
     @cached_property
     def as_json(self) -> JsonLines:

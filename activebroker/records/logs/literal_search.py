@@ -71,12 +71,11 @@ class LiteralSearch:
             return Candidates(~self._all, False)
         # One pass finds the prefix's first byte, with a first digit in range at its distance.
         low, high = (ord("0") + int(each) // 100 for each in codes[[0, -1]])
-        octets, gap, found = spans.octets(self._data), len(prefix), [spans.NO_ROWS]
-        for start in range(gap, len(octets), spans.CACHED):
-            hits = octets[start : start + spans.CACHED] - low <= high - low
-            hits &= octets[start - gap : start - gap + len(hits)] == prefix[0]
-            found.append(hits.nonzero()[0] + start)
-        places = np.concatenate(found)
+        octets = spans.octets(self._data)
+        later = octets[len(prefix) :]
+        places = len(prefix) + spans.scan(
+            len(later), lambda at: (later[at] - low <= high - low) & (octets[at] == prefix[0])
+        )
         digits = spans.bytes_at(self._data, places[:, None] + np.arange(3)) - ord("0")
         numbers = digits.astype(np.int64).dot([100, 10, 1])
         return Candidates(self._at(places[wanted.take(numbers, mode="clip")]), False)

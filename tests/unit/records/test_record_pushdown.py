@@ -10,6 +10,7 @@ from enum import Enum
 from random import Random
 from typing import Annotated, NamedTuple, NotRequired, TypedDict
 
+import numpy as np
 import pyarrow as pa
 import pydantic
 import pytest
@@ -22,6 +23,7 @@ from test_filter_fuzz import load, watch
 
 from activebroker.events import ANY, JSON, Json, Misfit
 from activebroker.records import Columns, JsonLines, JsonMessages, Mappings, infer, json_blocks
+from activebroker.records.key_search import KeySearch
 from activebroker.records.pushdown import judge_of
 from activebroker.records.target import target_of
 from predicate_extract import And, Call, Const, Field, Or, Predicate, extract
@@ -205,6 +207,34 @@ def test_json(search):
         check([JsonMessages(texts)], type, predicate, expected)
 
     agrees()
+
+
+SHORT = (
+    *("0", "-0", "7", "-12", "2.5", "1e3", "1234567", "null", "true", "[]", "[1]", " 1 ", "\t2"),
+    *('""', '"c"', '"abcde"', '"é"', '"\\""', '"\\\\"', '"{"'),
+)
+ALMOST_SHORT = (
+    *("12345678", '"abcdef"', '"a,b"', '",a"', '"}"', "[1,2]", "{}", '{"a":1}', "NaN", "1e999"),
+    *("", "00", "1 2", "1\0", "2]", 'b"', '"a', "nul", '1,"a":7', '1,"\\u0061":7', '1,"a" :7'),
+)
+
+
+def test_short_values_are_those_of_the_parser_or_left_to_it(search):
+    for seed in range(search(400).max_examples):
+        random = Random(seed)
+        tokens = random.choices(SHORT, k=random.randrange(1, 12))
+        for odd in random.choices(ALMOST_SHORT, k=(odds := random.randrange(3))):
+            tokens.insert(random.randrange(len(tokens) + 1), odd)
+        forms = '{"a":%s}', '{"b": 1, "a": %s}', '{"a":%s,"b":"a,"}'
+        texts = [(random.choice(forms) % each).encode() for each in tokens]
+        sizes = np.array(list(map(len, texts)))
+        ends = np.cumsum(sizes + 1) - 1
+        found = KeySearch(b"\n".join(texts), ends - sizes, ends)
+        items, codes = found.values("a")
+        assert odds or not found.undecided.any(), seed
+        for place in np.flatnonzero(~found.undecided):
+            if tokens[place] != '"a':  # the next quote ends it, so the fault is outside the field
+                assert repr(items[codes[place]]) == repr(json.loads(texts[place])["a"]), seed
 
 
 @pytest.mark.slow
