@@ -1,11 +1,15 @@
 """Many derived channels `name == S_i` of one embedded supplier, each with a subscription.
 
     uv run --group bench python -m benchmarks.delivery.many_channels [--sizes N ...] [--json FILE]
+    uv run --group bench python -m benchmarks.delivery.many_channels --costs N [--at broker]
 
 One channel wants each event. Either that is always the *same* one, so that the others are idle, or
 the events are *spread* over all. Coroutines take the batches of the channels, or *callbacks* get
 their events as objects. `derive_each` is the same number of filters in one channel. Beside each
 rate is the latency of the last event.
+
+`--costs` measures what it takes to have N channels, with a broker, a supplier and a consumer in a
+process each: the time of each step, the CPU time of each process, and the memory that it adds.
 """
 
 from __future__ import annotations
@@ -15,17 +19,25 @@ import asyncio
 import json
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
+from multiprocessing.connection import Connection
 from pathlib import Path
 from random import Random
 from statistics import median
+from tempfile import TemporaryDirectory
 
+import psutil
 import pyarrow as pa
 from rich.progress import track
 
 import activebroker as ab
-from benchmarks.lib.processes import alone
+from activebroker.fabric.broker.startup import founding_head, serve
+from activebroker.protocol.requests import AwaitResumed
+from activebroker.protocol.totals import GatherTotals
+from activebroker.storage import DataDirectory
+from benchmarks.lib.processes import alone, workers
 from benchmarks.lib.report import FIGURES, plotting
 from benchmarks.lib.tables import Figures
 
@@ -128,13 +140,111 @@ def measure(way: str, size: int) -> dict[str, float]:
     return figures | {"closing, ms each": (time.perf_counter() - begin) / size * 1e3}
 
 
+def broker(pipe: Connection, key: str, path: str) -> None:
+    data = DataDirectory(path) if path else None
+    head = None if data is None else founding_head(data.head, "broker")
+    runtime = serve("broker", "tcp://127.0.0.1:*", key, data=data, head=head)
+    runtime.request(AwaitResumed(), PATIENCE)
+    pipe.send(runtime.transport.address)
+    pipe.recv()
+    runtime.stop()
+
+
+def supplier(pipe: Connection, address: str, key: str) -> None:
+    """Opens a supplier when it is sent names, and publishes a quote for each."""
+    with ab.connect(address, key) as fabric:
+        pipe.send(None)
+        while (names := pipe.recv()) is not None:
+            source = fabric.channel("quotes", Quote).supplier()
+            for name in names:
+                source.publish(Quote(name, 1.0))
+            pipe.send(None)
+
+
+class Costs:
+    """A row for each step: its time, and the CPU time and added memory of these processes."""
+
+    def __init__(self, **pids: int | None) -> None:
+        self._processes = [psutil.Process(pid) for pid in pids.values()]
+        self.columns = "", "s", *(f"{name}, {what}" for what in ("CPU s", "KB") for name in pids)
+        self.rows: list[tuple[str, ...]] = []
+
+    def _read(self, channels: int) -> list[float]:
+        seconds = [sum(each.cpu_times()[:2]) for each in self._processes]
+        memory = [each.memory_info().rss / 1e3 / channels for each in self._processes]
+        return [time.perf_counter(), *seconds, *memory]
+
+    @contextmanager
+    def of(self, step: str, channels: int) -> Iterator[None]:
+        before = self._read(channels)
+        yield
+        grown = (now - then for then, now in zip(before, self._read(channels), strict=True))
+        self.rows.append((step, *(f"{each:.2f}" for each in grown)))
+
+
+def measure_costs(size: int, at: str, durable: bool) -> Figures:
+    from activebroker.http.views.meter import Meter
+    from activebroker.http.views.overview import overview
+    from activebroker.http.views.topology import Topology
+
+    key, names, count = ab.generate_key(), [f"S{number}" for number in range(size)], Count()
+    tenth = size // 10
+    with TemporaryDirectory() as path, workers() as start:
+        hub = start("broker", broker, key, path if durable else "")
+        address = hub.hear()
+        first, second = (start("supplier", supplier, address, key) for _ in range(2))
+        first.tell([])
+        for each in (first, first, second):
+            each.hear()
+        costs = Costs(consumer=None, broker=hub.pid, supplier=first.pid)
+        with ab.connect(address, key) as fabric:
+            quotes = fabric.channel("quotes", Quote)
+            quotes.derive(named(""), at=at).close()  # what the first derivation imports
+            with costs.of("derive all", size):
+                with costs.of("derive the first tenth", tenth):
+                    channels = [quotes.derive(named(name), at=at) for name in names[:tenth]]
+                channels += [quotes.derive(named(name), at=at) for name in names[tenth:-tenth]]
+                with costs.of("derive the last tenth", tenth):
+                    channels += [quotes.derive(named(name), at=at) for name in names[-tenth:]]
+            with costs.of("subscribe to all", size):
+                for channel in channels:
+                    channel.subscribe(count.one)
+            with costs.of("idle", size):
+                time.sleep(2)
+            with costs.of("status", size):
+                assert not any(each.get("error") for each in fabric.status()["nodes"].values())
+            with costs.of("read for the page", size):
+                overview(Topology(fabric._membership.status(), Meter(None, 1.0)), "", 1.0)
+            with costs.of("read for metrics", size):
+                fabric._membership.request(GatherTotals(), PATIENCE)
+            with costs.of("a second supplier reaches all", size):
+                second.tell(names)
+                second.hear(PATIENCE)
+                count.wait(size)
+            with costs.of("it leaves", size):
+                second.end()
+                fabric.channel("next", Quote)  # which waits for its turn
+            with costs.of("close a tenth", tenth):
+                for channel in channels[:tenth]:
+                    channel.close()
+            with costs.of("close the parent", size):
+                quotes.close()
+    return Figures(f"{size:,} channels at the {at}; KB are for each", costs.columns, costs.rows)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--sizes", type=int, nargs="+", default=[10, 100, 1_000, 10_000])
     parser.add_argument("--ways", nargs="+", choices=WAYS, default=WAYS)
     parser.add_argument("--json", type=Path)
     parser.add_argument("--plot", type=Path, default=FIGURES / "many-channels.svg")
+    parser.add_argument("--costs", type=int, metavar="N")
+    parser.add_argument("--at", choices=("supplier", "broker"), default="supplier")
+    parser.add_argument("--data", action="store_true", help="give the broker a data directory")
     options = parser.parse_args()
+    if options.costs:
+        measure_costs(options.costs, options.at, options.data).show()
+        return
     asked = [(way, size) for way in options.ways for size in options.sizes]
     found = {key: alone(measure, *key) for key in track(asked, transient=True)}
     rows = [
