@@ -343,6 +343,8 @@ class Directory:
         match key:
             case "move", int(number):
                 self._queue.move_on(number, DeadlinePassed())
+            case "lease", "":
+                self._leases.review_all()
             case "lease", str(name):
                 end, obstacle = (
                     self._derivations.end_unheld(name),
@@ -375,7 +377,7 @@ class Directory:
         while facts:
             match facts.popleft():
                 case ChangeEnded(channel):
-                    self._leases.review()
+                    self._leases.review(channel)
                     self._groups.review(channel)
                     self._sources.review(channel)
                     self.routing.changed(channel)

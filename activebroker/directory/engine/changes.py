@@ -8,8 +8,9 @@ their type only here.
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Iterable, Iterator
 from dataclasses import dataclass
+from itertools import islice
 from typing import Generic, TypeVar, cast
 
 from activebroker.core.timeouts import ORDER_TIMEOUT
@@ -18,6 +19,8 @@ from activebroker.protocol.messages import CallBody
 from derivation.protocol import Finish
 
 T = TypeVar("T")
+# Calls or changes that begin at once. Nodes send heartbeats and events between two such groups.
+AT_ONCE = 200
 Calls = list[tuple[str, CallBody]]  # as a step: the first call that fails raises its error
 
 
@@ -53,6 +56,14 @@ class Together:
 @dataclass(frozen=True, slots=True)
 class AwaitStored:
     """Wait until the records are stored, unless they cannot be now."""
+
+
+def in_groups(items: Iterable[T]) -> Iterator[list[T]]:
+    """The items as they are now, `AT_ONCE` at a time; one empty group if there are none."""
+    rest = iter(list(items))
+    yield list(islice(rest, AT_ONCE))
+    while group := list(islice(rest, AT_ONCE)):
+        yield group
 
 
 def outcome_of(planned: PlannedMove) -> Change[Finish]:

@@ -9,7 +9,7 @@ from functools import reduce
 
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, Unreachable
 from activebroker.core.timeouts import ORDER_TIMEOUT, PUSHDOWN_TIMEOUT
-from activebroker.directory.engine.changes import Ask, Attempt, Calls, Change
+from activebroker.directory.engine.changes import Ask, Attempt, Calls, Change, in_groups
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.pushdown import Pushdown
 from activebroker.directory.model.channels import Channel, Derived, Inlet
@@ -42,7 +42,10 @@ class Wiring:
 
     def tidy(self, calls: Iterable[tuple[str, CallBody]]) -> Change[list[object]]:
         """Take things down. On a node that is gone, or goes meanwhile, they are down already."""
-        return (yield from Attempt[object](self.to_members(calls)))
+        answers: list[object] = []
+        for group in in_groups(self.to_members(calls)):
+            answers += yield from Attempt[object](group)
+        return answers
 
     def to_members(self, calls: Iterable[tuple[str, CallBody]]) -> Calls:
         return [(node, body) for node, body in calls if node in self.members]

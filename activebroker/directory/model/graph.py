@@ -20,6 +20,8 @@ from activebroker.filters.shipping.lineage import Version
 from activebroker.matching import Interest, union
 from activebroker.protocol.specs import UNPLACED
 
+MANY = 16  # channels, beyond which a change treats them together
+
 
 class Graph:
     """The whole topology. Outlets, inlets, stages and flows get their ids here."""
@@ -58,14 +60,15 @@ class Graph:
             for relay in self.relays.values()
             if any(stage.node == node for stage in relay.stages.values())
         ]
+        more = f" and {len(filters) - MANY} more" * (len(filters) > MANY)
         return (
-            f"it has the suppliers {suppliers}, the filters {filters}, "
+            f"it has the suppliers {suppliers}, the filters {filters[:MANY]}{more}, "
             f"{subscriptions} subscriptions"
         )
 
     @property
     def roots(self) -> list[Root]:
-        return [each for each in self.channels.values() if isinstance(each, Root)]
+        return [each for each in self.channels.under(_ROOT) if isinstance(each, Root)]
 
     @property
     def derived(self) -> list[Derived]:
@@ -112,6 +115,14 @@ class Graph:
     def children(self, channel: Channel) -> list[Derived]:
         """The channels derived from `channel`."""
         return [each for each in self.channels.under(channel) if isinstance(each, Derived)]
+
+    def leaves(self, channel: Channel) -> list[Derived]:
+        """The children of a root that can be wired at the same time, if there are `MANY`: no
+        relay or filter is above them, and no filter below."""
+        if isinstance(channel, Derived) or self.relays_of(channel):
+            return []
+        found = [e for e in self.children(channel) if not (e.closed or self.children(e))]
+        return found if len(found) > MANY else []
 
     def kept_as(self, version: Version) -> list[Derived]:
         """The kept channels without a name whose filters may have been of this version."""
@@ -404,7 +415,7 @@ class Graph:
         return flows
 
 
-_JOINS, _KEPT, _CLOSED, _WRITES = "joins", "kept", "closed", "writes"
+_ROOT, _JOINS, _KEPT, _CLOSED, _WRITES = "root", "joins", "kept", "closed", "writes"
 _KEEPS, _READS = "keeps", "reads"  # a table
 
 
@@ -425,7 +436,7 @@ def _tables(channel: Channel) -> list[str]:
 def _ties(channel: Channel) -> list[Hashable]:
     """The channels of which it is a child, whether it has branches, and its first filter."""
     if not isinstance(channel, Derived):
-        return []
+        return [_ROOT]
     lineage = channel.envelope.lineage
     first = next(iter(lineage.earlier), None)
     digests = (first.text, first.identity) if first else (lineage.text, channel.envelope.identity)

@@ -7,10 +7,11 @@ the same: the filter runs at another place, and its suppliers send it what its p
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 
 from activebroker.core.errors import ActiveBrokerError, Cause, PayloadRefused, Unreachable
 from activebroker.core.timeouts import ORDER_TIMEOUT
-from activebroker.directory.engine.changes import Change
+from activebroker.directory.engine.changes import Change, Together, in_groups
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.engine.wiring import Wiring
@@ -51,9 +52,28 @@ class SupplierPlacement:
     def connect(self, channel: Channel) -> Change[None]:
         """Give every inlet of a channel a flow from every outlet; the same for the channels that
         are derived from it at the supplier."""
+        placed: set[Derived] = set()
+        if not any(each.source for each in channel.outlets.values()):
+            with suppress(PayloadRefused, Unreachable):  # `place` handles these, one by one
+                for leaves in in_groups(self._graph.leaves(channel)):
+                    yield Together([self._place_leaf(e) for e in leaves if self._is_beside(e)])
+                    placed.update(leaves)
         for child in self._graph.children(channel):
-            yield from self.place(child)
-        yield from self._wiring.connect(channel)
+            if child not in placed:
+                yield from self.place(child)
+        for inlets in in_groups(channel.inlets.values()):
+            yield from self._wiring.connect(channel, inlets)
+
+    def _place_leaf(self, child: Derived) -> Change[None]:
+        yield from self._deploy(child)
+        yield from self._wiring.connect(child)
+
+    def _deploy(self, child: Derived) -> Change[None]:
+        placed = {stage.node for stage in child.stages.values()}
+        nodes = [node for node in self._graph.unserved(child) if node not in placed]
+        yield from self._wiring.deploy(child, nodes, "python")
+        if nodes and child.recovery.durable:
+            child.placement.instead = ""
 
     def place(self, child: Derived) -> Change[None]:
         """If a filter is to run at the suppliers, put it beside each, and connect its output."""
@@ -72,12 +92,8 @@ class SupplierPlacement:
         if sources := [each.node for each in child.parent.outlets.values() if each.source]:
             yield from self._instead(child, HAS_SOURCE, sources[0])
             return
-        placed = {stage.node for stage in child.stages.values()}
-        nodes = [node for node in self._graph.unserved(child) if node not in placed]
         try:
-            yield from self._wiring.deploy(child, nodes, "python")
-            if nodes and child.recovery.durable:
-                child.placement.instead = ""
+            yield from self._deploy(child)
         except PayloadRefused as refusal:
             yield from self._instead(child, str(refusal))
         except Unreachable:

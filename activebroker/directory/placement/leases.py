@@ -9,7 +9,10 @@ from __future__ import annotations
 from activebroker.directory.engine.context import Context
 from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.derivation import Orphaned
+from activebroker.directory.model.graph import MANY
 from activebroker.directory.model.roles import Keeper
+
+REVIEW_AFTER = 1.0  # seconds
 
 
 class Leases:
@@ -19,6 +22,7 @@ class Leases:
         self._context = context
         self._graph = context.graph
         self._orphans: dict[Derived, Orphaned] = {}  # only their leases may run
+        self._is_due = False  # the timer of `review_all` is set
 
     def taken(self, channel: Channel) -> bool:
         """Whether the channel has a subscription, or an open channel derived from it; or is a
@@ -38,29 +42,49 @@ class Leases:
                 self.orphan(channel)
 
     def orphan(self, channel: Derived) -> None:
+        if channel.orphaned is None:  # it may have been an orphan at the last review
+            self._review(channel)
         channel.orphaned = channel.orphaned or Orphaned()
         if channel.definition.lease is not None:
             self._orphans[channel] = channel.orphaned
 
-    def review(self) -> None:
-        """After a change: begin the leases of channels that nobody holds now, and stop the
-        others."""
-        for channel, orphaned in list(self._orphans.items()):
-            there = self._graph.channels.get(channel.name) is channel
-            if channel.closed or not channel.orphaned or not there:
-                del self._orphans[channel]
-            if channel.definition.lease is None or not there:
-                continue
-            runs = not (channel.closed or not channel.orphaned or self.taken(channel))
-            if runs and orphaned.runs_out is None:
-                orphaned.runs_out = self._context.now + channel.definition.lease
-                self._context.set_timer(("lease", channel.name), channel.definition.lease)
-            elif not runs and orphaned.runs_out is not None:
-                orphaned.runs_out = None
-                self._context.set_timer(("lease", channel.name), None)
+    def review(self, name: str | None = None) -> None:
+        """After a change of a channel, or of any. With many orphans, the other channels that it
+        may concern are left to one `review_all` for all changes of a second."""
+        if len(self._orphans) <= MANY:
+            self.review_all()
+            return
+        if isinstance(channel := self._graph.channels.get(name or ""), Derived):
+            self._review(channel)
+        if not self._is_due:
+            self._is_due = True
+            self._context.set_timer(("lease", ""), REVIEW_AFTER)
+
+    def review_all(self) -> None:
+        self._is_due = False
+        for channel in list(self._orphans):
+            self._review(channel)
+
+    def _review(self, channel: Derived) -> None:
+        """Begin the lease of a channel if nobody holds it now, or else stop it."""
+        if (orphaned := self._orphans.get(channel)) is None:
+            return
+        there = self._graph.channels.get(channel.name) is channel
+        if channel.closed or not channel.orphaned or not there:
+            del self._orphans[channel]
+        if channel.definition.lease is None or not there:
+            return
+        runs = not (channel.closed or not channel.orphaned or self.taken(channel))
+        if runs and orphaned.runs_out is None:
+            orphaned.runs_out = self._context.now + channel.definition.lease
+            self._context.set_timer(("lease", channel.name), channel.definition.lease)
+        elif not runs and orphaned.runs_out is not None:
+            orphaned.runs_out = None
+            self._context.set_timer(("lease", channel.name), None)
 
     def has_run_out(self, channel: Derived) -> str:
         """Why a channel ends whose lease has run out; empty if somebody holds it again."""
+        self._review(channel)
         if channel.orphaned is None or channel.orphaned.runs_out is None:
             return ""
         return (

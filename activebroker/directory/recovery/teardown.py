@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from activebroker.core.errors import Cause
 from activebroker.core.limits import MAX_CLOSED_CHANNELS
-from activebroker.directory.engine.changes import Attempt, AwaitStored, Calls, Change
+from activebroker.directory.engine.changes import Attempt, AwaitStored, Calls, Change, Together, in_groups
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.engine.supplier_notices import (
@@ -230,6 +230,9 @@ class Teardown:
             yield from self._scheduler.died(name)
         for channel in list(self._graph.channels.values()):
             yield from self._lose_clients(channel, name)
+            if leaves := self._graph.leaves(channel):
+                for group in in_groups(leaves):
+                    yield Together([self._lose_leaf(each, name) for each in group])
         # Of two lost filters, the one that takes the other's events restarts first.
         for channel in reversed(self._graph.derived_downwards()):
             yield from self._lose_places(channel, name)
@@ -237,6 +240,12 @@ class Teardown:
             root.left = {id: each for id, each in root.left.items() if each.node != name}
             self._checkpoints.suppliers_left(root)
         yield from self._lose_relays(name)
+
+    def _lose_leaf(self, channel: Derived, name: str) -> Change[None]:
+        """The part of a loss that needs no recovery."""
+        yield from self._lose_clients(channel, name)
+        if not (channel.recovers or channel.left):
+            yield from self._lose_places(channel, name)
 
     def _lose_clients(self, channel: Channel, name: str) -> Change[None]:
         """Remove a channel's suppliers and subscriptions at a lost node."""

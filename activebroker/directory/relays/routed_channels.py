@@ -64,7 +64,7 @@ class Routing:
         root.routing = policy or self._members[self._context.me].routing
         if root.routing == AUTO:
             zones = [each.zone for each in self._members.values() if each.is_broker]
-            roots = (each for each in self._graph.channels.values() if isinstance(each, Root))
+            roots = self._graph.roots
             root.routing, root.chosen = choose(zones, filter(None, map(_audience, roots)))
             log.info("channel %r has the routing %r: %s", root.name, root.routing, root.chosen)
         if root.routing != DIRECT:
