@@ -80,15 +80,19 @@ def former_field(name: str) -> property:
 def add_former_keys(row: dict[str, Any]) -> dict[str, Any]:
     """Give plain data, and all rows in it, the keys in `KEYS` too; return it."""
     _add_below(row)
-    row.update({old: row[new] for new, old in KEYS.items() if new in row})
+    for new, old in KEYS.items():
+        if new in row:
+            row[old] = row[new]
     return row
 
 
 def _add_below(data: dict[str, Any]) -> None:
     for value in data.values():
+        if not value or type(value) is str:
+            continue
         if isinstance(value, dict):  # no row of a list: its keys may be users' names
             _add_below(value)
-        elif isinstance(value, list | tuple):
+        elif isinstance(value, (list, tuple)):
             for each in value:
                 if isinstance(each, dict):
                     add_former_keys(each)

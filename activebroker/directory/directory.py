@@ -61,7 +61,7 @@ from activebroker.directory.relays.router_change import RouterChange
 from activebroker.directory.relays.trees import Trees
 from activebroker.directory.status.connectors import Connectors
 from activebroker.directory.status.move_stories import Stories
-from activebroker.directory.status.report import listing, report, view_of
+from activebroker.directory.status.report import channel_rows, listing, report, view_of
 from activebroker.directory.status.summary import Summary
 from activebroker.directory.status.totals import Gatherer
 from activebroker.directory.tables.tables import Tables
@@ -210,11 +210,8 @@ class Directory:
             case ReportStatus() if (member := self._permissions.limited(caller)) is not None:
                 done(view_of(self.context, member), None)
             case ReportStatus():
-                lacks, clients = self._trees.lack_broker(), self.routing.clients()
-                data = None if self.copies is None else self.copies.status()
-                done = self._groups.reporting(self._connectors.reporting(done))
-                waits, keys = self._scheduler.parked, self.tables.keys.describe()
-                report(self.context, self._stories, done, lacks, clients, data, waits, keys)
+                status = self._status(caller, done)
+                self._queue.run_beside(status, lambda _, e: done(None, e) if e else None)
             case GatherTotals():
                 summary = self._summary
                 self._gatherer.gather(body, caller, summary.writing_nodes, summary.totals, done)
@@ -251,6 +248,14 @@ class Directory:
                     self._submit(body, done, caller)
                 else:
                     self._membership.prove(bearer, lambda: self._submit(body, done, caller))
+
+    def _status(self, caller: str, done: Done) -> Change[None]:
+        waits, keys = self._scheduler.parked, self.tables.keys.describe()
+        rows = yield from channel_rows(self.context, caller, waits, keys)
+        lacks, clients = self._trees.lack_broker(), self.routing.clients()
+        data = None if self.copies is None else self.copies.status()
+        done = self._groups.reporting(self._connectors.reporting(done))
+        report(self.context, rows, self._stories, done, lacks, clients, data)
 
     def _submit(self, body: ChangeRequest, done: Done, caller: str) -> None:
         change = self._permissions.guarded(caller, body, self._change(body))

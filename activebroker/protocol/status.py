@@ -8,7 +8,7 @@ from activebroker.core.deprecated import former_field
 from activebroker.filters.needs import Needs
 
 
-class FlowStatus(msgspec.Struct, frozen=True):
+class FlowStatus(msgspec.Struct, frozen=True, gc=False):
     """What an outlet was offered for a flow, and has sent."""
 
     channel: str
@@ -40,7 +40,7 @@ class Usage(msgspec.Struct, frozen=True):
     since_slow: float | None = None
 
 
-class StageStatus(msgspec.Struct, frozen=True):
+class StageStatus(msgspec.Struct, frozen=True, gc=False):
     """What a stage has done, and what waits for it."""
 
     id: int
@@ -146,7 +146,7 @@ class ClientStatus(msgspec.Struct, frozen=True):
     subscriptions: int
 
 
-class StagePlace(msgspec.Struct, frozen=True):
+class StagePlace(msgspec.Struct, frozen=True, gc=False):
     id: int
     node: str
     engine: str
@@ -163,14 +163,14 @@ class RelayStatus(msgspec.Struct, frozen=True):
     wants: str | None = None  # the predicate by which it is sent events
 
 
-class SubscriptionStatus(msgspec.Struct, frozen=True):
+class SubscriptionStatus(msgspec.Struct, frozen=True, gc=False):
     inlet: int
     node: str
     where: str | None = None  # its predicate, unless it wants all events
     right: str = ""  # of its member
 
 
-class ChannelStatus(msgspec.Struct, frozen=True):
+class ChannelStatus(msgspec.Struct, frozen=True, gc=False):
     """A channel. The fields of derived channels have their defaults in a root channel."""
 
     name: str

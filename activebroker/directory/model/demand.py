@@ -77,7 +77,7 @@ def why_no_less(channel: Derived) -> str:
     return "its subscribers want these"
 
 
-@lru_cache(maxsize=4096)
+@lru_cache(maxsize=1 << 15)  # a status asks for each channel in turn
 def _shortened(interest: Interest, type: TypeDescription) -> str:
     """Without the conditions that only matter where they raise, if they cannot."""
     try:

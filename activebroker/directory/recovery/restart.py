@@ -12,6 +12,7 @@ for are there. A relay is a filter that forwards everything.
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import reduce
@@ -24,6 +25,7 @@ from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Made, Relay, inputs_of
 from activebroker.directory.model.derivation import NoCheckpoint
 from activebroker.directory.model.flow import Flow
+from activebroker.directory.model.graph import MANY
 from activebroker.directory.model.parts import CONSUMER, SPARK, SUPPLIER, Outlet, Stage
 from activebroker.directory.model.roles import JoinBranch, Log, Partitioned
 from activebroker.directory.model.stage_specs import stage_spec
@@ -40,6 +42,7 @@ from activebroker.protocol.orders import (
 from activebroker.protocol.specs import Checkpoint, Member, Offsets, Since, later
 
 log = logging.getLogger(__name__)
+RECOUNT_AFTER = 1.0  # seconds
 
 Stages = tuple[tuple[str, int], ...]  # (node, stage)
 Feed = tuple[Channel, Outlet, bool]  # an outlet with its channel, and whether it serves
@@ -68,6 +71,8 @@ class Restart:
         self._graph = context.graph
         self._members = context.members
         self._wiring = wiring
+        self._load = Counter[str]()  # stages, by node
+        self._counted_at = 0.0
 
     def impossible(self, made: Made) -> str:
         """Why a filter or relay cannot restart at any place; empty if it can."""
@@ -102,11 +107,10 @@ class Restart:
         if made.pinned:
             return [made.pinned] if made.pinned in self._members else []
         is_vital = self._context.is_vital
-        load = dict.fromkeys((m.name for m in self._members.values() if m.is_broker), 0)
-        for each in self._graph.all_made():
-            for stage in each.stages.values():
-                if stage.node in load:
-                    load[stage.node] += 1
+        if self._load.total() <= 4 * MANY or self._context.now > self._counted_at + RECOUNT_AFTER:
+            stages = (stage for each in self._graph.all_made() for stage in each.stages.values())
+            self._load, self._counted_at = Counter(e.node for e in stages), self._context.now
+        load = {m.name: self._load[m.name] for m in self._members.values() if m.is_broker}
         brokers = sorted(load, key=lambda at: (at != made.at, is_vital(at), load[at]))
         if isinstance(made, Partitioned):
             own = {stage.node for each in made.whole.branches for stage in each.stages.values()}
@@ -130,6 +134,7 @@ class Restart:
             found = [name for name in found if not is_vital(name)] + last
         if suspect:
             found = [name for name in found if self.is_spare(name)]
+        self._load.update(found[:1])  # a guess until the next count: thousands may restart
         return found
 
     def is_spare(self, node: str) -> bool:

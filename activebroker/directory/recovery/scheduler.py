@@ -76,7 +76,8 @@ class RecoveryScheduler:
         self._restart = Restart(context, wiring)
         self._budget = budget
         self._records: dict[str, Record] = {}
-        self._cut_off: list[tuple[float, str, str]] = []  # when a supplier died, of which filter
+        self._cut_off: dict[str, dict[str, float]] = {}  # by filter, when its suppliers died
+        self._suspects: list[str] = []  # as of the last death
         self._waiting: dict[str, Search] = {}
         self.parked: dict[str, str] = {}  # those that wait without a timer, each with the reason
         self._unreadable: dict[str, Refusals] = {}  # of filters whose state a place has refused
@@ -137,13 +138,17 @@ class RecoveryScheduler:
             and any(s.node == node for s in each.stages.values())
         ]
         now = self._context.now
-        self._cut_off = [each for each in self._cut_off if now - each[0] < TOGETHER]
+        self._cut_off = {
+            name: recent
+            for name, deaths in self._cut_off.items()
+            if (recent := {each: at for each, at in deaths.items() if now - at < TOGETHER})
+        }
         for flow in self._graph.flows.values():
             supplier, made = flow.outlet.supplier, flow.inlet.makes
             own = flow.outlet.node == node and self._graph.relay_at(flow.outlet) is None
             if own and supplier is not None and made is not None:
-                self._cut_off.append((now, made.name, supplier))
-        acquitted = self._tried_before(node, lost)
+                self._cut_off.setdefault(made.name, {})[supplier] = now
+        acquitted = set(self._tried_before(node, lost))
         self._closed = [each for each in self._closed if each.node != node]
         for each in lost:
             stuck, sent = yield from self._stuck(each)
@@ -156,6 +161,7 @@ class RecoveryScheduler:
         filters = [each for each in lost if not each.harmless and each not in acquitted]
         found = [(self._records[each.name], inputs_of(each)) for each in filters]
         acquit(found, self._records.values(), self._budget, now)
+        self._suspects = [n for n, e in self._records.items() if e.count >= self._budget.suspect]
 
     def _tried_before(self, node: str, lost: list[Made]) -> list[Made]:
         """The suspects that had been tried at their host, without its death, before another filter
@@ -328,11 +334,10 @@ class RecoveryScheduler:
                 if isinstance(made, Derived) and made.definition.replay and not inputs:
                     names = [*suppliers_of(made), *made.root.absent, *made.root.former][:1]
                 stuck |= {each: inputs.get(each, NOWHERE) for each in names}
-        for _, name, supplier in self._cut_off:
-            if name == made.name:  # its supplier has died as well, and is not there to ask
-                stuck.setdefault(supplier, inputs.get(supplier, NOWHERE))
-        # Nobody can send these events again: they cause no second death.
-        self._cut_off = [each for each in self._cut_off if each[1] != made.name]
+        # These have died as well, and are not there to ask. Nobody can send their events again, so
+        # they cause no second death.
+        for supplier in self._cut_off.pop(made.name, ()):
+            stuck.setdefault(supplier, inputs.get(supplier, NOWHERE))
         known: list[Offsets] = [each for each in answers if each is not None]
         return stuck, reduce(later, known, Offsets())
 
@@ -340,7 +345,8 @@ class RecoveryScheduler:
         """The brokers to avoid for now: those where a suspect has not run for long enough; and, for
         a suspect itself, also those of any filter that was involved in a death."""
         enough = 1 if deaths >= self._budget.suspect else self._budget.suspect
-        others = (other for other in self._graph.all_made() if other is not made)
+        found = map(self._graph.made, self._records if enough == 1 else self._suspects)
+        others = (other for other in found if other is not None and other is not made)
         trials = [*self._closed, *(each for other in others for each in self._trials(other))]
         now = self._context.now
         nodes = (each.node for each in trials if each.deaths >= enough and now - each.since < TRIAL)

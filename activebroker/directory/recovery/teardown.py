@@ -7,7 +7,14 @@ from collections.abc import Sequence
 
 from activebroker.core.errors import Cause
 from activebroker.core.limits import MAX_CLOSED_CHANNELS
-from activebroker.directory.engine.changes import Attempt, AwaitStored, Calls, Change, Together, in_groups
+from activebroker.directory.engine.changes import (
+    Attempt,
+    AwaitStored,
+    Calls,
+    Change,
+    Together,
+    in_groups,
+)
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.engine.supplier_notices import (

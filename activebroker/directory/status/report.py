@@ -10,6 +10,7 @@ from msgspec import UNSET, structs
 
 from activebroker.core.names import member_of
 from activebroker.core.timeouts import REPORT_TIMEOUT
+from activebroker.directory.engine.changes import Attempt, Change, in_groups
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.logs.replays import WAITS, waits_for_consumer
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Relay, Root
@@ -35,22 +36,42 @@ from activebroker.protocol.status import (
     SubscriptionStatus,
 )
 
+PAUSE = 0.02  # seconds at most, between two groups of channels
 # Of a channel, to an invited member that is neither its author nor its admin.
 SHOWN = "name", "type", "parent", "branches", "at", "filter", "closed", "routing", "role"
 
 
+def channel_rows(
+    context: Context, caller: str, waits: Mapping[str, str], keys: Mapping[str, str]
+) -> Change[list[ChannelStatus]]:
+    """The status of all channels. After each group the directory waits for a message of another
+    node, so that its own node gets to its other work."""
+    graph, rows = context.graph, list[ChannelStatus]()
+    hosts = context.me, *context.living_registrars
+    other = next((each for each in (caller, *context.members) if each not in hosts), caller)
+    for group in in_groups(graph.channels.values()):
+        if rows:
+            yield from Attempt[object]([(other, ReportNode(counters=False))], PAUSE)
+        for channel in group:
+            row, name = _channel(channel, graph, context.now), channel.name
+            if name in waits or name in keys:
+                row = structs.replace(
+                    row, waits=waits.get(name, ""), pushed_keys=keys.get(name, "")
+                )
+            rows.append(row)
+    return rows
+
+
 def report(
     context: Context,
+    channels: list[ChannelStatus],
     stories: Stories,
     done: Done,
     lacks_broker: bool = False,
     clients: Sequence[ClientStatus] = (),
     data: DataStatus | None = None,
-    waits: Mapping[str, str] = {},
-    keys: Mapping[str, str] = {},
 ) -> None:
     """Ask all nodes for their counters, and give `done` the status."""
-    graph, now = context.graph, context.now
     members = {name: each for name, each in context.members.items() if name != REGISTRAR}
     nodes: dict[str, NodeStatus] = {}
     status = Status(
@@ -58,14 +79,7 @@ def report(
             MemberStatus(each.name, each.address, each.is_broker, each.zone)
             for each in members.values()
         ],
-        [
-            structs.replace(
-                _channel(channel, graph, now),
-                waits=waits.get(name, ""),
-                pushed_keys=keys.get(name, ""),
-            )
-            for name, channel in graph.channels.items()
-        ],
+        channels,
         stories.under_way(),
         stories.last_ended(),
         nodes,

@@ -20,6 +20,7 @@ _STDLIB = tuple(Path(sysconfig.get_path(name)).resolve() for name in ("stdlib", 
 _PACKAGES = {"site-packages", "dist-packages"}
 # Every node has these, however it came to them.
 _EVERYWHERE = {"activebroker", "derivation", "predicate_extract", "ray_deploy", "cloudpickle"}
+_path = cache(Path)  # each pickle asks for the same few, and parsing is slow
 
 
 def is_users_own(module: ModuleType) -> bool:
@@ -38,8 +39,8 @@ def _places(module: ModuleType) -> Iterator[tuple[str, bool]]:
     known = vars(module)  # some modules have an answer to any attribute
     file = known.get("__file__")
     for place in [file] if file else known.get("__path__") or ():
-        if isinstance(place, str) and Path(place).is_absolute():
-            yield place, place is file and Path(file).stem == "__init__"
+        if isinstance(place, str) and (path := _path(place)).is_absolute():
+            yield place, place is file and path.stem == "__init__"
 
 
 @cache

@@ -6,6 +6,7 @@ import typing
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from types import FunctionType
 from typing import Any
 
 from msgspec import structs
@@ -39,6 +40,7 @@ from activebroker.filters.transforms.map import FlatMap, Map
 from activebroker.filters.transforms.output_type import name_of
 from activebroker.filters.transforms.transform import BatchTransform, Transform
 from predicate_extract import Extraction
+from predicate_extract.shapes import is_closed
 
 
 @dataclass(frozen=True)
@@ -124,6 +126,9 @@ class FilterSpec:
     @cached_property
     def classes(self) -> dict[type, None]:
         """The classes to which its code refers. Raises whatever pickling raises."""
+        is_plain = self.cls is FunctionFilter and not self.values
+        if is_plain and isinstance(self.written, FunctionType) and is_closed(self.written):
+            return {self.cls: None}
         return classes_of(self.code, self.module)
 
     def input_type(self, channel: EventType) -> EventType:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 import sys
-from functools import cache
+from functools import cache, lru_cache
 from typing import Any, Literal
 
 import msgspec
@@ -84,6 +84,16 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
     findings: Findings | None = None
     body: bytes
     signature: bytes = b""
+
+    def __post_init__(self) -> None:
+        # Thousands of filters may have these in common.
+        for name in ("source", "input", "output", "findings"):
+            msgspec.structs.force_setattr(self, name, _interned(getattr(self, name)))
+
+
+@lru_cache(maxsize=32)
+def _interned(value: object) -> object:
+    return value
 
 
 def member_secret(key: bytes, member: str) -> bytes:

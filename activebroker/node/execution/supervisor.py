@@ -128,6 +128,12 @@ class Supervisor:
         self._is_tentative = False  # the last job of the history may be done anew
         self._notes: list[Failure] = []  # for the next result
 
+    @property
+    def loads_at_once(self) -> bool:
+        """Whether `load` only checks the signature of a small envelope."""
+        envelope = self._envelope
+        return envelope.exact and self._is_data(envelope) and len(envelope.body) <= SMALL
+
     def load(self) -> StageLoaded:
         try:
             for envelope in filter(None, (self._envelope, self.spec.successor)):

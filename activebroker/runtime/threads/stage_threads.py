@@ -63,7 +63,7 @@ class StageThreads:
         self._store = Store(self.blocks, lock=threading.Lock())
         self._place = Place(name, key, limits, Pool(self._store.size), registry, post)
         self._ahead: dict[str, StageProxy] = {}  # by channel: the worker that has read its state
-        self._closing: list[threading.Event] = []  # of logs, sinks, workers and async filters
+        self._closing: set[threading.Event] = set()  # of logs, sinks, workers and async filters
         self._reading: Strand | None = None  # reads ahead, which takes long
 
     def load(self, spec: StageSpec) -> None:
@@ -77,7 +77,10 @@ class StageThreads:
         else:
             executor = Executor(spec, self._unpack, self._engines, self._store)
         worker = self._stages[spec.id] = _StageStrand(executor, seat, self._post)
-        worker.strand.do(lambda: self._post(executor.load()))
+        if isinstance(executor, Supervisor) and executor.loads_at_once:
+            self._post(executor.load())  # which takes less than to wake a thread
+        else:
+            worker.strand.do(lambda: self._post(executor.load()))
         if isinstance(spec.role, SinkRole):
             worker.strand.do(lambda: _prepare(executor))
 
@@ -134,10 +137,18 @@ class StageThreads:
                 sink.target.interrupt()
             if worker.seat is not None:
                 worker.seat.ended = True
-            worker.strand.end(worker.close)
+            closed = threading.Event()
             writes = isinstance(worker.executor.spec.role, LogRole | SinkRole)
             if writes or worker.seat or worker.strand.waits:
-                self._closing = [*(e for e in self._closing if not e.is_set()), worker.closed]
+                self._closing.add(closed)
+            worker.strand.end(lambda: self._close(worker.executor, closed))
+
+    def _close(self, executor: Executor | Supervisor, closed: threading.Event) -> None:
+        try:
+            executor.close()
+        finally:
+            closed.set()
+            self._closing.discard(closed)
 
     def close(self) -> None:
         for stage in list(self._stages):
@@ -146,7 +157,7 @@ class StageThreads:
         if self._reading is not None:
             self._reading.end(self._store.ahead.clear)
         end = time.monotonic() + WORKER_CLOSE_TIMEOUT
-        for closed in self._closing:  # their user may move or delete the files next
+        for closed in self._closing.copy():  # their user may move or delete the files next
             closed.wait(max(0.0, end - time.monotonic()))
         self._place.pool.close()
 
@@ -165,13 +176,6 @@ class _StageStrand:
         self.strand = POOL.strand()
         self._post = post
         self._cpu_seconds = 0.0  # that were not reported yet
-        self.closed = threading.Event()
-
-    def close(self) -> None:
-        try:
-            self.executor.close()
-        finally:
-            self.closed.set()
 
     def _clock(self) -> float:
         return time.thread_time() + (0.0 if self.seat is None else self.seat.cpu_seconds)

@@ -10,7 +10,7 @@ from picture_for_tests import Trade
 
 from activebroker.core.errors import DeadlineExceeded, InvalidOption, UnknownPlace
 from activebroker.directory.relays.trees import Trees
-from activebroker.directory.status.report import report
+from activebroker.directory.status.report import channel_rows, report
 from activebroker.protocol.orders import ReportNode
 from activebroker.protocol.requests import Distribute
 from activebroker.protocol.status import NodeStatus
@@ -67,7 +67,8 @@ def test_a_status_has_the_picture_and_says_which_node_was_silent() -> None:
     bench, ending = Bench(), Ending()
     bench.replies |= {(node, ReportNode): NodeStatus() for node in bench.members}
     bench.replies["b2", ReportNode] = DeadlineExceeded("no answer")
-    report(bench.context, bench.stories, ending.set)
+    rows = bench.begin(channel_rows(bench.context, "b1", {}, {})).result
+    report(bench.context, rows, bench.stories, ending.set)
     assert len(bench.calls) == len(bench.members), "all are asked at once"
     bench.answer_all()
     status = ending.result

@@ -15,7 +15,6 @@ and hurries its subscribers. A log acknowledges without a checkpoint: it resumes
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum, auto
 
@@ -80,7 +79,7 @@ class Checkpointer(Activity):
         self._ticks = 0
         self._recovered = spec.checkpoint is not None  # and has not got over any input since
         self._checkpoint: Checkpoint | None = None
-        self._line: deque[Checkpoint] = deque()  # later ones
+        self._line: list[Checkpoint] = []  # later ones
         self._in_line = IN_LINE if isinstance(spec.role, RelayRole) else 0
         self.change = 0  # the change after which the checkpoint under way is the first
         self.updates: tuple[Update, ...] = ()  # of shared objects, which go with that checkpoint
@@ -102,7 +101,7 @@ class Checkpointer(Activity):
         # Output that is saved leaves after its checkpoint, and a log may not have it yet: how far
         # the one under way has made some, and the stored ones that wait, as (made, inputs).
         self._made: Offsets = {}
-        self._unlogged: deque[tuple[Offsets, Offsets]] = deque()
+        self._unlogged: list[tuple[Offsets, Offsets]] = []
         self._owed = 0  # checkpoints that have to be stored before the filter continues
         self._for_letters = 0  # and before it is folded
 
@@ -334,7 +333,7 @@ class Checkpointer(Activity):
         if self.unheld or not self._outlet.all_acknowledged(checkpoint.outputs):
             return None
         while self._line and self._outlet.all_acknowledged(self._line[0].outputs):
-            self._checkpoint = self._line.popleft()
+            self._checkpoint = self._line.pop(0)
         self.state = CheckpointState.SENT
         return self._checkpoint
 
@@ -343,7 +342,7 @@ class Checkpointer(Activity):
         checkpoint = self._checkpoint
         if self.state is not CheckpointState.SENT or checkpoint is None:
             return []
-        self._checkpoint = self._line.popleft() if self._line else None
+        self._checkpoint = self._line.pop(0) if self._line else None
         self.state = (
             CheckpointState.IDLE if self._checkpoint is None else CheckpointState.ACKNOWLEDGING
         )
@@ -358,7 +357,7 @@ class Checkpointer(Activity):
         """Those that are due now, once."""
         due = []
         while self._unlogged and self._outlet.is_stored(self._unlogged[0][0]):
-            due.append(self._unlogged.popleft()[1])
+            due.append(self._unlogged.pop(0)[1])
         if not due:
             return []
         inputs = {name: at for each in due for name, at in each.items()}
