@@ -144,7 +144,7 @@ class CutsStored(Message, frozen=True):
     stage: int
 
 
-Bundled = Acknowledged | CheckpointTaken | CheckpointStored
+Bundled = Acknowledged | FlowShared | CheckpointTaken | CheckpointStored
 
 
 class Bundle(Message, frozen=True):

@@ -6,10 +6,11 @@ stage comes back when it is looked up, so no other part of the node knows about 
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator, Mapping
 
-from activebroker.matching import COUNTED, EVERYTHING
-from activebroker.node.dataplane.flow.subscribers import Subscriber, feeds_stage
+from activebroker.matching import COUNTED, EVERYTHING, Chunk
+from activebroker.node.dataplane.flow.subscribers import Subscriber
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.protocol.specs import Offset
 
@@ -18,50 +19,61 @@ QUIET_SECONDS = 1.0  # without work, after which a stage is dropped
 
 
 class Fold:
-    """What is left of a transparent stage."""
+    """What is left of a transparent stage.
+
+    Thousands of filters are in no CPU cache, so rows touch few objects: a flow is examined once,
+    since any change to the inlet or the outlet unfolds the filter.
+    """
 
     __slots__ = (
-        *("spec", "inlet", "outlet", "counters", "checkpointer"),
-        *("_had", "_taken", "_version", "_members"),
+        *("spec", "inlet", "outlet", "counters", "checkpointer", "recovers"),
+        *("_had", "_flow", "_supplier", "_members", "_received", "_inputs", "_offsets", "_emitted"),
     )
 
     def __init__(self, stage: Stage) -> None:
         self.spec, self.inlet, self.outlet = stage.spec, stage.inlet, stage.outlet
         self.counters, self.checkpointer = stage.counters, stage.checkpointer
-        self._had, self._taken = stage.inbox.had, stage.counters.taken_events
-        self._version = -1
-        self._members: tuple[Subscriber, ...] | None = None
+        self.recovers, self._had = stage.checkpointer.recovers, stage.inbox.had
+        self._received, self._inputs = stage.inlet.received, stage.checkpointer.inputs
+        self._offsets, self._emitted = stage.outlet.offsets, stage.outlet.emitted
+        self._flow, self._supplier = -1, ""  # of the last rows
+        self._members: tuple[Subscriber, ...] = ()
 
-    def members(self, supplier: str = "") -> tuple[Subscriber, ...] | None:
-        """Its subscribers, if shared streams can take a supplier's rows to all of them."""
-        if self._version != (subscribers := self.outlet.subscribers).version:
-            self._version, found = subscribers.version, tuple(subscribers.data.values())
-            self._members = found if all(map(_is_plain, found)) else None
-        for each in self._members or ():
-            if (flow := each.open_flow(supplier)) is None or not flow.shared:
-                return None
-        return self._members
+    def is_open(self, supplier: str = "") -> bool:
+        """Whether shared streams can take a supplier's rows to all of its subscribers."""
+        subscribers = self.outlet.subscribers.data.values()
+        return supplier not in self._had and all(_is_plain(each, supplier) for each in subscribers)
 
     def take(
-        self, supplier: str, upto: Offset, events: int, nbytes: int
+        self, flow: int, chunk: Chunk, upto: Offset, events: int, nbytes: int
     ) -> tuple[Subscriber, ...] | None:
         """Count rows that the predicate has decided, and return who has to get them. None if they
         need the stage: then nothing has changed."""
-        if upto[1] >= COUNTED or supplier in self._had:
+        if upto[1] >= COUNTED:
             return None
-        if (members := self.members(supplier)) is not None:
-            self.inlet.received[supplier] = self.checkpointer.inputs[supplier] = upto
-            self.counters.took(events)
-            self.outlet.advance(supplier, upto, events, nbytes)
-            self.outlet.count_sent(events, nbytes, len(members))
-        return members
+        if flow != self._flow or chunk.batch.supplier != self._supplier:
+            if not (self.inlet.takes_at_once(flow, chunk) and self.is_open(chunk.batch.supplier)):
+                return None
+            self._flow, self._supplier = flow, sys.intern(chunk.batch.supplier)
+            self._members = tuple(self.outlet.subscribers.data.values())
+        supplier, totals, flows = self._supplier, self.counters.totals, len(self._members)
+        self._received[supplier] = self._inputs[supplier] = self._offsets[supplier] = upto
+        self.counters.took(events)
+        self._emitted.events += events
+        self._emitted.bytes += nbytes
+        totals.forwarded_events += events
+        totals.offered_events += events * flows
+        totals.offered_bytes += nbytes * flows
+        totals.sent_events += events * flows
+        totals.sent_bytes += nbytes * flows
+        return self._members
 
     def unfold(self, stage: Stage | None) -> Stage:
         if stage is None:
             stage = Stage(self.spec, self.inlet, self.outlet, self.checkpointer)
             stage.counters, stage.inbox.had, stage.marks.gated = self.counters, self._had, False
             stage.start()
-        if self._taken != self.counters.taken_events:
+        if self._supplier:
             stage.inbox.is_quiet = False
             self.checkpointer.repeat()
         return stage
@@ -98,6 +110,9 @@ class StageTable(Mapping[int, Stage]):
         """All of them, for reports: this unfolds none."""
         return list(self._records.values())
 
+    def record(self, id: int) -> Stage | Fold | None:
+        return self._records.get(id)
+
     def add(self, stage: Stage) -> None:
         self.built[stage.spec.id] = self._records[stage.spec.id] = stage
 
@@ -120,7 +135,8 @@ class StageTable(Mapping[int, Stage]):
             self._records[id] = self.folds[id]
 
 
-def _is_plain(subscriber: Subscriber) -> bool:
-    """Whether it is a subscription that wants everything."""
-    flow, is_whole = subscriber.flow, subscriber.interest == EVERYTHING
-    return flow is not None and is_whole and not (subscriber.retains or feeds_stage(flow.spec))
+def _is_plain(subscriber: Subscriber, supplier: str) -> bool:
+    """Whether it is a subscription that wants everything, and is a member of a stream."""
+    if (flow := subscriber.open_flow(supplier)) is None or flow.feeds_stage or subscriber.retains:
+        return False
+    return flow.shared and subscriber.interest == EVERYTHING

@@ -128,6 +128,8 @@ class Inlets:
         if (inlet := self._plane.inlets.get(id)) is None:
             return {}
         came = inlet.release(outlets)
+        if id in self._plane.stages.folds:
+            self._plane.touch(id)
         self._drop_broken(inlet)
         return came
 

@@ -279,13 +279,13 @@ class Outlets:
         if (outlet := self._plane.outlets.get(outlet_id)) is None:
             return {}
         outlet.set_predicate(subscriber, interest)
-        if outlet.is_source:
+        if outlet.is_source or outlet_id in self._plane.stages.folds:
             self._plane.touch(outlet_id)
         return dict(outlet.offsets)
 
     def skip(self, outlet_id: int, subscriber: str, upto: Offsets) -> None:
         """Neither send a subscriber events up to these offsets, nor retain them for it."""
-        if (outlet := self._plane.outlets.get(outlet_id)) is not None:
+        if (outlet := self._touched(outlet_id)) is not None:
             outlet.skip(subscriber, upto)
 
     def forget_subscriber(self, outlet_id: int, subscriber: str) -> None:

@@ -120,7 +120,7 @@ class Stages:
 
     def measured(self, use: StageMeasured) -> None:
         """A filter that hangs is dropped once its channel is closed and has no consumer left."""
-        if (stage := self._plane.stages.get(use.stage)) is None:
+        if (stage := self._plane.stages.record(use.stage)) is None:
             return
         if use.usage is not None:
             before = 0 if stage.counters.usage is None else stage.counters.usage.deaths

@@ -8,6 +8,7 @@ and leaves the stream.
 from __future__ import annotations
 
 import itertools
+import sys
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -123,8 +124,8 @@ class StreamReceiver:
             worked = stages.recent.pop(id)
             if (fold := stages.fold(id)) is None:
                 continue  # its next work brings it here again
-            for flow in fold.inlet.flows.values() if fold.members() is not None else ():
-                if fold.checkpointer.recovers or flow.source != self._context.here:
+            for flow in fold.inlet.flows.values() if fold.is_open() else ():
+                if fold.recovers or flow.source != self._context.here:
                     self.join(flow)
             if moves or now - worked < folds.QUIET_SECONDS:
                 stages.recent[id] = worked
@@ -135,34 +136,38 @@ class StreamReceiver:
         self, ticket: int, receipt: _Receipt, events: Events, to: dict[To, int | None], whole: Chunk
     ) -> dict[To, int | None]:
         inlets, stages, left = self._plane.inlets, self._plane.stages, {}
-        supplier, shares, count = events.supplier, events.shares, receipt.head.shares
+        supplier, shares, count = sys.intern(events.supplier), events.shares, receipt.head.shares
         effect = DeliverShared(ticket, self._context.registry.renew(whole.batch), [], [])
         drafts, end = Drafts(whole), whole.upto
         for key, number in to.items():
-            flow_id, id = key
-            inlet = inlets.get(id)
-            flow = inlet and inlet.takes_at_once(flow_id, whole)
-            if number is None or number >= count or not (inlet and flow and flow.shared):
+            if number is None or number >= count:
                 left[key] = number
                 continue
-            share = shares[number]
+            (flow_id, id), share = key, shares[number]
             rows, upto = share.rows, (end[0], end[1] - share.short) if share.short else end
             assert isinstance(rows, list)
-            if id not in stages.folds and id not in stages.built:
+            if (fold := stages.folds.get(id)) or id in stages.built:
+                fold = (fold or stages.fold(id)) if share.certain else None
+                members = fold.take(flow_id, whole, upto, len(rows), share.nbytes) if fold else None
+                if fold is None or members is None:
+                    left[key] = number
+                    continue
+                for member in members:
+                    drafts.add(member, rows, True, upto, share.nbytes)
+                receipt.passed.append((flow_id, fold.outlet, upto))
+            elif (
+                (inlet := inlets.get(id))
+                and (flow := inlet.takes_at_once(flow_id, whole))
+                and flow.shared
+            ):
                 inlet.totals.delivered_events += len(rows)
                 inlet.received[supplier] = upto
                 effect.inlets.append(id)
                 effect.rows.append(rows)
                 if not share.certain:
                     effect.uncertain.append(id)
-                continue
-            fold = (stages.folds.get(id) or stages.fold(id)) if share.certain else None
-            if not fold or (members := fold.take(supplier, upto, len(rows), share.nbytes)) is None:
+            else:
                 left[key] = number
-                continue
-            for member in members:
-                drafts.add(member, rows, True, upto, share.nbytes)
-            receipt.passed.append((flow_id, fold.outlet, upto))
         if effect.inlets:
             receipt.holds += 1
             self._context.effects.append(effect)

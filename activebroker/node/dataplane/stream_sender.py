@@ -8,6 +8,7 @@ way can be chosen for each batch anew, and order needs no handshake.
 from __future__ import annotations
 
 import itertools
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -19,7 +20,7 @@ from activebroker.matching import Chunk, Wanted
 from activebroker.node.dataplane.flow.excerpt import Excerpt, compact
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.shared_batch import To
-from activebroker.node.dataplane.flow.subscribers import Subscriber
+from activebroker.node.dataplane.flow.subscribers import OutFlow, Subscriber
 from activebroker.node.dataplane.plane import Plane
 from activebroker.protocol.flows import Share, StreamAcknowledged, StreamHead
 from activebroker.protocol.numbered import is_numbered
@@ -39,14 +40,14 @@ class Draft:
     target: str
     to: list[To] = field(default_factory=list)
     shares: list[Share] = field(default_factory=list)
-    owed: list[tuple[FlowSpec, Offset]] = field(default_factory=list)  # acknowledgements
+    owed: list[tuple[OutFlow, Offset]] = field(default_factory=list)  # acknowledgements
 
 
 class Drafts:
     """The messages that take rows of one chunk to their nodes."""
 
     def __init__(self, chunk: Chunk) -> None:
-        self.chunk, self.supplier = chunk, chunk.batch.supplier
+        self.chunk, self.supplier = chunk, sys.intern(chunk.batch.supplier)
         self.all: list[Draft] = []
         self._open: dict[str, Draft] = {}
 
@@ -55,22 +56,22 @@ class Drafts:
     ) -> None:
         assert member.flow is not None
         member.count(self.supplier, upto, len(rows), nbytes)
-        spec = member.flow.spec
-        draft = self._open.get(spec.target)
+        flow = member.flow
+        draft = self._open.get(flow.target)
         if draft is None or len(draft.to) == MAX_FLOWS_PER_MESSAGE:
-            draft = self._open[spec.target] = Draft(spec.target)
+            draft = self._open[flow.target] = Draft(flow.target)
             self.all.append(draft)
-        draft.to.append((spec.id, spec.inlet))
+        draft.to.append(flow.to)
         if (shares := draft.shares) and shares[-1].rows is rows and shares[-1].certain == certain:
             shares[-1].flows += 1
         else:
             shares.append(Share(1, certain, rows, nbytes, self.chunk.upto[1] - upto[1]))
         if member.tracks or member.retains:
-            draft.owed.append((spec, upto))
+            draft.owed.append((flow, upto))
 
 
 Ship = Callable[[Outlet | None, Chunk, Draft, StreamHead], None]
-Owed = tuple[str, list[tuple[FlowSpec, Offset]], Callable[[], None] | None]
+Owed = tuple[str, list[tuple[OutFlow, Offset]], Callable[[], None] | None]
 
 
 class StreamSender:
@@ -119,7 +120,7 @@ class StreamSender:
                         outlet.keep(member, supplier, retained[-1])
                 elif (
                     certain
-                    and flow.spec.target == here
+                    and flow.target == here
                     and not member.retains
                     and self._pass_beside(flow.spec, drafts, rows, upto, nbytes)
                 ):
@@ -160,7 +161,7 @@ class StreamSender:
     def lost(self, peer: str) -> None:
         """A node is gone: each subscriber there owes its own acknowledgements."""
         excepted = {
-            number: [spec.id for spec, _ in owed]
+            number: [flow.spec.id for flow, _ in owed]
             for (target, number), (_, owed, _) in self.unacknowledged.items()
             if target == peer
         }
@@ -174,11 +175,9 @@ class StreamSender:
         if self._plane.under_way:  # it may have earlier items for the filter
             return False
         fold = stages.folds.get(spec.inlet) or stages.fold(spec.inlet)
-        if fold is None or fold.checkpointer.recovers:
+        if fold is None or fold.recovers:
             return False
-        if fold.inlet.takes_at_once(spec.id, drafts.chunk) is None:
-            return False
-        members = fold.take(drafts.supplier, upto, len(rows), nbytes)
+        members = fold.take(spec.id, drafts.chunk, upto, len(rows), nbytes)
         for member in members or ():
             drafts.add(member, rows, True, upto, nbytes)
         return members is not None
@@ -186,12 +185,13 @@ class StreamSender:
     def _acknowledge(self, message: Owed, excepted: set[int]) -> None:
         (supplier, owed, then), plane = message, self._plane
         outlets, folds = plane.outlets, plane.stages.folds
-        for spec, upto in owed:
+        for flow, upto in owed:
+            spec = flow.spec
             if (outlet := outlets.get(id := spec.outlet)) is None:
                 continue
             if (member := outlet.subscribers.data.get(spec.subscriber)) is None:
                 continue
-            if spec.id in excepted:
+            if excepted and spec.id in excepted:
                 member.detach()
             else:
                 member.acknowledge_shared(supplier, upto)

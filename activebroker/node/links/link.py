@@ -21,7 +21,7 @@ from itertools import islice
 from typing import TypeGuard
 
 from activebroker.core.limits import MAX_FLOWS_PER_MESSAGE
-from activebroker.protocol.flows import Acknowledged, Events
+from activebroker.protocol.flows import Acknowledged, Events, FlowShared
 from activebroker.protocol.frame import MOST_GAPS, PROTOCOL_VERSION, Buffers, Frame, decode, encode
 from activebroker.protocol.messages import (
     Body,
@@ -215,7 +215,7 @@ class Link:
 def _is_small(body: Body) -> TypeGuard[Bundled]:
     if type(body) is CheckpointTaken:
         return not (body.checkpoint.state or body.checkpoint.saved or body.updates)
-    return type(body) is Acknowledged or type(body) is CheckpointStored
+    return type(body) in (Acknowledged, CheckpointStored, FlowShared)
 
 
 def _unbundled(messages: list[tuple[Body, Buffers]]) -> list[tuple[Body, Buffers]]:

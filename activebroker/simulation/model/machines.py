@@ -224,9 +224,7 @@ def unanswered(node: Node) -> list[object]:
 
 def has_used_fold(node: Node) -> bool:
     """Whether rows have gone past a filter that is still folded."""
-    return any(
-        each._taken < each.counters.taken_events for each in node.plane.stages.folds.values()
-    )
+    return any(each._supplier for each in node.plane.stages.folds.values())
 
 
 def leftovers(node: Node) -> dict[str, object]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import sys
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
@@ -161,11 +162,15 @@ class OutFlow:
     tally: Tally = field(default_factory=Tally)  # its outlet's, which counts for all flows at once
     feeds_stage: bool = field(init=False)
     shared: bool = field(init=False)  # short selections go by the shared stream
+    # Of its spec, since each further object that a row touches is a cache miss.
+    target: str = field(init=False)
+    to: tuple[int, int] = field(init=False)
     _before: Tally = field(init=False)
 
     def __post_init__(self) -> None:
         self._before = replace(self.tally)
         self.feeds_stage = feeds_stage(self.spec)
+        self.target, self.to = sys.intern(self.spec.target), (self.spec.id, self.spec.inlet)
         self.shared = not self.feeds_stage
 
     @property
