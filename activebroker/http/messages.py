@@ -42,7 +42,7 @@ def encoded(batch: Batch) -> list[Message]:
 
 
 def server_sent(messages: list[Message]) -> bytes:
-    return b"".join([b"%bdata: %b\n\n" % each for each in messages])
+    return b"".join(map(b"%bdata: %b\n\n".__mod__, messages))
 
 
 def http_chunk(messages: list[Message]) -> bytes:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from datetime import datetime
-from functools import partial
 from typing import Literal
 
 from pydantic import BaseModel, Field
@@ -78,6 +77,7 @@ class Subscriber:
     ) -> None:
         self._wanted, self._gaps = wanted, list[Gap]()
         self._dropped = dropped
+        self._has_queued = False
         self._ready = list[Message]()  # they come before all that is in the queue
         self._offered = self._served = 0  # bytes; each is written by one thread
         opened = typed_channel(fabric, channel)
@@ -94,6 +94,8 @@ class Subscriber:
         )
 
     def close(self) -> None:
+        queue = self._subscription._queue  # a cycle would keep it until a full collection
+        queue.attend, queue.offer_rows = lambda: None, lambda batch, rows: False
         self._subscription.close()
 
     async def send(self, scope: Scope, framed: Callable[[list[Message]], bytes]) -> None:
@@ -102,8 +104,7 @@ class Subscriber:
         loop, queue = asyncio.get_running_loop(), self._subscription._queue
         self._outbox, self._transport = outbox_of(loop), scope["state"]["transport"]
         self._framed, self._stopped = framed, loop.create_future()
-        queue.attend = partial(self._outbox.put, self._serve, None, [], [])
-        queue.offer_rows = self._offer
+        queue.attend, queue.offer_rows = self._attend, self._offer
         while not self._transport.is_closing():
             protocol = self._transport.get_protocol()
             is_http = scope["type"] == "http"
@@ -113,6 +114,12 @@ class Subscriber:
                 return
             await self._writable.wait()
             self._stopped = loop.create_future()
+
+    def _attend(self) -> None:
+        """The queue has changed. For any thread."""
+        self._has_queued = True
+        if not self._stopped.done():
+            self._outbox.put(self._serve, None, [], self._ready)
 
     def _offer(self, batch: Batch, rows: list[int]) -> bool:
         """In the node's thread, while the queue is empty. What is refused is queued."""
@@ -131,7 +138,7 @@ class Subscriber:
             if transport.is_closing():
                 self._stopped.set_result(True)
                 return
-            ended = not self._subscription._queue.idle and self._take_queued()
+            ended = self._has_queued and self._take_queued()
             if self._ready:
                 transport.write(self._framed(self._ready))
                 self._ready.clear()
@@ -143,6 +150,7 @@ class Subscriber:
     def _take_queued(self) -> bool:
         """Make some of the queue ready; return whether the stream has ended."""
         queue, ready, cost = self._subscription._queue, self._ready, 0
+        self._has_queued = False
         ended = queue.ended
         try:
             while not queue.empty:

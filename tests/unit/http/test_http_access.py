@@ -231,6 +231,10 @@ def test_tls(tmp_path):
     with embedded(certificate=certificate, private_key=key) as fabric:
         with client(fabric.url, verify=trusted) as http:
             assert "Secure" in http.post("/session").headers["set-cookie"]
+            http.put("/channels/free")
+            with stream(http, "free") as events, websocket(fabric.url, "free", ssl=trusted) as tab:
+                http.post(events_of("free"), json={"n": 1})
+                assert events.contents(1) == [told(tab)["content"]] == [{"n": 1}]
         assert fabric.url.startswith("https://")
     with pytest.raises(InvalidOption, match="PEM files"):
         embedded(certificate=certificate)
