@@ -28,6 +28,7 @@ from activebroker.protocol.specs import Offset
 REJOIN_SECONDS = 1.0  # for which a flow that has left stays out
 CAUGHT_UP_BYTES = 64 << 10  # of backlog: a driver does not report the last few that were taken
 PATIENCE = 1.0  # seconds that a message waits for the subscribers of its filters
+ANSWER_ROWS = 256  # after which messages are answered: a long answer holds up the sender's events
 REVIEWS = 500  # filters that a tick looks at
 
 
@@ -39,6 +40,7 @@ class _Receipt:
     head: StreamHead
     supplier: str
     at: float
+    rows: int
     excepted: list[int] = field(default_factory=list)  # flows
     passed: list[tuple[int, Outlet, Offset]] = field(default_factory=list)  # flows into folds
     waits: int = 1  # before it is acknowledged
@@ -55,7 +57,7 @@ class StreamReceiver:
         self.unacknowledged: dict[int, _Receipt] = {}
         self.unpaid: dict[int, _Receipt] = {}
         self.due: dict[str, StreamAcknowledged] = {}  # by source
-        self._due_bytes = 0
+        self._due_bytes = self._due_rows = 0
 
     def take(
         self, source: str, events: Events, to: dict[To, int | None], whole: Chunk | None
@@ -64,7 +66,8 @@ class StreamReceiver:
         numbers of their shares. Without `whole`, nobody here can use it."""
         assert events.stream is not None
         ticket, head = next(self._tickets), events.stream
-        receipt = _Receipt(source, head, events.supplier, self._context.now)
+        rows = 0 if whole is None else whole.batch.num_rows
+        receipt = _Receipt(source, head, events.supplier, self._context.now, rows)
         self.unacknowledged[ticket] = self.unpaid[ticket] = receipt
         if whole is not None and is_shareable(whole):
             to = self._distribute(ticket, receipt, events, to, whole)
@@ -85,7 +88,8 @@ class StreamReceiver:
         if not receipt.holds:
             self._answer(self.unpaid.pop(ticket)).consumed.append(receipt.head.number)
             self._due_bytes += receipt.head.nbytes
-            if STEPS * self._due_bytes >= FLOW_CREDIT_BYTES:
+            self._due_rows += receipt.rows
+            if STEPS * self._due_bytes >= FLOW_CREDIT_BYTES or self._due_rows >= ANSWER_ROWS:
                 self.flush()
 
     def fell_behind(self, id: int) -> None:
@@ -105,7 +109,7 @@ class StreamReceiver:
             self._plane.tell(flow.source, FlowShared(flow.id, flow.outlet, True))
 
     def flush(self) -> None:
-        due, self.due, self._due_bytes = self.due, {}, 0
+        due, self.due, self._due_bytes, self._due_rows = self.due, {}, 0, 0
         for source, answer in due.items():
             self._plane.tell(source, answer)
 
@@ -189,7 +193,7 @@ class StreamReceiver:
     def _acknowledge(self, ticket: int) -> None:
         receipt = self.unacknowledged.pop(ticket)
         for flow, outlet, upto in receipt.passed:
-            if outlet.ended or not outlet.all_acknowledged({receipt.supplier: upto}):
+            if outlet.ended or not outlet.is_acknowledged(receipt.supplier, upto):
                 receipt.excepted.append(flow)  # a checkpoint waits for its subscribers instead
                 if (stage := self._plane.stages.get(outlet.id)) is not None:
                     stage.checkpointer.repeat(receipt.supplier)

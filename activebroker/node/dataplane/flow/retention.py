@@ -82,6 +82,13 @@ class Retention(FlowControl):
         """Whether every subscriber has acknowledged what it was given up to these offsets."""
         return all(subscriber.has_acknowledged(upto) for subscriber in self.subscribers.values())
 
+    def is_acknowledged(self, supplier: str, upto: Offset) -> bool:
+        """`all_acknowledged` for one supplier, and quick if so: a broker asks for each event."""
+        for each in self.subscribers.data.values():
+            if each.retains or each.acknowledged.get(supplier, NOWHERE) < upto:
+                return self.all_acknowledged({supplier: upto})
+        return True
+
     def is_past(self, supplier: str, upto: Offset) -> bool:
         """Whether nothing of a supplier up to an offset is retained."""
         retaining = (each for each in self.subscribers.values() if each.retains)
