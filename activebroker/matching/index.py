@@ -11,8 +11,8 @@ from msgspec import Struct
 
 from activebroker.events import Batch
 from activebroker.events.slices import SHORT
-from activebroker.events.small_batch import TICK
-from activebroker.matching.operands import Columns, Objects, has_objects, lists_of
+from activebroker.events.small_batch import FEW, TICK, SmallBatch
+from activebroker.matching.operands import Columns, Objects, lists_of
 from activebroker.matching.runs import Ints
 from activebroker.matching.table import Matches, Table
 from activebroker.matching.tree import Tree
@@ -21,6 +21,7 @@ from predicate_extract import Always, Predicate
 K = TypeVar("K", bound=Hashable)
 
 SKIPPED = 1000  # rows that cost less to evaluate for nothing than a batch without them to make
+STEPS = 1000  # through the tree, which cost what the table does for a batch of any size
 
 
 class Selected(Struct, frozen=True, gc=False):
@@ -51,6 +52,7 @@ class Index(Generic[K]):
         self._tree: Tree[K] | None = None
         self._table: Table[K] | None = None
         self._reads: dict[object, int] = {}  # how often the tree has each field; None: the content
+        self._steps = 0.0  # through the tree, for a row of the last batch that went there
         for key, predicate in predicates.items():
             self.add(key, predicate)
 
@@ -119,8 +121,7 @@ class Index(Generic[K]):
             return {}, self._of_always(batch)
         if batch.type.untyped:
             return self._of_objects(batch, Objects(batch, shared))
-        few = batch.num_rows <= TICK and not self._needs_content()
-        if few and (lists := lists_of(batch, self._reads)) is not None:
+        if self._prefers_tree(batch) and (lists := lists_of(batch, self._reads)) is not None:
             return self._of_objects(batch, Objects(batch, lists=lists))
         true, maybe, unknown = self.table.match(Columns(batch))
         owners, keys = true >> 32, self.table.keys
@@ -136,7 +137,9 @@ class Index(Generic[K]):
 
     def matches(self, batch: Batch) -> Matches | None:
         """The first half of `select`: what the `table` finds. None if no columns are asked."""
-        if not self._predicates or has_objects(batch, self._needs_content):
+        if not self._predicates or batch.type.untyped:
+            return None
+        if isinstance(batch, SmallBatch) and self._prefers_tree(batch):
             return None
         return self.table.match(Columns(batch))
 
@@ -157,11 +160,21 @@ class Index(Generic[K]):
             if count := self._reads.pop(name, 0) + change:
                 self._reads[name] = count
 
-    def _needs_content(self) -> bool:
-        return self.tree is not None and None in self._reads
+    def _prefers_tree(self, batch: Batch) -> bool:
+        """Whether stand-ins will do for a typed batch, and are likely to cost less than columns."""
+        rows = batch.num_rows
+        # A short backlog does not pay for making the table.
+        spare = len(self._predicates) if self._table is None and self._tree is not None else 0
+        if rows > TICK + spare:
+            return False
+        if rows >= FEW and rows * self._steps > STEPS + spare:
+            self._steps *= 0.999  # the events may change, so the tree gets another try
+            return False
+        return self.tree is not None and None not in self._reads
 
     def _of_objects(self, batch: Batch, objects: Objects) -> Split[K]:
-        find, unreadable, rest = self.tree.find, objects.unreadable, self._of_always(batch)
+        tree, unreadable, rest = self.tree, objects.unreadable, self._of_always(batch)
+        find, before = tree.find, tree.visited + tree.evaluated
         rows: dict[K, list[int]] = {}
         raised = dict.fromkeys(self._predicates if unreadable else ())
         for row, content, header in objects:
@@ -169,6 +182,8 @@ class Index(Generic[K]):
                 rows.setdefault(key, []).append(row)
                 if answer is None:
                     raised[key] = None
+        steps = tree.visited + tree.evaluated - before + sum(map(len, rows.values())) / 2
+        self._steps = steps / (batch.num_rows or 1)
         for key in raised:
             rest[key] = Selected(sorted(rows.pop(key, []) + unreadable), False)
         return rows, rest

@@ -29,10 +29,11 @@ COMMON = 50  # dicts of one layout since the last change, after which it gets a 
 
 
 class Tree(Generic[K]):
-    """Finds the predicates that match an object. `evaluated` counts those that its walks asked."""
+    """Finds the predicates that match an object. `evaluated` counts those that its walks asked,
+    and `visited` their nodes."""
 
     def __init__(self) -> None:
-        self.evaluated = 0
+        self.evaluated = self.visited = 0
         self._root: Node[K] = Node()
         self._predicates: dict[K, Predicate] = {}
         self._functions: dict[K, Callable[..., bool]] = {}  # made when they are first needed
@@ -73,6 +74,7 @@ class Tree(Generic[K]):
                 maybe += node.maybe
             if node.probes is not None:
                 node.probes.visit(content, header, found, nodes, maybe)
+        self.visited += len(nodes)
         if maybe:
             self._evaluate(maybe, content, header, found)
         if not (known and found):

@@ -65,7 +65,7 @@ def a_chunk(draw: Random, type_: EventType, rows: int) -> Chunk:
 @pytest.mark.parametrize("seed", range(3))
 def test_each_subscriber_gets_its_own_selection(type_: EventType, seed: int) -> None:
     draw, audience, interests = Random(seed), Audience(), {}
-    for count in (1, 9, 100, TICK + 1, 30):
+    for count in (1, 9, 100, 2 * TICK, 30):
         for name in map(str, draw.sample(range(40), 20)):
             interests[name] = an_interest(draw, type_)
             audience.add(name, interests[name])

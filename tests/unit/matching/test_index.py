@@ -407,6 +407,17 @@ def test_look_ups_decide_rules_about_items(rule: Any) -> None:
     assert sum(len(each.find(content)) for content in contents) == len(pairs)
 
 
+@pytest.mark.parametrize("op", ["==", "!="])
+@pytest.mark.parametrize("how", [Index.select, Index.split])
+def test_ticks_go_through_the_tree_only_if_that_is_short(op: str, how: Any) -> None:
+    each = Index({n: Compare(op, S, Const(f"S{n}")) for n in range(60)})
+    batch = encode(FLAT, quotes(20), "a", 0, 0, live=True)
+    for _ in range(5):
+        how(each, batch)
+    assert (each._table is None) == (op == "==")
+    assert each.tree.evaluated <= 60 * 20
+
+
 def test_equal_predicates_are_evaluated_once() -> None:
     reads = []
 
