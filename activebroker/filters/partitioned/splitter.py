@@ -16,7 +16,7 @@ from activebroker.core.errors import InvalidFilter
 from activebroker.events import Batch, sketch
 from activebroker.events.batch import int_column
 from activebroker.events.slices import take_each
-from activebroker.events.small_batch import Ints, SmallBatch
+from activebroker.events.small_batch import FEW, Ints, SmallBatch
 from activebroker.filters.event_time.unit_check import UnitCheck
 from activebroker.filters.key_selector import Keys, key_fields
 from activebroker.filters.keyed import KeyedFilter, watermark_of
@@ -121,13 +121,12 @@ def _encoded(column: pa.Array) -> tuple[Ints, int]:
 
 def key_columns(batch: Batch, fields: Sequence[str]) -> list[list[Any]] | None:
     """The values of fields, if columns are certain to hold them: building events costs far more."""
-    record = batch.type.listed
-    if record is None or isinstance(batch, SmallBatch):
+    if batch.type.listed is None or (isinstance(batch, SmallBatch) and len(batch) < FEW):
         return None
     if not all(name in batch.type.raw_fields for name in fields):
         return None
     try:
-        return [record.fields[name].decode(batch.columns.column(name)) for name in fields]
+        return [list(batch._values(2 + batch.type.field_names.index(name))) for name in fields]
     except (ValueError, pa.ArrowException):  # invalid UTF-8, which costs only its event
         return None
 
