@@ -28,7 +28,7 @@ from activebroker.simulation.model.broken_rows import seen_in
 from activebroker.simulation.model.expected_contents import Content, Element, Fits, Stream
 from activebroker.simulation.model.filters import REASON, Seen
 from activebroker.simulation.model.handles import Intake
-from activebroker.simulation.model.machines import leftovers, served, unanswered
+from activebroker.simulation.model.machines import leftovers, served, stale_folds, unanswered
 from activebroker.simulation.world.host import Host
 from activebroker.simulation.world.user_records import Consumer
 from activebroker.simulation.world.users import Users
@@ -426,6 +426,8 @@ def forgotten(host: Host) -> Iterator[str]:
             yield f"forgotten: filter {id} at {host.name} can continue"
         if id not in plane.awake and not stage.rests:
             yield f"forgotten: filter {id} at {host.name} does not rest, and gets no ticks"
+    for id in stale_folds(node):
+        yield f"forgotten: filter {id} at {host.name} has other flows, and is still folded"
     for id, outlet in plane.outlets.items():
         if outlet.supplier is not None and outlet.ready is (id in node.outlets.blocked):
             yield f"forgotten: supplier {id} at {host.name} does not hear whether to continue"

@@ -227,6 +227,15 @@ def has_used_fold(node: Node) -> bool:
     return any(each._supplier for each in node.plane.stages.folds.values())
 
 
+def stale_folds(node: Node) -> Iterator[int]:
+    """The folded filters whose flows have changed since they were examined."""
+    for id, fold in node.plane.stages.folds.items():
+        if fold._supplier:
+            is_same = fold._members == tuple(fold.outlet.subscribers.values())
+            if not (is_same and fold.is_open(fold._supplier) and fold._flow in fold.inlet.flows):
+                yield id
+
+
 def leftovers(node: Node) -> dict[str, object]:
     """What is there once users have closed all they had opened: nothing, if all is well."""
     plane = node.plane

@@ -36,9 +36,9 @@ FOUND = {
     "shared rows ignore a switch": (11, F.SHARED_STREAM, F.SWITCH),
     "shared rows that are sent again come twice": (2, F.WHERE, F.DATA, F.RESTART),
     "undecided rows go past their filter": (0, F.UNDECIDED),
-    "a filter with a backlog is folded": (0, F.UNDECIDED),
-    "a filter that is not exact is folded": (0, F.SHARED_STREAM, F.AT_SUPPLIER),
-    "of a bundle only the first message is sent": (0, F.FOLDED),
+    "a filter with a backlog is folded": (116, F.UNDECIDED),
+    "a filter that is not exact is folded": (0,),
+    "of a bundle only the first message is sent": (3, F.FOLDED, F.SOURCE, F.DATA),
 }
 
 
