@@ -387,6 +387,7 @@ class Member(Kind):
 
     def convert(self, value: Any, origin: Origin) -> Enum:
         """By value; a string that is no member's value may be a member's name."""
+        value = float(value) if isinstance(value, Digits) else value
         if origin is Origin.PYTHON or type(value) not in (str, int, float, bool, bytes):
             return self.fit(value)
         number = spelled(value, origin)

@@ -148,11 +148,22 @@ def meaning(record, type):
         return None
 
 
-def loaded(text):
+def loaded(text, cls=None):
     try:
-        return json.loads(text.decode())
+        record = json.loads(text.decode())
     except ValueError:
         return None
+    if cls is Converted and isinstance(record, dict) and isinstance(record.get("a"), float):
+        record["a"] = json.loads(text.decode(), parse_float=Decimal)["a"]  # with all its digits
+    return record
+
+
+@pytest.mark.parametrize("number", NUMBERS, ids=lambda each: each[:20])
+@pytest.mark.parametrize("rest", ["", ',"k":NaN'])
+def test_numbers_in_and_beside_a_decimal_field(number, rest):
+    texts, type = [f'{{"{key}":{number}{rest}}}'.encode() for key in "abc"], event_type(Converted)
+    meanings = (meaning(loaded(text, Converted), type) for text in texts)
+    assert decoded([JsonMessages(texts)], type).contents == list(filter(None, meanings))
 
 
 def for_type(predicate, type, random):
@@ -198,7 +209,7 @@ def test_json(search):
     def agrees(predicate, cls, seed):
         random, type = Random(seed), event_type(cls)
         texts = [json_record(random) for _ in range(random.choice((3, 20, 60, 60)))]
-        meanings = {row: meaning(loaded(text), type) for row, text in enumerate(texts)}
+        meanings = {row: meaning(loaded(text, cls), type) for row, text in enumerate(texts)}
         expected = {row: content for row, content in meanings.items() if content is not None}
         predicate = for_type(predicate, type, random)
         lines = check([JsonLines(b"\n".join(texts))], type, predicate, expected)
