@@ -16,7 +16,7 @@ from activebroker.node.dataplane.stage.effect_failure import instead
 from activebroker.node.effects import Effect, Legacy
 from activebroker.node.execution.executor import MakeRunner
 from activebroker.node.execution.sink_writer import SinkWriter
-from activebroker.node.inputs import Input, SharedConsumed
+from activebroker.node.inputs import InletClosed, Input, SharedConsumed
 from activebroker.node.node import Node
 from activebroker.protocol.messages import FailuresReported
 from activebroker.protocol.roles import SinkRole
@@ -143,16 +143,12 @@ class EffectDispatcher:
     def failed(self, effect: Effect, node: Node, error: Exception) -> Sequence[Input]:
         """End the subscription or filter of an effect that could not be carried out. Returns the
         inputs that report it to the node. Raises the error if the effect was for neither."""
-        if isinstance(effect, effects.DeliverShared):
-            parts = [effects.Deliver(inlet, 0, effect.batch, 0) for inlet in effect.inlets]
-            ended = [input for part in parts for input in self.failed(part, node, error)]
-            return [*ended, SharedConsumed(effect.ticket)]
         told = instead(effect, node.plane.stages, error)
         if told is None:
             raise error
-        if isinstance(effect, effects.Deliver | effects.SwitchSubscription):
+        for closed in (each for each in told if isinstance(each, InletClosed)):
             why = ActiveBrokerError(f"Node {self._driver.name!r} could not deliver: {error!r}")
-            self.subscriptions.end(effect.inlet, why)
+            self.subscriptions.end(closed.inlet, why)
         log.error("node %r could not %s", self._driver.name, type(effect).__name__, exc_info=error)
         return told
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 import pytest
 
 import activebroker as ab
+from activebroker.node.dataplane import stream_receiver
 from activebroker.runtime.threads.pool import POOL, Strand
 
 ROWS = 32  # of a tick
@@ -18,6 +19,7 @@ ROWS = 32  # of a tick
 @dataclass(frozen=True)
 class Reading:
     key: int
+    text: str = ""
 
 
 def only(key):
@@ -83,6 +85,28 @@ def test_a_callback_may_publish_close_and_switch_amid_its_neighbours():
         subscriptions += [readings.subscribe(callback, where=f"key = {key}") for key in range(12)]
         supplier.publish_batch([Reading(key) for key in range(12)])
         assert take(seen, 13) == [*range(12), 99]
+
+
+def test_a_subscription_that_is_not_read_leaves_the_stream_and_returns(monkeypatch):
+    monkeypatch.setattr(stream_receiver, "REJOIN_SECONDS", 0.0)
+    with ab.Fabric() as fabric:
+        readings = fabric.channel("readings", Reading)
+        slow, quick, *_ = [readings.subscribe(where=f"key = {n}", timeout=60) for n in range(4)]
+        supplier, sent, read = readings.supplier("meter"), [], []
+
+        def is_shared_after_a_tick():
+            assert len(sent) < 100
+            supplier.publish_batch([Reading(0, "x" * 40_000), Reading(1)])
+            sent.append(next(iter(quick)).seq - 1)
+            (flow,) = fabric._membership._runtime._node.plane.inlets[slow._inlet].flows.values()
+            return flow.shared
+
+        while is_shared_after_a_tick():
+            pass
+        assert len(sent) > 4
+        while not is_shared_after_a_tick():
+            read += [next(iter(slow)).seq for _ in sent[len(read) :]]
+        assert read and read + [next(iter(slow)).seq for _ in sent[len(read) :]] == sent
 
 
 def test_a_stuck_callback_is_cut_off_alone():

@@ -32,6 +32,7 @@ from activebroker.node.effects import (
     CancelTimer,
     ChangeFilter,
     Deliver,
+    DeliverShared,
     Depart,
     DrainSupplier,
     DriveSource,
@@ -285,10 +286,26 @@ def test_work_that_cannot_be_given_to_a_worker_costs_its_filter(
     assert seen[-1] == Tick(2)
 
 
-def test_a_batch_that_cannot_be_delivered_costs_its_subscription(
+def test_a_shared_message_that_cannot_be_delivered_costs_its_subscriptions(
     fabric: ab.Fabric, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     channel = fabric.channel("ticks", Tick)
+    subscriptions = [channel.subscribe(timeout=PATIENCE) for _ in range(4)]
+    monkeypatch.setattr(fabric._membership._runtime._subscriptions, "hand_out", raising)
+    channel.supplier("A").publish(Tick(1))
+    for subscription in subscriptions:
+        with pytest.raises(ab.ActiveBrokerError, match="could not deliver"):
+            list(subscription)
+    assert fabric.status()["channels"]
+
+
+@pytest.mark.parametrize("neighbours", [0, 4])  # with these, it comes by a shared stream
+def test_a_batch_that_cannot_be_delivered_costs_its_subscription(
+    fabric: ab.Fabric, monkeypatch: pytest.MonkeyPatch, neighbours: int
+) -> None:
+    channel = fabric.channel("ticks", Tick)
+    for _ in range(neighbours):
+        channel.subscribe(lambda event: None)
     bad, good = channel.subscribe(timeout=PATIENCE), channel.subscribe(timeout=PATIENCE)
     monkeypatch.setattr(bad._queue, "put", raising)
     with channel.supplier("A") as supplier:
@@ -340,7 +357,7 @@ def test_for_each_effect_it_is_settled_what_its_failure_costs() -> None:
     }  # fmt: skip
     assert instead(SwitchSubscription(1, 2), {}, Planted()) == [InletClosed(2)]
     assert instead(DriveSource(3, None), {}, Planted()) == [SourceDriven(3)]
-    others = LoadStage, Deliver, SwitchSubscription, DriveSource
+    others = LoadStage, Deliver, DeliverShared, SwitchSubscription, DriveSource
     assert {*stage, *others, *node} == set(Effect.__args__)
     assert instead(CancelTimer("x"), {}, Planted()) is None
 

@@ -12,6 +12,7 @@ from activebroker.node.effects import (
     AppendLog,
     ChangeFilter,
     Deliver,
+    DeliverShared,
     DriveSource,
     Effect,
     GiveHelp,
@@ -29,6 +30,7 @@ from activebroker.node.inputs import (
     Input,
     LogAppended,
     LogRead,
+    SharedConsumed,
     SourceDriven,
     StageChanged,
     StageLoaded,
@@ -52,6 +54,8 @@ def instead(
     match effect:
         case Deliver(inlet) | SwitchSubscription(_, inlet):
             return [InletClosed(inlet)]
+        case DeliverShared(ticket, _, inlets):
+            return [*map(InletClosed, inlets), SharedConsumed(ticket)]
         case LoadStage(spec):
             return [StageLoaded(spec.id, text)]
         case RunStage(stage) | RestoreStage(stage) | SnapshotStage(stage):
