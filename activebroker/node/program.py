@@ -113,6 +113,7 @@ class Program(Generic[S, P]):
         self._found: dict[str, OpenChannel] = {}  # creates a channel that was opened by name
         self._derived: dict[str, Derive] = {}  # parents before children
         self._parents: dict[str, str | None] = {}  # the first of several
+        self._inner: set[str | None] = set()  # the channels that are or were above others
         self._wholes: dict[str, str] = {}  # by channel of partial results, the one that merges
         self._sources: dict[str, AddSource] = {}  # that run in this process
         self._trees: dict[tuple[str, str], Distribute] = {}  # by channel and supplier
@@ -123,7 +124,10 @@ class Program(Generic[S, P]):
             error = None  # the tree exists, and grows later
         if error is not None:
             return
+        if isinstance(body, Derive | Reconfigure):
+            self._inner.update(dict(body.branches))
         if isinstance(result, ChannelInfo):
+            self._inner.add((result.partial or result).parent)
             self._parents[result.name] = (result.partial or result).parent
             if result.partial is not None:
                 self._wholes[result.partial.name] = result.name
@@ -137,6 +141,7 @@ class Program(Generic[S, P]):
                     self._opened[name] = replace(body, routing=result.routing)
             case OpenGroup(channel) if result[0] != channel:
                 self._parents[result[0]] = channel  # its log
+                self._inner.add(channel)
             case Derive():
                 self._derived[result.name] = replace(
                     body, name=result.name, gated=False, again=True
@@ -165,8 +170,9 @@ class Program(Generic[S, P]):
             case CloseChannel(name):
                 name = self._wholes.pop(name, name)
                 for known in (self._opened, self._found, self._derived):
-                    for each in [each for each in known if name in self.above(each)]:
-                        del known[each]
+                    among = list(known) if name in self._inner else [name]
+                    for each in [each for each in among if name in self.above(each)]:
+                        known.pop(each, None)
 
     def found(self, creating: OpenChannel) -> None:
         """A channel was opened by its name alone; this request creates it as it is."""

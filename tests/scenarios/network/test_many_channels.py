@@ -10,7 +10,9 @@ from scene_for_tests import FOUND_LOST, Scene
 
 from activebroker.directory.engine import changes
 from activebroker.directory.model.graph import MANY
-from activebroker.protocol.requests import Derive, ReportStatus
+from activebroker.node.program import Program
+from activebroker.protocol.requests import CloseChannel, Derive, ReportStatus
+from activebroker.protocol.specs import ChannelInfo
 from activebroker.simulation.model.filters import Count, envelope_of
 from tests.support.work_for_tests import lines
 
@@ -107,3 +109,17 @@ def test_the_filters_of_a_dead_broker_restart_in_linear_time() -> None:
         return lines(lambda: scene.net.run_until(lambda: last() == ["dallas"], 600.0)) // channels
 
     assert work(210) < 1.25 * work(70)
+
+
+def test_a_program_forgets_a_closed_channel_without_a_look_at_the_others() -> None:
+    def work(channels: int) -> int:
+        program, body = Program(), Derive("x", None, envelope_of(Count), "supplier", "west")
+        for number in range(channels):
+            program.answered(body, ChannelInfo(str(number), body.envelope.output, "x"), None)
+        found = lines(lambda: program.answered(CloseChannel("0"), None, None))
+        assert not program.holds_up("0", "x") and program.holds_up("1", "x")
+        program.answered(CloseChannel("x"), None, None)
+        assert not program.holds_up("1", "x")
+        return found
+
+    assert work(100) == work(2)
