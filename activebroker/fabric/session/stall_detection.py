@@ -47,6 +47,7 @@ class Stalls:
         self._seen: WeakKeyDictionary[EventQueue, _Seen] = WeakKeyDictionary()
         self._warned: WeakSet[EventQueue] = WeakSet()
         self._closing: list[str] = []
+        self._unbounded: set[EventQueue] = set()  # while their channels are being closed
         _ALL[id(self)] = self
 
     @contextmanager
@@ -58,8 +59,9 @@ class Stalls:
         finally:
             self._closing.remove(channel)
             for each in self._of_this_fabric():
-                for queue in list(each._program.subscriptions.values()):
+                for queue in each._unbounded.copy():
                     if channel in each._program.above(queue.channel):
+                        each._unbounded.discard(queue)
                         queue.unbounded = False
 
     def look(self, buffer: PublishBuffer, blocks_thread: bool) -> str:
@@ -70,6 +72,7 @@ class Stalls:
             for queue, unread_for in owner._unread(buffer):
                 if set(self._closing) & set(owner._program.above(queue.channel)):
                     queue.unbounded = True
+                    owner._unbounded.add(queue)
                     owner._runtime().give_credit(queue.inlet)
                     continue
                 cause = (
