@@ -222,6 +222,11 @@ def unanswered(node: Node) -> list[object]:
     return [] if node.orphaned else [*sent, *into.unacknowledged, *into.unpaid, *into.due]
 
 
+def owes_answer(node: Node) -> bool:
+    """Whether the next tick answers a shared stream."""
+    return bool(node.inlets.streams.due) and not node.orphaned
+
+
 def has_used_fold(node: Node) -> bool:
     """Whether rows have gone past a filter that is still folded."""
     return any(each._supplier for each in node.plane.stages.folds.values())

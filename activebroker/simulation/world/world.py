@@ -33,6 +33,7 @@ from activebroker.simulation.model.machines import (
     is_member,
     is_orphan,
     machines,
+    owes_answer,
     plans,
 )
 from activebroker.simulation.model.scenario import HUB, SHORT, Options
@@ -223,7 +224,7 @@ class World(Surroundings):
 
     def quiet(self) -> bool:
         """Whether nothing is under way but heartbeats."""
-        if self.under_way:
+        if self.under_way or any(owes_answer(host.node) for host in self.alive()):
             return False
         nodes = (self.directory, *(host.node for host in self.alive()))
         return not any(link.unacknowledged for each in nodes for link in each.peers.links.values())
