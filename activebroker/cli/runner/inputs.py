@@ -8,10 +8,10 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
-from typing import BinaryIO
 
 import pyarrow as pa
 
+from activebroker.cli.runner.bad_records import BadRecordFile
 from activebroker.core.errors import ConnectorFailed, error_line
 from activebroker.events import JSON, EventType
 from activebroker.io import Context, Position, Records, Url
@@ -20,7 +20,6 @@ from activebroker.io.files.finisher import FinalSource
 from activebroker.io.schemes import source_at
 from activebroker.io.source import MeasurableSource
 from activebroker.io.url import BUCKETS, FILE, POSTGRESQL, BuiltInUrl
-from activebroker.records import Block, Decoded
 from activebroker.records.inferred import keys_of
 from predicate_extract import TRUE, Field, Predicate
 from predicate_extract.algebra.header import HEADER
@@ -47,7 +46,7 @@ class Input(MeasurableSource):
         self.is_supplying = threading.Event()  # its partitions have their suppliers
         self.awaited: Sequence[threading.Event] = ()
         self.sampled: list[Records] = []
-        self.bad_records: BinaryIO | None = None
+        self.bad_records: BadRecordFile | None = None
         self._id, self._forgets = id, forgets
         self._is_open = self._is_sampling = self._is_given_up = self._has_ended = False
         self._type: EventType | None = None  # of the channel, if the source was opened without it
@@ -151,7 +150,8 @@ class Input(MeasurableSource):
         if found is None:
             self.ended.set()
         elif (file := self.bad_records) is not None:
-            return [replace(each, block=_Watched(each.block, file)) for each in found]
+            repeats = self.guarantee == "exactly once"
+            return [file.watched(each, self._id, repeats) for each in found]
         return found
 
     def measure(self, partitions: Collection[str]) -> Future[Collection[str]] | None:
@@ -181,27 +181,3 @@ def _on_json(predicate: Predicate, type: EventType) -> Predicate:
     }
     known = strings | {each: each for each in HEADER.values()}
     return substituted(predicate, lambda field: known.get(field, _UNKNOWN))
-
-
-class _Watched(Block):
-    """Writes its bad records to a file: all of them, where a channel keeps only so many."""
-
-    def __init__(self, block: Block, file: BinaryIO) -> None:
-        self._block, self._file = block, file
-        self._written: set[int] = set()
-
-    def __len__(self) -> int:
-        return len(self._block)
-
-    def decode(self, type: EventType, wanted: Predicate) -> Decoded:
-        decoded = self._block.decode(type, wanted)
-        if new := [each for each in decoded.bad if each.row not in self._written]:
-            self._written.update(each.row for each in new)
-            texts = (bytes(each.data) for each in new)
-            try:
-                self._file.write(b"".join(e if e.endswith(b"\n") else e + b"\n" for e in texts))
-                self._file.flush()
-            except OSError as error:
-                text = f"{self._file.name} cannot be written: {error.strerror}."
-                raise ConnectorFailed(text, cause="cannot_write") from error
-        return decoded

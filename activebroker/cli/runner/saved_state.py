@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import secrets
+import threading
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ from activebroker.log.disk import sync_directory
 from activebroker.storage.directory import DATABASE
 
 NAME, VERSION = "run.json", 1
+LOCK = threading.RLock()  # the threads of sources store, too
 
 
 class Saved(msgspec.Struct, kw_only=True):
@@ -29,6 +31,7 @@ class Saved(msgspec.Struct, kw_only=True):
     has_output: bool = False  # later runs append to it
     reported: dict[str, int] = {}  # by channel: the failures that a summary has counted
     shown: dict[str, int] = {}  # and the number of the last of their letters
+    bad_written: dict[str, int] = {}  # by source, partition and predicate: the last bad record
 
     @classmethod
     def load(cls, folder: Path | None, settings: dict[str, str]) -> Saved:
@@ -59,11 +62,12 @@ class Saved(msgspec.Struct, kw_only=True):
         if folder is None:
             return
         new = folder / f"{NAME}.new"
-        with new.open("wb") as file:
-            file.write(msgspec.json.encode(self))
-            file.flush()
-            os.fsync(file.fileno())
-        new.replace(folder / NAME)
+        with LOCK:
+            with new.open("wb") as file:
+                file.write(msgspec.json.encode(self))
+                file.flush()
+                os.fsync(file.fileno())
+            new.replace(folder / NAME)
         sync_directory(folder)
 
 

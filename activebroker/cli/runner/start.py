@@ -9,6 +9,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
+from activebroker.cli.runner.bad_records import BadRecordFile
 from activebroker.cli.runner.execution import Execution
 from activebroker.cli.runner.inputs import Input
 from activebroker.cli.runner.job import Job, absolute
@@ -80,8 +81,9 @@ def start(
             reporter.inform("The filter's state ends with each complete run, as its stream does.")
         if bad_records is not None:
             file = stack.enter_context(bad_records.open("ab" if saved.has_output else "wb"))
+            shared = BadRecordFile(file, saved, job.data)
             for each in inputs:
-                each.bad_records = file
+                each.bad_records = shared
         saved.has_type, saved.stops_on_error = True, job.stops_on_error
         saved.store(job.data)
         if any(each.path == "-" for each in job.sources) and os.isatty(0):
@@ -90,6 +92,9 @@ def start(
         stack.callback(execution.complete)
         stack.callback(fabric.close)
         code = execution.run()
+        if saved.bad_written and not interruption.code and code in (0, LOST):  # all is committed
+            saved.bad_written.clear()
+            saved.store(job.data)
     return code or (LOST if isinstance(job.filter, Rules) and job.filter.failures else 0)
 
 
