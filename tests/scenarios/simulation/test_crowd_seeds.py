@@ -30,7 +30,7 @@ FOUND = {
     "a stream waits for a node that is lost": (7, F.FOLDED),
     "shared rows are not retained": (7, F.FOLDED),
     "excepted flows count as acknowledged": (7, F.UNDECIDED, F.LAGGING),
-    "a broker acknowledges before its subscribers": (11, F.FOLDED),
+    "a broker acknowledges before its subscribers": (114, F.FOLDED),
     "a recovered filter gets the rows of its neighbours": (7, F.FOLDED),
     "shared rows overtake the flow that their own follows": (6, F.SHARED_STREAM, F.MOVE, F.RELAY),
     "shared rows ignore a switch": (11, F.SHARED_STREAM, F.SWITCH),
