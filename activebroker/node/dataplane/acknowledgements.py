@@ -63,13 +63,13 @@ class Syncs:
         if not (waits := self._waits.pop(outlet.id, None)):
             return
         self.following.pop(outlet.id, None)
-        acknowledged = _acknowledged(outlet)
         for wait in waits:
+            is_owed = _is_owed(outlet, wait.upto)
             error = wait.error or self._refusal(outlet, wait.upto)
             pending = [] if error else wait.passage.pending(hurries=wait.id is not None)
             if outlet.id in self.ended:  # the directory tells it nothing more
                 error = next((_stopped(each) for each in pending if each.error), error)
-            if error or not (pending or wait.closing or acknowledged < wait.upto):
+            if error or not (pending or wait.closing or is_owed):
                 self._answer(outlet, wait, error)
                 continue
             self._waits.setdefault(outlet.id, []).append(wait)
@@ -93,7 +93,7 @@ class Syncs:
         if outlet.id not in self.following:
             self.go_on(outlet)
         passing = outlet.id in self._closing or Passage(self._plane, outlet).pending()
-        if passing or _acknowledged(outlet) < _published(outlet):
+        if passing or _is_owed(outlet, _published(outlet)):
             self._failed[outlet.id] = error
         for wait in self._waits.get(outlet.id, ()):
             wait.error = error
@@ -265,15 +265,16 @@ def _published(outlet: Outlet) -> int:
     return outlet.offsets.get(outlet.supplier or "", NOWHERE)[1]
 
 
-def _acknowledged(outlet: Outlet) -> int:
-    """How far a supplier's stream is acknowledged. The end of a numbered batch is a part of it, as
-    is that of a source."""
+def _is_owed(outlet: Outlet, upto: int) -> bool:
+    """Whether a supplier's stream is not yet acknowledged up to a number. The end of a numbered
+    batch is a part of it, as is that of a source."""
     supplier = outlet.supplier or ""
     at = outlet.offsets.get(supplier, NOWHERE)
     ends = is_batch(at) or (outlet.is_source and outlet.has_end)
-    if ends and not outlet.is_past(supplier, at):
-        return min(outlet.acknowledged, at[1] - 1)
-    return outlet.acknowledged
+    if ends and at[1] <= upto and not outlet.is_past(supplier, at):
+        return True
+    # Each acknowledgement asks this, so it must not read the whole backlog of all subscribers.
+    return any(seq < upto for seq in outlet.open_seqs())
 
 
 def _stopped(outlet: Outlet) -> FilterStopped:

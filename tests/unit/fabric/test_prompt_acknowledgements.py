@@ -1,13 +1,16 @@
 """An acknowledged flush waits for no timer, and costs nothing where nobody asks for one."""
 
 import math
+import sys
 from dataclasses import dataclass
 
 import pytest
 
 import activebroker as ab
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
+from activebroker.events import Batch
 from activebroker.node.dataplane import inlets
+from activebroker.node.dataplane.flow import retention
 from activebroker.node.dataplane.stage import checkpointer as saving
 
 PATIENCE = 20.0
@@ -103,3 +106,23 @@ def test_only_a_flush_that_needs_a_checkpoint_causes_one(
         supplier.flush(PATIENCE, acknowledged=True)
         assert checkpoints == [sums.name]
         without_timers.undo()
+
+
+def test_an_acknowledgement_does_not_read_the_whole_backlog(fabric, without_timers):
+    rows, filters, batches = fabric.channel("rows", Row), 3, 10
+    for _ in range(filters):
+        summed(rows).subscribe()
+    with rows.supplier("s") as supplier:
+        for _ in range(batches):
+            supplier.publish_batch([Row(1)] * 600)  # too many for a SmallBatch
+            supplier.flush(PATIENCE)
+        reads, first_seq = [], Batch.first_seq.fget
+
+        def counted(batch):
+            reads.append(sys._getframe(1).f_globals["__name__"])
+            return first_seq(batch)
+
+        without_timers.setattr(Batch, "first_seq", property(counted))
+        supplier.flush(PATIENCE, acknowledged=True)
+        without_timers.undo()
+    assert 0 < reads.count(retention.__name__) < filters * batches

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Self
 
 from activebroker.matching import (
@@ -35,13 +36,20 @@ class Retention(FlowControl):
     @property
     def acknowledged(self) -> int:
         """At a supplier: all events before this number have left, and are acknowledged."""
-        waiting = [item for flow in self.flows.values() for item in flow.waiting]
-        retained = [
-            item for subscriber in self.subscribers.values() for _, _, item in subscriber.retained
-        ]
-        firsts = [each.batch.first_seq for each in waiting + retained if isinstance(each, Chunk)]
-        firsts += [each.first_seq for each in retained if isinstance(each, Excerpt)]
-        return min(firsts, default=self.offsets.get(self.supplier or "", NOWHERE)[1])
+        return min(self.open_seqs())
+
+    def open_seqs(self) -> Iterator[int]:
+        """At a supplier: the first number of each batch that waits or is retained; without any, the
+        number of the next event."""
+        waiting = (item for flow in self.flows.values() for item in flow.waiting)
+        retained = (item for each in self.subscribers.values() for _, _, item in each.retained)
+        is_empty = True
+        for each in chain(retained, waiting):
+            if isinstance(each, Chunk | Excerpt):
+                is_empty = False
+                yield each.batch.first_seq if isinstance(each, Chunk) else each.first_seq
+        if is_empty:
+            yield self.offsets.get(self.supplier or "", NOWHERE)[1]
 
     @property
     def unacknowledged(self) -> bool:
