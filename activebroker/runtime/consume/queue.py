@@ -17,7 +17,8 @@ from typing import Protocol
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, shortened
 from activebroker.core.streams import supplier_in
 from activebroker.events import Batch, Event, EventType, Unreadable
-from activebroker.events.slices import joined, pieces
+from activebroker.events.slices import SHORT, joined, pieces
+from activebroker.events.small_batch import in_columns
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.matching.operands import Objects
 from activebroker.node.dataplane.flow.window import STEP_SECONDS, TRICKLE_BYTES
@@ -35,6 +36,7 @@ FIRST_ROWS = 16  # of a piece, and how much more each next one may have
 SHARED = -1  # in place of a flow, for the rows of a shared stream: their credit is given back
 BEHIND_BYTES = 256 << 10  # of such rows
 LONE_BYTES = 64 << 10  # of a single event that may skip the queue
+MOST_LISTED = 64  # batches that may wait as lists, which take several times the memory of columns
 
 
 class Reader(Protocol):
@@ -168,6 +170,8 @@ class EventQueue:
             return
         if flow == SHARED:
             self._shared_in += nbytes
+        if batch.num_rows > SHORT and len(self._backlog.waiting) >= MOST_LISTED:
+            batch = in_columns(batch)
         with self._lock:
             self._backlog.put(QueuedBatch(flow, batch, nbytes, time.monotonic()))
             self._changed.notify_all()

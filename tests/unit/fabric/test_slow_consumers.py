@@ -20,8 +20,10 @@ from activebroker import Event, Gap
 from activebroker.core.errors import InvalidSubscription, SlowConsumer
 from activebroker.core.limits import FLOW_CREDIT_BYTES
 from activebroker.events import ANY, EventType, encode
+from activebroker.events.small_batch import SmallBatch, listed
 from activebroker.runtime import EventQueue, SlowPolicy
 from activebroker.runtime.consume import backlog
+from activebroker.runtime.consume.queue import MOST_LISTED
 
 LARGE = np.zeros(FLOW_CREDIT_BYTES // 4, np.uint8)  # a few of them use a flow's credit up
 
@@ -232,6 +234,17 @@ def test_over_sockets_too_it_holds_up_nobody(
             left.extend(event.content[0] for event in never)
             assert (len(left), never.dropped) == (3, 17)
         assert left == sorted(left)
+
+
+def test_a_long_backlog_of_ticks_waits_in_columns() -> None:
+    tick = encode(EventType.of(Trade), trades(*numbers(0, 100)), "NYSE", 0, 0)
+    queue, lists = EventQueue("trades", tick.type, SlowPolicy()), listed(tick)
+    assert lists is not None
+    for _ in range(2 * MOST_LISTED):
+        queue.put(1, SmallBatch("NYSE", tick.type, lists), 1)
+    taken = list(iter(queue.batch, None))
+    assert sum(isinstance(each, SmallBatch) for each in taken) == MOST_LISTED
+    assert [each.events() for each in taken] == [tick.events()] * 2 * MOST_LISTED
 
 
 def test_only_what_waits_makes_one_slow() -> None:
