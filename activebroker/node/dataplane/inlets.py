@@ -17,12 +17,13 @@ from activebroker.core.errors import (
 )
 from activebroker.events import Batch, load
 from activebroker.events.positioned import as_array
-from activebroker.events.slices import Rows
+from activebroker.events.slices import SEVERAL, Rows
 from activebroker.matching import Chunk, received
 from activebroker.node.dataplane import credit
 from activebroker.node.dataplane.flow.inlet import InFlow, Inlet, Item, offsets_after
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.shared_batch import (
+    Taken,
     check_stream,
     parts_of,
     positions_of,
@@ -37,7 +38,7 @@ from activebroker.node.dataplane.plane import (
 )
 from activebroker.node.dataplane.stage.dead_letter_replay import as_published
 from activebroker.node.dataplane.stream_receiver import StreamReceiver
-from activebroker.node.dataplane.stream_sender import StreamSender
+from activebroker.node.dataplane.stream_sender import StreamSender, is_shareable
 from activebroker.node.effects import Advance, Deliver, EndSubscription
 from activebroker.node.inputs import InletOpened
 from activebroker.protocol.flows import (
@@ -212,11 +213,15 @@ class Inlets:
         own = [(inlets[id], flow, n) for (flow, id), n in to.items() if self._has(flow, id)]
         chunks: dict[int | None, Chunk] = {None: whole}
         whole.origin = whole.origin or object()
-        if shares := {n: head.shares[n] for _, _, n in own if n is not None}:
-            parts = parts_of(self._context.registry.renew(whole.batch), shares)
-            chunks.update((number, _chunk(whole, *each)) for number, each in parts.items())
+        shares = {n: head.shares[n] for _, _, n in own if n is not None}
+        parts = parts_of(self._context.registry.renew(whole.batch), shares) if shares else {}
+        is_plain = len(own) >= SEVERAL and head.stream is None and is_shareable(whole)
         for inlet, flow, number in own:
+            if is_plain and number is not None and self._take(inlet, flow, whole, parts[number]):
+                continue
             if flow in inlet.flows:  # what an earlier flow brought may have closed this inlet
+                if number is not None and number not in chunks:
+                    chunks[number] = _chunk(whole, *parts[number])
                 self._pass(inlet, inlet.arrived(flow, chunks[number]))
                 if head.stream and head.stream.urgent and (number or 0) < head.stream.shares:
                     self.hurry(inlet.id, flow)  # its outlet counts on the stream, and does not ask
@@ -253,6 +258,20 @@ class Inlets:
                     self._break(self._plane.inlets[id], flow, source, head, error)
         if whole is None and head.stream is not None:
             self.streams.take(source, head, shares_of(head), None)
+
+    def _take(self, inlet: Inlet, flow_id: int, whole: Chunk, part: Taken) -> bool:
+        """A short cut of `_pass` for subscriptions outside shared streams, such as those of filters
+        with checkpoints on disk. False if the part needs `_pass`."""
+        flow, (share, rows, batch) = inlet.takes_at_once(flow_id, whole), part
+        if flow is None or share.short or inlet.id in self._plane.stages:
+            return False
+        inlet.totals.delivered_events += len(rows)
+        inlet.received[batch.supplier] = whole.upto
+        flow.unpaid += share.nbytes
+        self._context.effects.append(Deliver(inlet.id, flow_id, batch, share.nbytes, share.certain))
+        if inlet.sources:
+            self._acknowledge_soon(inlet, {batch.supplier: whole.upto})
+        return True
 
     def _has(self, flow: int, inlet: int) -> bool:
         return inlet in self._plane.inlets and flow in self._plane.inlets[inlet].flows
@@ -375,12 +394,7 @@ class Inlets:
                 self._deliver(inlet, flow, item)
             if inlet.sources:
                 news = inlet.received if dropped else offsets_after(item for _, item in free)
-                self.acknowledging.setdefault(inlet.id, {}).update(news)
-                if self._context.now - self._acknowledged_at >= ACKNOWLEDGE_EVERY or self._all_here(
-                    inlet
-                ):
-                    self._acknowledged_at = self._context.now
-                    self._acknowledge(inlet.id)
+                self._acknowledge_soon(inlet, news)
         if inlet.broken:
             self._drop_broken(inlet)
         self._after(inlet)
@@ -416,6 +430,12 @@ class Inlets:
 
     def _drop_flow(self, flow: InFlow, goes_on: bool = False) -> None:
         self._plane.tell(flow.source, FlowDropped(flow.id, flow.outlet, not goes_on))
+
+    def _acknowledge_soon(self, inlet: Inlet, news: Offsets) -> None:
+        self.acknowledging.setdefault(inlet.id, {}).update(news)
+        if self._context.now - self._acknowledged_at >= ACKNOWLEDGE_EVERY or self._all_here(inlet):
+            self._acknowledged_at = self._context.now
+            self._acknowledge(inlet.id)
 
     def _acknowledge(self, inlet_id: int) -> None:
         """Acknowledge what a subscription has, if it has anything new."""

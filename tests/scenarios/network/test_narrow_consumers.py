@@ -17,6 +17,7 @@ from activebroker.protocol.frame import decode
 from activebroker.protocol.messages import Bundle, Heard
 from activebroker.protocol.requests import Derive, ReportStatus, Subscribe
 from activebroker.simulation.checks.delivery import at_rest, bounds, forgotten
+from activebroker.simulation.durable.world import DurableWorld
 from activebroker.simulation.model.filters import Above, envelope_of
 from activebroker.simulation.model.machines import unanswered
 from predicate_extract import Predicate
@@ -223,3 +224,19 @@ def test_the_end_of_a_stream_is_acknowledged_without_delay():
     scene.close_supplier(source)
     scene.net.run_for(0.3)
     assert scene.net.env.now - began < 1.0 and not inlets.active
+
+
+def test_rows_of_filters_with_checkpoints_on_disk_take_the_short_cut(monkeypatch):
+    monkeypatch.setattr("scene_for_tests.World", DurableWorld)
+    scene = Scene(data=1, rejoining=True, restarts=True)
+    source = scene.supplier("east", "A")
+    sinks = [subscribe(scene, "atlanta", group) for group in range(8)]
+    scene.net.run_for(5.0)
+    passed = []
+    monkeypatch.setattr(scene.host("west").node.inlets, "_deliver", lambda *of: passed.append(of))
+    source.publish(*range(8))
+    scene.net.run_for(5.0)
+    assert not passed and [each.traces for each in sinks] == [[str(n)] for n in range(8)]
+    assert not scene.host("atlanta").node.plane.stages.folds
+    subscribers = scene.host("east").node.plane.outlets[source.outlet].subscribers
+    assert not any(each.retained for each in subscribers.values())
