@@ -36,7 +36,8 @@ class Fold:
         self.recovers, self._had = stage.checkpointer.recovers, stage.inbox.had
         self._received, self._inputs = stage.inlet.received, stage.checkpointer.inputs
         self._offsets, self._emitted = stage.outlet.offsets, stage.outlet.emitted
-        self._flow, self._supplier = -1, ""  # of the last rows
+        self._flow: int | None = None  # of the last rows; a message may name any number
+        self._supplier = ""
         self._members: tuple[Subscriber, ...] = ()
 
     def is_open(self, supplier: str = "") -> bool:

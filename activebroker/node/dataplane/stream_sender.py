@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from activebroker.core.limits import FLOW_CREDIT_BYTES, MAX_FLOWS_PER_MESSAGE
+from activebroker.core.names import member_of
 from activebroker.core.streams import supplier_in
 from activebroker.events.slices import SHORT, sizes_of
 from activebroker.filters.event_time.progress import is_progress
@@ -85,6 +86,8 @@ class StreamSender:
         # Messages, by target and number.
         self.unacknowledged: dict[tuple[str, int], Owed] = {}
         self.unpaid: dict[tuple[str, int], tuple[Origin, int]] = {}
+        # Consumed by an invited member, which could leave any number of them unacknowledged.
+        self._withheld: set[tuple[str, int]] = set()
         self.in_flight: dict[Origin, dict[str, int]] = {}  # bytes, by target
         # The origins of streams without credit, and who waits for that.
         self.congested: dict[Origin, list[Callable[[], None]]] = {}
@@ -154,9 +157,14 @@ class StreamSender:
         for number, excepted in body.received.items():
             if (message := self.unacknowledged.pop((peer, number), None)) is not None:
                 self._acknowledge(message, set(excepted))
+                if (peer, number) in self._withheld:
+                    self._withheld.remove((peer, number))
+                    self._credit(peer, number)
         for number in body.consumed:
-            if (paid := self.unpaid.pop((peer, number), None)) is not None:
-                self._charge(paid[0], peer, -paid[1])
+            if (peer, number) in self.unacknowledged and member_of(peer):
+                self._withheld.add((peer, number))
+            else:
+                self._credit(peer, number)
 
     def lost(self, peer: str) -> None:
         """A node is gone: each subscriber there owes its own acknowledgements."""
@@ -201,6 +209,10 @@ class StreamSender:
                 plane.touch(id)
         if then is not None:
             then()
+
+    def _credit(self, peer: str, number: int) -> None:
+        if (paid := self.unpaid.pop((peer, number), None)) is not None:
+            self._charge(paid[0], peer, -paid[1])
 
     def _charge(self, origin: Origin, target: str, nbytes: int) -> None:
         streams = self.in_flight.setdefault(origin, {})

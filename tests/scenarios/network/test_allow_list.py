@@ -20,7 +20,11 @@ from activebroker.protocol.flows import (
     FlowDropped,
     FlowEnded,
     FlowOpened,
+    FlowShared,
+    Share,
+    StreamAcknowledged,
     StreamEnded,
+    StreamHead,
     TypeAnnounced,
 )
 from activebroker.protocol.letters import LettersPosted
@@ -57,6 +61,7 @@ from activebroker.protocol.requests import (
 from activebroker.protocol.specs import Checkpoint, SavedOutput
 from activebroker.replication.messages import Install, Snapshot
 from activebroker.simulation.model.filters import ITEM, KEY, All, Count, Item, envelope_of
+from activebroker.simulation.model.machines import unanswered
 from derivation.protocol import Cancel, HandOver, InBlocks
 
 ALICE = "~alice:home"
@@ -114,10 +119,21 @@ class Setting(Scene):
         return [each.detail for each in self.ask("hub", ReadAudit()) if each.action == "refused"]
 
 
+def streamed(message, shares=None, head=None, **changes):
+    """The same events as a message of a shared stream."""
+    events = replace(message[0], stream=head or StreamHead(0, 1, 1, 1, True), **changes)
+    shares = [Share(len(events.to), True, [0], 1)] if shares is None else shares
+    return replace(events, shares=tuple(shares)), message[1]
+
+
 TYPE = TypeAnnounced(describe(ITEM))
 BREACHES = {
     "another's flow": lambda s: ("west", TYPE, s.events(s.ours, "east")),
     "another's name": lambda s: ("west", TYPE, s.events(s.theirs, "east")),
+    "a stream in another's flow": lambda s: ("west", TYPE, streamed(s.events(s.ours, "east"))),
+    "a stream in another's name": lambda s: ("west", TYPE, streamed(s.events(s.theirs, "east"))),
+    "joining": lambda s: ("east", FlowShared(s.flow(s.ours), s.ours.outlet, True)),
+    "leaving": lambda s: ("east", FlowShared(s.flow(s.ours), s.ours.outlet, False, 1 << 40)),
     "pickles": lambda s: ("west", s.events(s.theirs, "alice", ANY)),
     "another type": lambda s: ("west", s.events(s.theirs, "alice", JSON, {"n": 1})),
     "a type of pickles": lambda s: (
@@ -154,6 +170,81 @@ def test_a_breach_expels_its_sender_and_harms_nobody(breach):
     scene.net.run_for(1.0)
     assert [e.trace for batch in scene.sink.intake.batches for e in batch.contents()] == ["real"]
     assert not scene.sink.intake.ended
+
+
+@pytest.mark.parametrize(
+    ("rows", "short"), [([], 0), ([1], 0), ([0, 0], 0), (b"\x80", 0), ([0], 2)]
+)
+def test_malformed_rows_of_a_stream_end_only_the_subscription_that_they_are_for(rows, short):
+    scene = Setting()
+    other = scene.subscribe("west", "x")
+    shares = [Share(1, True, rows, 1, short)]
+    scene.says("west", TYPE, streamed(scene.events(scene.theirs, "alice"), shares))
+    scene.ours.publish(0)
+    scene.net.run_for(1.0)
+    assert scene.sink.intake.ended and (scene.sink.traces, other.traces) == ([], ["0"])
+    assert not (scene.dropped or unanswered(scene.host("west").node))
+
+
+def test_false_numbers_in_a_stream_harm_nobody():
+    scene, huge = Setting(), 1 << 40
+    own = scene.events(scene.theirs, "alice")
+    heads = [StreamHead(0, scene.ours.outlet, shares, huge, False) for shares in (0, 1, huge)]
+    shares = [], [Share(0, True, [0], 0)], [Share(huge, True, [0], huge)]
+    scene.says("west", TYPE, *(streamed(own, each, head) for each in shares for head in heads))
+    scene.says("west", streamed(own, to=()), streamed(own, to=((huge, scene.sink.inlet),)))
+    scene.says("east", *(FlowShared(huge, id, False, huge) for id in (scene.ours.outlet, huge)))
+    scene.ours.publish(0)
+    scene.net.run_for(1.0)
+    assert scene.sink.of("east") == ["0"] and not scene.sink.intake.ended
+    assert not (scene.dropped or unanswered(scene.host("west").node))
+
+
+def test_its_stream_does_not_reach_a_folded_filter_that_it_has_no_flow_to():
+    scene = Setting()
+    envelope = signed(envelope_of(Count), KEY, author="alice")
+    scene.ask(ALICE, Derive("x", "x.own", envelope, "consumer", ALICE))
+    inlet = scene.subscribe("atlanta", "x.own").inlet
+    (stage,) = scene.derived(scene.derive(All, "atlanta")).stages
+    scene.net.run_for(3.0)
+    (own,) = scene.directory.graph.into(inlet)
+    fold = scene.host("atlanta").node.plane.stages.fold(stage)
+    to = (own.id, inlet), (-1, stage), (1 << 40, stage)
+    scene.says(
+        "atlanta", TYPE, *(streamed(scene.events(scene.theirs, e), to=to) for e in ("", "east"))
+    )
+    assert not (fold.inlet.received or fold.outlet.offsets)
+
+
+def unanswering(scene, host, monkeypatch):
+    """East's sender, with a message for a host that answers none."""
+    for _ in range(4):
+        scene.subscribe(host, "x")
+    monkeypatch.setattr(scene.host(host).node.inlets.streams, "flush", lambda: None)
+    scene.ours.publish(0)
+    scene.net.run_for(1.0)
+    sender = scene.host("east").node.outlets.streams
+    ((_, number),) = sender.unpaid
+    return sender, number
+
+
+def test_it_answers_no_message_of_anothers_stream(monkeypatch):
+    scene = Setting()
+    sender, number = unanswering(scene, "west", monkeypatch)
+    scene.says("east", StreamAcknowledged({number: [], -1: [-1]}, [number, -1]))
+    assert [*sender.unacknowledged] == [*sender.unpaid] == [("west", number)]
+    assert not scene.dropped
+
+
+def test_credit_bounds_the_messages_that_it_leaves_unacknowledged(monkeypatch):
+    scene = Setting()
+    sender, number = unanswering(scene, ALICE, monkeypatch)
+    scene.says("east", StreamAcknowledged({}, [number, number]))
+    assert sender.in_flight
+    scene.says("east", StreamAcknowledged({number: [scene.flow(scene.ours)]}, []))
+    assert not (sender.in_flight or unanswered(scene.host("east").node))
+    scene.says("east", StreamAcknowledged({number: []}, [number]))
+    assert not (sender.in_flight or scene.dropped)
 
 
 def test_its_word_expels_no_other_process():
