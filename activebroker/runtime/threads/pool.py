@@ -48,7 +48,8 @@ class Strand:
     def begin_round(self) -> Round:
         """Queue a round on this strand's thread. The caller holds the pool's lock until it has
         added all calls."""
-        self.thread.tasks.append((self, calls := deque()))
+        calls: Round = deque()
+        self.thread.tasks.append((self, calls))
         self.thread.wake()
         return calls
 
