@@ -187,6 +187,7 @@ class Node(Components):
         Raises ProtocolError for a frame that cannot be decoded, and for a message that its sender
         may not send; that message has changed nothing.
         """
+        self.plane.catch_up()
         self.context.now = now
         match input:
             case FrameArrived():
@@ -245,6 +246,7 @@ class Node(Components):
                 assert_never(input)
         self._settle()
         if self.guard.holds_back:
+            self.plane.catch_up()
             self.guard.release(self._settle)
             self._settle()
         effects = [*self.context.effects, *self.peers.flush(now)]
@@ -337,6 +339,8 @@ class Node(Components):
         """
         plane = self.plane
         while True:
+            if plane.deferred and (plane.under_way or plane.facts or plane.touched or self._local):
+                plane.catch_up()
             if plane.under_way:
                 item = plane.under_way.popleft()
                 if isinstance(item, Arrival):

@@ -64,7 +64,7 @@ class Switches:
                 done(self._end(commit), None)
             case AdmitSupplier(id, supplier):
                 if (inlet := self._plane.inlets.get(id)) is not None:
-                    inlet.absent.discard(supplier)
+                    inlet.absent -= {supplier}
                 done(True, None)
 
     def go_on(self) -> None:
@@ -98,7 +98,7 @@ class Switches:
         ):
             return False
         self._inlets.open(InletOpened(switch.new, channel=channel))
-        plane.inlets[switch.new].absent.update(absent)
+        plane.inlets[switch.new].absent |= set(absent)
         self._switch, self._ready = switch, False
         for inlet in self._both(switch):
             inlet.switch = switch

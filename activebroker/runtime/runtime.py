@@ -275,8 +275,7 @@ class Runtime:
 
     def without_credit(self, inlet: int) -> list[int]:
         """The flows of a subscription that bring nothing more until it is read."""
-        known = self._node.plane.inlets.get(inlet)
-        flows = [] if known is None else list(known.flows.values())
+        flows = [*known.flows.values()] if (known := self._node.plane.inlets.get(inlet)) else []
         return [each.id for each in flows if each.unpaid + each.consumed >= each.window]
 
     def why_held(self, buffer: PublishBuffer) -> str:
@@ -474,6 +473,7 @@ class Runtime:
         outlet = None if self._node.orphaned else self._node.plane.outlets.get(id)
         for input in self._supplies.take(id, outlet):
             self._handle(input)
+            self._node.plane.catch_up()
 
     def _patience(self) -> float | None:
         """How long to wait for frames, in seconds; None: until something comes."""

@@ -28,6 +28,11 @@ class CallbackTask:
     While the callback keeps up, a few rows of a batch skip its queue; see `Handout`.
     """
 
+    __slots__ = (
+        *("_queue", "_callback", "_timeout", "_close", "_strand", "_due", "_rests", "_accepted"),
+        *("_finished", "_most_calls", "_most_rows", "_thread", "_over", "_ended", "_failure"),
+    )
+
     def __init__(
         self,
         events: EventQueue,

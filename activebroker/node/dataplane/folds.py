@@ -6,10 +6,9 @@ stage comes back when it is looked up, so no other part of the node knows about 
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator, Mapping
 
-from activebroker.matching import COUNTED, EVERYTHING, Chunk
+from activebroker.matching import EVERYTHING, Chunk
 from activebroker.node.dataplane.flow.subscribers import Subscriber
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.protocol.specs import Offset
@@ -45,18 +44,17 @@ class Fold:
         subscribers = self.outlet.subscribers.data.values()
         return supplier not in self._had and all(_is_plain(each, supplier) for each in subscribers)
 
-    def take(
-        self, flow: int, chunk: Chunk, upto: Offset, events: int, nbytes: int
-    ) -> tuple[Subscriber, ...] | None:
-        """Count rows that the predicate has decided, and return who has to get them. None if they
-        need the stage: then nothing has changed."""
-        if upto[1] >= COUNTED:
-            return None
-        if flow != self._flow or chunk.batch.supplier != self._supplier:
-            if not (self.inlet.takes_at_once(flow, chunk) and self.is_open(chunk.batch.supplier)):
+    def members(self, flow: int, supplier: str, chunk: Chunk) -> tuple[Subscriber, ...] | None:
+        """Who gets rows of a flow that the predicate has decided. None if they need the stage."""
+        if flow != self._flow or supplier != self._supplier:
+            if not (self.inlet.takes_at_once(flow, chunk) and self.is_open(supplier)):
                 return None
-            self._flow, self._supplier = flow, sys.intern(chunk.batch.supplier)
+            self._flow, self._supplier = flow, supplier
             self._members = tuple(self.outlet.subscribers.data.values())
+        return self._members
+
+    def count(self, upto: Offset, events: int, nbytes: int) -> None:
+        """Rows have gone to the last `members`."""
         supplier, totals, flows = self._supplier, self.counters.totals, len(self._members)
         self._received[supplier] = self._inputs[supplier] = self._offsets[supplier] = upto
         self.counters.took(events)
@@ -67,7 +65,6 @@ class Fold:
         totals.offered_bytes += nbytes * flows
         totals.sent_events += events * flows
         totals.sent_bytes += nbytes * flows
-        return self._members
 
     def unfold(self, stage: Stage | None) -> Stage:
         if stage is None:

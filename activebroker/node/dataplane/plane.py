@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from msgspec import Struct
@@ -101,6 +102,15 @@ class Plane:
         self.under_way: deque[Body | Arrival | SharedArrival] = deque()  # within this node
         self.facts: deque[Fact] = deque()  # for other parts of this node
         self.touched: dict[int, None] = {}  # outlets and stages that may be able to continue
+        self.deferred: Callable[[], None] | None = None  # see `catch_up`
+
+    def catch_up(self) -> None:
+        """Count the rows of a published batch that shared streams have taken. That costs as much
+        as to route them, so the driver calls this once they are sent. The node does so before any
+        other work."""
+        if (count := self.deferred) is not None:
+            self.deferred = None
+            count()
 
     def touch(self, id: int) -> None:
         """The outlet and the stage with this id may be able to continue, or may have ended."""

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from activebroker.core.limits import FLOW_CREDIT_BYTES
-from activebroker.matching import Chunk
+from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane import folds
 from activebroker.node.dataplane.flow.inlet import InFlow
 from activebroker.node.dataplane.flow.outlet import Outlet
@@ -142,7 +142,7 @@ class StreamReceiver:
         inlets, stages, left = self._plane.inlets, self._plane.stages, {}
         supplier, shares, count = sys.intern(events.supplier), events.shares, receipt.head.shares
         effect = DeliverShared(ticket, self._context.registry.renew(whole.batch), [], [])
-        drafts, end = Drafts(whole), whole.upto
+        drafts, end, has_stages = Drafts(whole), whole.upto, bool(stages)
         for key, number in to.items():
             if number is None or number >= count:
                 left[key] = number
@@ -150,14 +150,15 @@ class StreamReceiver:
             (flow_id, id), share = key, shares[number]
             rows, upto = share.rows, (end[0], end[1] - share.short) if share.short else end
             assert isinstance(rows, list)
-            if (fold := stages.folds.get(id)) or id in stages.built:
+            if has_stages and ((fold := stages.folds.get(id)) or id in stages.built):
                 fold = (fold or stages.fold(id)) if share.certain else None
-                members = fold.take(flow_id, whole, upto, len(rows), share.nbytes) if fold else None
-                if fold is None or members is None:
+                members = fold.members(flow_id, supplier, whole) if fold else None
+                if fold is None or members is None or upto[1] >= COUNTED:
                     left[key] = number
                     continue
                 for member in members:
                     drafts.add(member, rows, True, upto, share.nbytes)
+                drafts.passed.append((fold, None, upto, len(rows), share.nbytes))
                 receipt.passed.append((flow_id, fold.outlet, upto))
             elif (
                 (inlet := inlets.get(id))
@@ -172,6 +173,7 @@ class StreamReceiver:
                     effect.uncertain.append(id)
             else:
                 left[key] = number
+        drafts.count()
         if effect.inlets:
             receipt.holds += 1
             self._context.effects.append(effect)

@@ -17,15 +17,16 @@ from activebroker.core.names import member_of
 from activebroker.core.streams import supplier_in
 from activebroker.events.slices import SHORT, sizes_of
 from activebroker.filters.event_time.progress import is_progress
-from activebroker.matching import Chunk, Wanted
+from activebroker.matching import COUNTED, Chunk, Wanted
 from activebroker.node.dataplane.flow.excerpt import Excerpt, compact
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.shared_batch import To
 from activebroker.node.dataplane.flow.subscribers import OutFlow, Subscriber
+from activebroker.node.dataplane.folds import Fold
 from activebroker.node.dataplane.plane import Plane
 from activebroker.protocol.flows import Share, StreamAcknowledged, StreamHead
 from activebroker.protocol.numbered import is_numbered
-from activebroker.protocol.specs import FlowSpec, Offset
+from activebroker.protocol.specs import Offset
 
 MIN_MEMBERS = 4  # subscribers of an outlet that has shared streams
 SHARE_BYTES = 64 << 10  # of a selection; a larger one is paced by the credit of its own flow
@@ -40,6 +41,7 @@ class Draft:
 
     target: str
     to: list[To] = field(default_factory=list)
+    members: list[Subscriber] = field(default_factory=list)  # of these flows
     shares: list[Share] = field(default_factory=list)
     owed: list[tuple[OutFlow, Offset]] = field(default_factory=list)  # acknowledgements
 
@@ -50,25 +52,43 @@ class Drafts:
     def __init__(self, chunk: Chunk) -> None:
         self.chunk, self.supplier = chunk, sys.intern(chunk.batch.supplier)
         self.all: list[Draft] = []
+        # The filters that rows go past; each with its subscriber, if its input begins at this node.
+        self.passed: list[tuple[Fold, Subscriber | None, Offset, int, int]] = []
         self._open: dict[str, Draft] = {}
+        self._end = chunk.upto[1]
 
     def add(
         self, member: Subscriber, rows: list[int], certain: bool, upto: Offset, nbytes: int
     ) -> None:
-        assert member.flow is not None
-        member.count(self.supplier, upto, len(rows), nbytes)
         flow = member.flow
+        assert flow is not None
         draft = self._open.get(flow.target)
         if draft is None or len(draft.to) == MAX_FLOWS_PER_MESSAGE:
             draft = self._open[flow.target] = Draft(flow.target)
             self.all.append(draft)
         draft.to.append(flow.to)
+        draft.members.append(member)
         if (shares := draft.shares) and shares[-1].rows is rows and shares[-1].certain == certain:
             shares[-1].flows += 1
         else:
-            shares.append(Share(1, certain, rows, nbytes, self.chunk.upto[1] - upto[1]))
-        if member.tracks or member.retains:
-            draft.owed.append((flow, upto))
+            shares.append(Share(1, certain, rows, nbytes, self._end - upto[1]))
+
+    def count(self) -> None:
+        """Bring the offsets and counters of the filters and members up to date."""
+        supplier, end = self.supplier, self.chunk.upto
+        for fold, feed, upto, events, nbytes in self.passed:
+            fold.count(upto, events, nbytes)
+            if feed is not None:
+                feed.count(supplier, upto, events, nbytes)
+        for draft in self.all:
+            shares = draft.shares
+            if len(shares) < len(draft.members):
+                shares = [share for share in shares for _ in range(share.flows)]
+            for member, share in zip(draft.members, shares, strict=True):
+                upto = (end[0], end[1] - share.short) if share.short else end
+                member.count(supplier, upto, len(share.rows), share.nbytes)
+                if (member.tracks or member.retains) and member.flow is not None:
+                    draft.owed.append((member.flow, upto))
 
 
 Ship = Callable[[Outlet | None, Chunk, Draft, StreamHead], None]
@@ -97,27 +117,30 @@ class StreamSender:
         batch, upto, subscribers = chunk.batch, chunk.upto, outlet.subscribers.data
         if len(subscribers) < MIN_MEMBERS or not is_shareable(chunk):
             return wanted
-        short: list[Wanted] = []
-        left: list[Wanted] = []
-        for each in wanted:
-            (short if len(each.rows) <= SHORT and each.decided else left).append(each)
+        short = [each for each in wanted if each.decided and len(each.rows) <= SHORT]
         if not short:
             return wanted
-        selections = [e.rows if isinstance(e.rows, list) else [*map(int, e.rows)] for e in short]
-        seqs = batch.seqs.tolist() if outlet.is_source else None
-        drafts, supplier, here = Drafts(chunk), batch.supplier, self._plane.context.here
+        left = [each for each in wanted if not each.decided or len(each.rows) > SHORT]
+        selections = [e.rows if type(e.rows) is list else [*map(int, e.rows)] for e in short]
+        sizes, seqs = sizes_of(batch, selections), batch.seqs.tolist() if outlet.is_source else None
+        drafts, plane = Drafts(chunk), self._plane
+        supplier, add, folds = drafts.supplier, drafts.add, plane.stages.folds
+        # Items that are under way within this node may be earlier ones for a filter.
+        here = None if plane.under_way or upto[1] >= COUNTED else sys.intern(plane.context.here)
         retained: list[Excerpt] = []
+        others: list[str] = []
         events = total = 0
-        for each, rows, nbytes in zip(short, selections, sizes_of(batch, selections), strict=True):
+        for each, rows, nbytes in zip(short, selections, sizes, strict=True):
             if seqs is not None:  # see `Outlet._send_to`
                 upto = upto[0], seqs[rows[-1]] + 1
-            others, certain = [], each.certain
+            certain, count = each.certain, len(rows)
             for name in each.names:
                 member = subscribers[name]
                 if (flow := member.open_flow(supplier)) is None or nbytes > SHARE_BYTES:
                     others.append(name)
-                elif flow.shared and (certain or not flow.feeds_stage):
-                    drafts.add(member, rows, certain, upto, nbytes)
+                    continue
+                if flow.shared and (certain or not flow.feeds_stage):
+                    add(member, rows, certain, upto, nbytes)
                     if member.retains:
                         retained.append(Excerpt(chunk, rows, certain, upto, nbytes))
                         outlet.keep(member, supplier, retained[-1])
@@ -125,17 +148,27 @@ class StreamSender:
                     certain
                     and flow.target == here
                     and not member.retains
-                    and self._pass_beside(flow.spec, drafts, rows, upto, nbytes)
+                    and (fold := folds.get(flow.to[1]) or plane.stages.fold(flow.to[1]))
+                    and not fold.recovers
+                    and (below := fold.members(flow.to[0], supplier, chunk)) is not None
                 ):
-                    member.count(supplier, upto, len(rows), nbytes)
+                    drafts.passed.append((fold, member, upto, count, nbytes))
+                    for subscriber in below:
+                        add(subscriber, rows, True, upto, nbytes)
                 else:
                     others.append(name)
-            served = len(each.names) - len(others)
-            events, total = events + len(rows) * served, total + nbytes * served
+                    continue
+                events += count
+                total += nbytes
             if others:
                 left.append(Wanted(each.interest, others, each.rows, certain))
+                others = []
         outlet.count_sent(events, total)
         compact(retained)
+        if outlet.supplier is not None and outlet.only_passes_on:
+            plane.deferred = drafts.count
+        else:
+            drafts.count()
         self.send(("", outlet.id), drafts, bool(retained) or outlet.tracks)
         return left
 
@@ -174,21 +207,6 @@ class StreamSender:
             if target == peer
         }
         self.answered(peer, StreamAcknowledged(excepted, [number for _, number in self.unpaid]))
-
-    def _pass_beside(
-        self, spec: FlowSpec, drafts: Drafts, rows: list[int], upto: Offset, nbytes: int
-    ) -> bool:
-        """Give rows to the subscribers of a filter at this node, if it can be folded."""
-        stages = self._plane.stages
-        if self._plane.under_way:  # it may have earlier items for the filter
-            return False
-        fold = stages.folds.get(spec.inlet) or stages.fold(spec.inlet)
-        if fold is None or fold.recovers:
-            return False
-        members = fold.take(spec.id, drafts.chunk, upto, len(rows), nbytes)
-        for member in members or ():
-            drafts.add(member, rows, True, upto, nbytes)
-        return members is not None
 
     def _acknowledge(self, message: Owed, excepted: set[int]) -> None:
         (supplier, owed, then), plane = message, self._plane

@@ -193,6 +193,7 @@ class Host:
                 self._failed(effect)
             else:
                 _PERFORM[type(effect)](self, effect)
+        self.node.plane.catch_up()
         world.watch(self)
 
     def frame_arrived(self, source: str, frame: tuple[bytes, Any], input: FrameArrived) -> None:

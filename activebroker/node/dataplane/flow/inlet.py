@@ -13,6 +13,7 @@ import math
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import reduce
+from typing import Any
 
 from activebroker.core.errors import Cause, Unreachable, flatten
 from activebroker.core.limits import FLOW_CREDIT_BYTES
@@ -35,6 +36,7 @@ LOST = flatten(
 
 Item = Chunk | StreamEnded | Mark | FlowEnded
 _COUNTED = Chunk, StreamEnded  # the items that have offsets
+_EMPTY: frozenset[Any] = frozenset()  # shared, so that it stays in the CPU's cache
 
 
 @dataclass(slots=True)
@@ -44,7 +46,7 @@ class InFlow(Window):
     id: int
     source: str  # node
     outlet: int
-    after: set[int]  # the flows whose end it still waits for
+    after: frozenset[int]  # the flows whose end it still waits for
     supplier: str | None = None  # None if it comes from a filter
     recovers: bool = False  # it comes from a filter that is replaced if it is lost
     repeats: bool = False  # some of its events may be here already
@@ -88,7 +90,7 @@ class Inlet:
         self.consumed = 0  # bytes, since flows were last given an advance at this time:
         self.advanced_at = 0.0
         self.switch: Switch | None = None  # of its subscription, under way
-        self.absent: set[str] = set()  # suppliers that were lost before its subscription switched
+        self.absent: frozenset[str] = _EMPTY  # suppliers lost before its subscription switched
         self.broken: list[InFlow] = []  # until `take_broken`
         self.dropped: list[tuple[InFlow, int]] = []  # until `take_dropped`
         self._ended: set[int] = set()  # flows, for those that follow them and open later
@@ -154,7 +156,7 @@ class Inlet:
         over = flow in self._ended or flow in self._lost or outlet in self._released
         if flow not in self.flows and not over:
             self.flows[flow] = InFlow(
-                flow, source, outlet, set(), supplier, recovers=recovers, begun=False
+                flow, source, outlet, _EMPTY, supplier, recovers=recovers, begun=False
             )
 
     def opened(
@@ -181,14 +183,14 @@ class Inlet:
         if subscriber:
             self.sources[outlet] = source, subscriber
             self.leaving.pop(outlet, None)
-        flow = self.flows[flow_id] = InFlow(flow_id, source, outlet, set(), supplier, recovers)
+        flow = self.flows[flow_id] = InFlow(flow_id, source, outlet, _EMPTY, supplier, recovers)
         flow.window, flow.elastic = window, elastic
         self.direct |= supplier is not None
         for earlier in after:
             if earlier in self._lost:
                 self._break(flow)
             elif earlier not in self._ended:
-                flow.after.add(earlier)
+                flow.after |= {earlier}
         flow.start = begins, began
         # A relay does not know where the stream began for a subscriber that was handed over to it.
         # The flow that it follows does, and may open later.
@@ -204,7 +206,7 @@ class Inlet:
     def takes_at_once(self, flow_id: int, chunk: Chunk) -> InFlow | None:
         """The flow, if any rows of a chunk would pass. That is not known of a numbered one."""
         flow = self.flows.get(flow_id)
-        if flow is None or flow.after or flow.held or not flow.begun:
+        if flow is None or flow.after or not flow.begun:
             return None
         if flow.repeats:
             had = self.received.get(chunk.batch.supplier, NOWHERE)
@@ -394,7 +396,7 @@ class Inlet:
         self._ended.add(ended)
         for flow in list(self.flows.values()):
             if ended in flow.after:
-                flow.after.discard(ended)
+                flow.after -= {ended}
                 if not flow.after:
                     self._start(flow)
                     held, flow.held = flow.held, []

@@ -218,7 +218,9 @@ def rows_of(share: Share, count: int) -> list[int] | Ints:
 def check_stream(head: Events, count: int) -> None:
     """Raise ProtocolError unless the shares of a stream are lists of some of `count` rows."""
     for share in head.shares[: head.stream.shares] if head.stream else ():
-        if rows_of(share, count) is not share.rows or share.short > head.upto[1]:
+        rows = share.rows
+        is_one = type(rows) is list and len(rows) == 1 and rows[0] < count
+        if not (is_one or rows_of(share, count) is rows) or share.short > head.upto[1]:
             raise ProtocolError("rows that no shared stream has.")
 
 
