@@ -58,7 +58,7 @@ class Subscription(Closeable, Bound, Generic[T_co]):
         callback: Callable[[Event], object] | None,
         timeout: float | None,
     ) -> None:
-        self.timeout = timeout
+        events.timeout = timeout
         self.errors = FailureLog()
         self._membership = membership
         self._inlet = events.inlet  # the first one
@@ -66,11 +66,16 @@ class Subscription(Closeable, Bound, Generic[T_co]):
         self._queue = events
         self._queue.unreadable = self._lost
         self._closed = False
-        self._calling = (
-            None
-            if callback is None
-            else CallbackTask(events, callback, lambda: self.timeout, self.close)
-        )
+        self._calling = None if callback is None else CallbackTask(events, callback, self.close)
+
+    @property
+    def timeout(self) -> float | None:
+        """The longest wait for the next event, in seconds. It can be set."""
+        return self._queue.timeout
+
+    @timeout.setter
+    def timeout(self, seconds: float | None) -> None:
+        self._queue.timeout = seconds
 
     @property
     def channel(self) -> str:

@@ -122,6 +122,10 @@ class Index(Generic[K]):
         if batch.type.untyped:
             return self._of_objects(batch, Objects(batch, shared))
         if self._prefers_tree(batch) and (lists := lists_of(batch, self._reads)) is not None:
+            by = self.tree.owners
+            short = by.rows(lists[by.field]) if by is not None and by.field in lists else None
+            if short is not None:
+                return short, self._of_always(batch)
             return self._of_objects(batch, Objects(batch, lists=lists))
         true, maybe, unknown = self.table.match(Columns(batch))
         owners, keys = true >> 32, self.table.keys

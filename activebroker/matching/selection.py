@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from typing import Any
 
 import numpy as np
 from msgspec import Struct
@@ -101,16 +102,18 @@ class Wanted(Struct, gc=False):
     rows: Rows  # a list, if they are `SHORT`
     certain: bool
     decided: bool = True  # all of these rows are sent; else the interest has more to ask
+    group: _Group | None = None
 
 
 class _Group:
     """The subscribers with one interest."""
 
-    __slots__ = ("certain", "decided", "interest", "names")
+    __slots__ = ("certain", "decided", "interest", "memo", "names")
 
     def __init__(self, interest: Interest) -> None:
         self.interest, self.certain = interest, interest.certain
         self.names: dict[str, None] = {}
+        self.memo: Any = None  # for the caller, until one of these subscribers changes
         asks_more = interest.tracked or interest.keys or interest.onward != EVERYTHING.onward
         self.decided = interest.predicate is not None and not asks_more
 
@@ -131,6 +134,7 @@ class Audience:
             self._index.add(group, _sufficient(interest))
             if interest.assumes:
                 self._assuming.setdefault(interest.assumes, {})[group] = None
+        group.memo = None
         if name not in group.names:
             self.remove(name)
             self._by_name[name], group.names[name] = group, None
@@ -138,6 +142,7 @@ class Audience:
     def remove(self, name: str) -> None:
         if (group := self._by_name.pop(name, None)) is not None:
             del group.names[name]
+            group.memo = None
             if not group.names:
                 del self._groups[group.interest]
                 self._index.remove(group)
@@ -160,7 +165,7 @@ class Audience:
             sure = chunk.certain if group.interest == EVERYTHING else each.certain and group.certain
             wanted.append(Wanted(group.interest, group.names, rows, sure and typed, group.decided))
         return wanted + [
-            Wanted(group.interest, group.names, rows, group.certain and typed, group.decided)
+            Wanted(group.interest, group.names, rows, group.certain and typed, group.decided, group)
             for group, rows in short.items()
         ]
 

@@ -3,12 +3,12 @@ constants. That is so where each subscriber has its symbol, device or tenant."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Mapping
-from typing import TypeVar
+from collections.abc import Callable, Hashable, Iterable, Mapping
+from typing import Any, TypeVar
 
-from activebroker.matching.nodes import Node, function_of
+from activebroker.matching.nodes import Fork, Node, function_of
 from activebroker.matching.witnesses import How
-from predicate_extract import And, Compare, Const, Predicate, Term
+from predicate_extract import And, Compare, Const, Field, Predicate, Term
 from predicate_extract.backends.compiled import HASHED, Source
 
 K = TypeVar("K", bound=Hashable)
@@ -25,14 +25,56 @@ except Exception: pass
 return {walk}(c, h)"""
 
 
+class Owners(dict[object, K | None]):
+    """By topic, the one predicate that is true for it, or None if all are false. Raises KeyError
+    for any other topic."""
+
+    def __init__(self, field: Any, filed: Mapping[Any, Node[K]]) -> None:
+        self.field, self._filed = field, filed
+
+    def __missing__(self, topic: object) -> K | None:
+        if type(topic) not in HASHED:
+            raise KeyError(topic)
+        if (node := self._filed.get(topic)) is None:
+            return None
+        if node.probes is not None or node.maybe or len(node.true) != 1:
+            raise KeyError(topic)
+        (self[topic],) = node.true
+        return self[topic]
+
+    def rows(self, topics: Iterable[object]) -> dict[K, list[int]] | None:
+        """The rows of each predicate, for a column of plain values. None if the tree is needed."""
+        found: dict[Any, list[int]] = {}
+        try:
+            for row, key in enumerate(map(self.__getitem__, topics)):
+                found.setdefault(key, []).append(row)
+        except KeyError:
+            return None
+        found.pop(None, None)
+        return found
+
+
+def owners_of(root: Node[K]) -> Owners[K] | None:
+    """None unless the topic is an attribute of the content."""
+    if (fork := _only_fork(root)) and isinstance(term := fork[0].term, Field):
+        is_plain = len(term.path) == 1 and term == Field(term.path)
+        return Owners(term.path[0], fork[1].filed) if is_plain else None
+    return None
+
+
+def _only_fork(root: Node[K]) -> Fork[K] | None:
+    if root.true or root.maybe or root.probes is None or len(root.probes.forks) > 1:
+        return None
+    (fork,) = root.probes.forks
+    return fork if fork[0].how is How.EQUAL else None
+
+
 def by_topic(root: Node[K], predicates: Mapping[K, Predicate], walk: Find[K]) -> Find[K]:
     """What `walk` does, until the tree changes. The answer for a topic is kept, if it depends on
     one more predicate at most. All else, and all that raises, is left to `walk`."""
-    if root.true or root.maybe or root.probes is None or len(root.probes.forks) > 1:
+    if (fork := _only_fork(root)) is None:
         return walk
-    ((probe, lookup),) = root.probes.forks
-    if probe.how is not How.EQUAL:
-        return walk
+    probe, lookup = fork
     decided: dict[object, dict[K, bool]] = {}
     open: dict[object, tuple[Callable[..., bool], dict[K, bool]]] = {}
 

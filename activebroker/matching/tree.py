@@ -17,7 +17,7 @@ from typing import Generic, TypeVar
 
 from activebroker.matching.layouts import Layout, Unsettled, settled
 from activebroker.matching.nodes import Fork, Found, Node, Probes, below, function_of
-from activebroker.matching.topics import Find, by_topic
+from activebroker.matching.topics import Find, Owners, by_topic, owners_of
 from activebroker.matching.witnesses import GUARDS, How, Path, Probe, Step, paths
 from predicate_extract import Field, Predicate
 
@@ -58,6 +58,11 @@ class Tree(Generic[K]):
         see `compiled` for the header. This function is valid until the next change."""
         return by_topic(self._root, self._predicates, self._walk)
 
+    @cached_property
+    def owners(self) -> Owners[K] | None:
+        """A shorter way than `find` for a column, until the next change."""
+        return owners_of(self._root)
+
     def _walk(self, content: object, header: object = None) -> Found[K]:
         root, known = self._root, None
         if type(content) is dict and len(content) <= MOST_KEYS:
@@ -86,6 +91,7 @@ class Tree(Generic[K]):
 
     def _changed(self) -> None:
         vars(self).pop("find", None)
+        vars(self).pop("owners", None)
         self._shortcuts.clear()
         self._seen.clear()
 

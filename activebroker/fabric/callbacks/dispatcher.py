@@ -22,14 +22,13 @@ MOST_CALLS = 4  # that a callback may have outside its queue, where credit does 
 class CallbackTask:
     """Takes events as they come, on a thread that other callbacks and filters share.
 
-    `timeout` returns how long to wait for the next event; `close` is called when the callback
-    raises.
+    `close` is called when the callback raises.
 
     While the callback keeps up, a few rows of a batch skip its queue; see `Handout`.
     """
 
     __slots__ = (
-        *("_queue", "_callback", "_timeout", "_close", "_strand", "_due", "_rests", "_accepted"),
+        *("_queue", "_callback", "_close", "_strand", "_due", "_rests", "_accepted"),
         *("_finished", "_most_calls", "_most_rows", "_thread", "_over", "_ended", "_failure"),
     )
 
@@ -37,12 +36,10 @@ class CallbackTask:
         self,
         events: EventQueue,
         callback: Callable[[Event], object],
-        timeout: Callable[[], float | None],
         close: Callable[[], None],
     ) -> None:
         self._queue = events
         self._callback = callback
-        self._timeout = timeout
         self._close = close
         self._strand = POOL.strand()
         self._due = False
@@ -108,7 +105,7 @@ class CallbackTask:
                 if (result := self._callback(event)) is not None and inspect.isawaitable(result):
                     raise unawaited(self._callback, result)
             self._finished += 1
-            if self._timeout() is not None:
+            if self._queue.timeout is not None:
                 self._attend()  # to wait that long
         except BaseException as failure:
             channel = self._queue.channel
@@ -125,7 +122,7 @@ class CallbackTask:
         """Call the callback for the events of a batch; return whether the stream has ended."""
         self._rests = False
         self._due = False
-        queue, callback, timeout = self._queue, self._callback, self._timeout()
+        queue, callback, timeout = self._queue, self._callback, self._queue.timeout
         # Events are built just before their calls. If those of all subscriptions waited as objects,
         # they would grow old together, and the garbage collector would take half of the time.
         fetched = queue.fetch()

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from activebroker.matching import EVERYTHING, Chunk
-from activebroker.node.dataplane.flow.subscribers import Subscriber
+from activebroker.node.dataplane.flow.subscribers import OutFlow, Subscriber
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.protocol.specs import Offset
 
@@ -25,7 +25,7 @@ class Fold:
     """
 
     __slots__ = (
-        *("spec", "inlet", "outlet", "counters", "checkpointer", "recovers"),
+        *("spec", "inlet", "outlet", "counters", "checkpointer", "recovers", "routed"),
         *("_had", "_flow", "_supplier", "_members", "_received", "_inputs", "_offsets", "_emitted"),
     )
 
@@ -38,6 +38,7 @@ class Fold:
         self._flow: int | None = None  # of the last rows; a message may name any number
         self._supplier = ""
         self._members: tuple[Subscriber, ...] = ()
+        self.routed: dict[int, OutFlow] = {}  # the flows into it that have a `Route`
 
     def is_open(self, supplier: str = "") -> bool:
         """Whether shared streams can take a supplier's rows to all of its subscribers."""
@@ -53,9 +54,9 @@ class Fold:
             self._members = tuple(self.outlet.subscribers.data.values())
         return self._members
 
-    def count(self, upto: Offset, events: int, nbytes: int) -> None:
-        """Rows have gone to the last `members`."""
-        supplier, totals, flows = self._supplier, self.counters.totals, len(self._members)
+    def count(self, supplier: str, upto: Offset, events: int, nbytes: int) -> None:
+        """Rows have gone to its `members`."""
+        totals, flows = self.counters.totals, len(self._members)
         self._received[supplier] = self._inputs[supplier] = self._offsets[supplier] = upto
         self.counters.took(events)
         self._emitted.events += events
@@ -67,6 +68,8 @@ class Fold:
         totals.sent_bytes += nbytes * flows
 
     def unfold(self, stage: Stage | None) -> Stage:
+        for flow in self.routed.values():
+            flow.reroute()
         if stage is None:
             stage = Stage(self.spec, self.inlet, self.outlet, self.checkpointer)
             stage.counters, stage.inbox.had, stage.marks.gated = self.counters, self._had, False

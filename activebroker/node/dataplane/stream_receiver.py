@@ -158,7 +158,7 @@ class StreamReceiver:
                     continue
                 for member in members:
                     drafts.add(member, rows, True, upto, share.nbytes)
-                drafts.passed.append((fold, None, upto, len(rows), share.nbytes))
+                drafts.passed.append(((fold, None), upto, len(rows), share.nbytes))
                 receipt.passed.append((flow_id, fold.outlet, upto))
             elif (
                 (inlet := inlets.get(id))

@@ -11,6 +11,7 @@ import itertools
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import Any, cast
 
 from activebroker.core.limits import FLOW_CREDIT_BYTES, MAX_FLOWS_PER_MESSAGE
 from activebroker.core.names import member_of
@@ -21,7 +22,7 @@ from activebroker.matching import COUNTED, Chunk, Wanted
 from activebroker.node.dataplane.flow.excerpt import Excerpt, compact
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.shared_batch import To
-from activebroker.node.dataplane.flow.subscribers import OutFlow, Subscriber
+from activebroker.node.dataplane.flow.subscribers import OutFlow, Route, Subscriber
 from activebroker.node.dataplane.folds import Fold
 from activebroker.node.dataplane.plane import Plane
 from activebroker.protocol.flows import Share, StreamAcknowledged, StreamHead
@@ -53,7 +54,7 @@ class Drafts:
         self.chunk, self.supplier = chunk, sys.intern(chunk.batch.supplier)
         self.all: list[Draft] = []
         # The filters that rows go past; each with its subscriber, if its input begins at this node.
-        self.passed: list[tuple[Fold, Subscriber | None, Offset, int, int]] = []
+        self.passed: list[tuple[tuple[Fold, Subscriber | None], Offset, int, int]] = []
         self._open: dict[str, Draft] = {}
         self._end = chunk.upto[1]
 
@@ -64,8 +65,7 @@ class Drafts:
         assert flow is not None
         draft = self._open.get(flow.target)
         if draft is None or len(draft.to) == MAX_FLOWS_PER_MESSAGE:
-            draft = self._open[flow.target] = Draft(flow.target)
-            self.all.append(draft)
+            draft = self._begin(flow.target)
         draft.to.append(flow.to)
         draft.members.append(member)
         if (shares := draft.shares) and shares[-1].rows is rows and shares[-1].certain == certain:
@@ -73,11 +73,35 @@ class Drafts:
         else:
             shares.append(Share(1, certain, rows, nbytes, self._end - upto[1]))
 
+    def follow_routes(self, wanted: list[Wanted], sizes: list[int]) -> list[tuple[Wanted, int]]:
+        """Add the selections that have a `Route`, and return the others with their sizes."""
+        others, upto, drafts, passed = [], self.chunk.upto, self._open, self.passed
+        for each, nbytes in zip(wanted, sizes, strict=True):
+            route = each.group.memo if each.group else None
+            rows: Any = each.rows
+            if route is None or not (route.is_valid and each.certain and nbytes <= SHARE_BYTES):
+                others.append((each, nbytes))
+                continue
+            draft = drafts.get(route.target)
+            if draft is None or len(draft.to) == MAX_FLOWS_PER_MESSAGE:
+                draft = self._begin(route.target)
+            draft.to.append(route.to)
+            draft.members.append(route.member)
+            draft.shares.append(Share(1, True, rows, nbytes))
+            if route.via is not None:
+                passed.append((route.via, upto, len(rows), nbytes))
+        return others
+
+    def _begin(self, target: str) -> Draft:
+        draft = self._open[target] = Draft(target)
+        self.all.append(draft)
+        return draft
+
     def count(self) -> None:
         """Bring the offsets and counters of the filters and members up to date."""
         supplier, end = self.supplier, self.chunk.upto
-        for fold, feed, upto, events, nbytes in self.passed:
-            fold.count(upto, events, nbytes)
+        for (fold, feed), upto, events, nbytes in self.passed:
+            fold.count(supplier, upto, events, nbytes)
             if feed is not None:
                 feed.count(supplier, upto, events, nbytes)
         for draft in self.all:
@@ -120,8 +144,9 @@ class StreamSender:
         short = [each for each in wanted if each.decided and len(each.rows) <= SHORT]
         if not short:
             return wanted
-        left = [each for each in wanted if not each.decided or len(each.rows) > SHORT]
-        selections = [e.rows if type(e.rows) is list else [*map(int, e.rows)] for e in short]
+        mixed = wanted if len(short) < len(wanted) else ()
+        left = [each for each in mixed if not each.decided or len(each.rows) > SHORT]
+        selections = [each.rows for each in short]
         sizes, seqs = sizes_of(batch, selections), batch.seqs.tolist() if outlet.is_source else None
         drafts, plane = Drafts(chunk), self._plane
         supplier, add, folds = drafts.supplier, drafts.add, plane.stages.folds
@@ -129,21 +154,26 @@ class StreamSender:
         here = None if plane.under_way or upto[1] >= COUNTED else sys.intern(plane.context.here)
         retained: list[Excerpt] = []
         others: list[str] = []
-        events = total = 0
-        for each, rows, nbytes in zip(short, selections, sizes, strict=True):
+        has_routes = outlet.supplier is not None and here is not None and seqs is None
+        rest = drafts.follow_routes(short, sizes) if has_routes else zip(short, sizes, strict=True)
+        events, total = sum(map(len, selections)), sum(sizes)  # as if each went to one subscriber
+        for each, nbytes in rest:
+            rows = cast("list[int]", each.rows)
             if seqs is not None:  # see `Outlet._send_to`
                 upto = upto[0], seqs[rows[-1]] + 1
             certain, count = each.certain, len(rows)
+            group = each.group if has_routes and len(each.names) == 1 else None
             for name in each.names:
                 member = subscribers[name]
                 if (flow := member.open_flow(supplier)) is None or nbytes > SHARE_BYTES:
                     others.append(name)
-                    continue
-                if flow.shared and (certain or not flow.feeds_stage):
+                elif flow.shared and (certain or not flow.feeds_stage):
                     add(member, rows, certain, upto, nbytes)
                     if member.retains:
                         retained.append(Excerpt(chunk, rows, certain, upto, nbytes))
                         outlet.keep(member, supplier, retained[-1])
+                    elif group is not None:
+                        group.memo = flow.route = Route(flow.target, flow.to, member, None)
                 elif (
                     certain
                     and flow.target == here
@@ -152,14 +182,16 @@ class StreamSender:
                     and not fold.recovers
                     and (below := fold.members(flow.to[0], supplier, chunk)) is not None
                 ):
-                    drafts.passed.append((fold, member, upto, count, nbytes))
+                    drafts.passed.append(((fold, member), upto, count, nbytes))
                     for subscriber in below:
                         add(subscriber, rows, True, upto, nbytes)
+                    if group is not None and len(below) == 1 and (last := below[0].flow):
+                        flow.route = Route(last.target, last.to, below[0], (fold, member))
+                        group.memo, fold.routed[flow.to[0]] = flow.route, flow
                 else:
                     others.append(name)
-                    continue
-                events += count
-                total += nbytes
+            more = len(each.names) - len(others) - 1
+            events, total = events + more * count, total + more * nbytes
             if others:
                 left.append(Wanted(each.interest, others, each.rows, certain))
                 others = []

@@ -4,6 +4,7 @@ one task, which builds their events together and calls one callback after the ot
 from __future__ import annotations
 
 from collections.abc import Callable
+from operator import itemgetter
 from typing import Protocol
 
 from msgspec import Struct
@@ -67,8 +68,10 @@ class Handout:
             if not self._rounds:
                 self._batch = _as_lists(self._batch)
             calls = self._rounds[strand.thread] = strand.begin_round()
-        piece = calls[-1].piece if calls and calls[-1].end < PIECE else Piece(self._batch)
-        first = len(piece.rows)
+        if calls and (first := (last := calls[-1]).end) < PIECE:
+            piece = last.piece
+        else:
+            piece, first = Piece(self._batch), 0
         piece.rows += rows
         calls.append(Call(strand, caller, piece, first, first + len(rows)))
 
@@ -84,6 +87,6 @@ def _picked(batch: Batch, rows: list[int]) -> Batch:
     if len(rows) == batch.num_rows == 1:
         return batch
     if isinstance(batch, SmallBatch):
-        lists = [[values[row] for row in rows] for values in batch.lists]
-        return SmallBatch(batch.supplier, batch.type, lists)
+        pick = itemgetter(*rows) if len(rows) > 1 else itemgetter(slice(rows[0], rows[0] + 1))
+        return SmallBatch(batch.supplier, batch.type, list(map(pick, batch.lists)))
     return batch.copy_of(rows)

@@ -58,7 +58,7 @@ class EventQueue:
         *("_rows_ahead", "_shared_in", "_shared_out", "_takes", "_unpaid", "_unreadable"),
         *("_unreported", "ahead", "attend", "called", "channel", "inlet", "interest", "offer"),
         *("offer_rows", "policy", "reached", "rows", "since", "switched", "type", "unbounded"),
-        *("undecided", "__dict__", "__weakref__"),
+        *("undecided", "timeout", "__dict__", "__weakref__"),
     )
 
     def __init__(
@@ -78,6 +78,7 @@ class EventQueue:
         self._has_warned = False
         self.type = type
         self.policy = policy
+        self.timeout: float | None = None  # of its consumer, for the next event
         # The events of the piece in hand that nobody has taken yet. An iterator over a list: its
         # `next` is atomic.
         self.rows: Iterator[Event] = iter(())

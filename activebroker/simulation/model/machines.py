@@ -233,12 +233,22 @@ def has_used_fold(node: Node) -> bool:
 
 
 def stale_folds(node: Node) -> Iterator[int]:
-    """The folded filters whose flows have changed since they were examined."""
+    """The folded filters, and the outlets with routes, whose flows have changed unnoticed."""
     for id, fold in node.plane.stages.folds.items():
         if fold._supplier:
             is_same = fold._members == tuple(fold.outlet.subscribers.values())
             if not (is_same and fold.is_open(fold._supplier) and fold._flow in fold.inlet.flows):
                 yield id
+    for id, outlet in node.plane.outlets.items():
+        audience = outlet.subscribers._audience if outlet.supplier else None
+        for name, group in audience._by_name.items() if audience else ():
+            if (route := group.memo) is not None and route.is_valid:
+                fold, first = route.via or (None, route.member)
+                flow = first.open_flow(outlet.supplier or "")
+                is_open = flow and not first.retains and first is outlet.subscribers[name]
+                is_folded = fold and node.plane.stages.folds.get(fold.spec.id) is fold
+                if not (is_open and (is_folded if fold else flow.shared)):
+                    yield id
 
 
 def leftovers(node: Node) -> dict[str, object]:

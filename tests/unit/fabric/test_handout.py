@@ -58,7 +58,7 @@ class Consumers:
 
     def __init__(self, count=MANY, then=lambda number: None, cls=Note, **policy):
         self.type = ANY if cls is object else EventType.of(cls)
-        self.inputs, self.sent, self.timeout = [], 0, None
+        self.inputs, self.sent = [], 0
         self.subscriptions = Subscriptions(TypeRegistry(), Timers(), self.inputs.append)
         self.queues = [EventQueue("notes", self.type, SlowPolicy(**policy)) for _ in range(count)]
         self.subscriptions.queues.update(enumerate(self.queues))
@@ -67,7 +67,6 @@ class Consumers:
             CallbackTask(
                 queue,
                 lambda event, n=n: (self.events[n].append(event), then(n)),
-                lambda: self.timeout,
                 lambda n=n: self.subscriptions.end(n, None),
             )
             for n, queue in enumerate(self.queues)
@@ -202,7 +201,8 @@ def test_a_gap_is_reported_before_the_next_event(when_slow):
 
 def test_a_timeout_applies_after_a_round():
     consumers = Consumers(1)
-    consumers.timeout = 0.01
+    for queue in consumers.queues:
+        queue.timeout = 0.01
     consumers.send([Note()] * 2)
     with pytest.raises(DeadlineExceeded, match="No event came"):
         consumers.tasks[0].join(30)

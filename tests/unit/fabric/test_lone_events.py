@@ -26,12 +26,11 @@ class Number:
 class Consumer:
     def __init__(self, callback=None, **policy):
         self.queue = EventQueue("numbers", EventType.of(Number), SlowPolicy(**policy))
-        self.seen, self.credit, self.timeout, self.published = [], [], None, 0
+        self.seen, self.credit, self.published = [], [], 0
         self.queue.attach(lambda flow, nbytes: self.credit.append(nbytes))
         self.calling = CallbackTask(
             self.queue,
             callback or (lambda event: self.seen.append(event.content.value)),
-            lambda: self.timeout,
             lambda: self.queue.end(None),
         )
 
@@ -101,7 +100,7 @@ def test_a_callback_that_raises_gets_no_more():
 def test_a_timeout_that_is_set_later_applies():
     consumer = Consumer()
     consumer.rest()
-    consumer.timeout = 0.01
+    consumer.queue.timeout = 0.01
     consumer.put()
     with pytest.raises(DeadlineExceeded, match="No event came"):
         consumer.calling.join(10)

@@ -90,6 +90,7 @@ class FlowControl:
         self.congested = ()
         for flow in list(self.flows.values()):
             flow.credit, flow.shared = sys.maxsize, False
+            flow.reroute()
             self._send_waiting(flow)
 
     def return_credit(self, flow_id: int, nbytes: int, batch_bytes: int = 0) -> None:
@@ -107,6 +108,7 @@ class FlowControl:
         """See `FlowShared`."""
         if (flow := self.flows.get(flow_id)) is not None:
             flow.shared, flow.credit = joins, flow.credit - nbytes
+            flow.reroute()
 
     def first_credit(self, spec: FlowSpec) -> int:
         """The credit with which a flow begins. A filter that moves brings its backlog along, which
@@ -144,6 +146,7 @@ class FlowControl:
             self._full[subscriber.name] = None
 
     def _queue(self, flow: OutFlow, item: Item) -> None:
+        flow.reroute()
         if not isinstance(item, Chunk):
             # A move hands a filter's backlog over, so the end marker must not wait for the filter.
             hands_over = isinstance(item, FlowEnded) and feeds_stage(flow.spec)

@@ -69,6 +69,9 @@ class Inlet:
     """Orders what arrives. Methods that take or free items return the (flow, item) pairs that can
     continue."""
 
+    # What each shared row touches lies together, for the CPU's cache.
+    __slots__ = ("__dict__", "absent", "error", "flows", "received", "switch", "totals")
+
     def __init__(self, id: int) -> None:
         self.id = id
         self.totals = Counts()  # of a subscription: those of its channel at this node

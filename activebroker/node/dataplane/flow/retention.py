@@ -66,6 +66,7 @@ class Retention(FlowControl):
             for item in () if known.retains else (*backlog, *waiting):
                 self.keep(known, supplier_of(item), item)
             known.retains = True
+            known.flow.reroute()
             return {}
         if known is not None:
             known.retains = known.retains or not known.closed
@@ -125,6 +126,7 @@ class Retention(FlowControl):
         subscriber = self.subscribers.get(flow.spec.subscriber)
         if subscriber is not None and subscriber.flow is flow:
             subscriber.flow = None
+            flow.reroute()
             if not (subscriber.retains or subscriber.tracks):
                 del self.subscribers[flow.spec.subscriber]
 

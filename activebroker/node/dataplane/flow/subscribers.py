@@ -7,6 +7,7 @@ import sys
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 from activebroker.core.indexed import Indexed
 from activebroker.core.limits import FLOW_CREDIT_BYTES
@@ -143,6 +144,18 @@ class Subscriber:
 
 
 @dataclass(slots=True)
+class Route:
+    """Where a shared stream takes a subscriber's rows. To find that out touches a dozen objects,
+    which are in no CPU cache if there are thousands of subscribers."""
+
+    target: str
+    to: tuple[int, int]
+    member: Subscriber  # of the stream
+    via: tuple[Any, Subscriber] | None  # a folded filter on the way, and that as a subscriber
+    is_valid: bool = True
+
+
+@dataclass(slots=True)
 class OutFlow:
     """The sending end of a flow, with its counters."""
 
@@ -160,6 +173,7 @@ class OutFlow:
     sent_bytes: int = 0
     sent_batches: int = 0
     tally: Tally = field(default_factory=Tally)  # its outlet's, which counts for all flows at once
+    route: Route | None = None
     feeds_stage: bool = field(init=False)
     shared: bool = field(init=False)  # short selections go by the shared stream
     # Of its spec, since each further object that a row touches is a cache miss.
@@ -172,6 +186,11 @@ class OutFlow:
         self.feeds_stage = feeds_stage(self.spec)
         self.target, self.to = sys.intern(self.spec.target), (self.spec.id, self.spec.inlet)
         self.shared = not self.feeds_stage
+
+    def reroute(self) -> None:
+        """Called for each change after which `open_flow`, `shared` or `retains` may differ."""
+        if self.route is not None:
+            self.route.is_valid, self.route = False, None
 
     @property
     def offered_events(self) -> int:
