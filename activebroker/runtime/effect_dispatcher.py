@@ -16,7 +16,7 @@ from activebroker.node.dataplane.stage.effect_failure import instead
 from activebroker.node.effects import Effect, Legacy
 from activebroker.node.execution.executor import MakeRunner
 from activebroker.node.execution.sink_writer import SinkWriter
-from activebroker.node.inputs import InletClosed, Input, SharedConsumed
+from activebroker.node.inputs import InletClosed, Input
 from activebroker.node.node import Node
 from activebroker.protocol.messages import FailuresReported
 from activebroker.protocol.roles import SinkRole
@@ -164,7 +164,7 @@ class EffectDispatcher:
             except Exception as error:  # noqa: BLE001 - it ends this subscription alone
                 for input in self.failed(delivery, node, error):
                     self._driver.post(input)
-        self._driver.post(SharedConsumed(effect.ticket))
+        self.subscriptions.credit_soon(effect.ticket)
 
     def _sink_writer(self, payload: Payload, envelope: Envelope, stage: StageSpec) -> SinkWriter:
         assert isinstance(stage.role, SinkRole)

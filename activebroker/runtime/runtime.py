@@ -402,7 +402,7 @@ class Runtime:
         for key in self._effects.timers.due():
             if not isinstance(key, int):
                 self._handle(TimerFired(key, time.thread_time()))
-            elif (queue := self._subscriptions.cut_off(key)) is not None:
+            elif (queue := self._subscriptions.timer_fired(key)) is not None:
                 self._handle(InletClosed(key))
                 self.tell(Unsubscribe(queue.channel, key))
 

@@ -11,6 +11,7 @@ import itertools
 import sys
 from dataclasses import dataclass, field
 from functools import partial
+from operator import itemgetter
 
 from activebroker.core.limits import FLOW_CREDIT_BYTES
 from activebroker.matching import COUNTED, Chunk
@@ -143,7 +144,9 @@ class StreamReceiver:
         supplier, shares, count = sys.intern(events.supplier), events.shares, receipt.head.shares
         effect = DeliverShared(ticket, self._context.registry.renew(whole.batch), [], [])
         drafts, end, has_stages = Drafts(whole), whole.upto, bool(stages)
-        for key, number in to.items():
+        # In one pass of their own, the cache misses of these look-ups overlap.
+        found = list(map(inlets.get, map(itemgetter(1), to)))
+        for (key, number), inlet in zip(to.items(), found, strict=True):
             if number is None or number >= count:
                 left[key] = number
                 continue
@@ -161,9 +164,7 @@ class StreamReceiver:
                 drafts.passed.append(((fold, None), upto, len(rows), share.nbytes))
                 receipt.passed.append((flow_id, fold.outlet, upto))
             elif (
-                (inlet := inlets.get(id))
-                and (flow := inlet.takes_at_once(flow_id, whole))
-                and flow.shared
+                inlet is not None and (flow := inlet.takes_at_once(flow_id, whole)) and flow.shared
             ):
                 inlet.totals.delivered_events += len(rows)
                 inlet.received[supplier] = upto

@@ -12,11 +12,13 @@ from activebroker.events import TypeRegistry
 from activebroker.events.positioned import PositionedBatch
 from activebroker.events.slices import sizes_of, take_each
 from activebroker.node.effects import Advance, Deliver, DeliverShared, SwitchSubscription
-from activebroker.node.inputs import FellBehind, Input
+from activebroker.node.inputs import FellBehind, Input, SharedConsumed
 from activebroker.runtime.consume.handout import Handout
 from activebroker.runtime.consume.queue import SHARED, EventQueue
 from activebroker.runtime.threads.pool import POOL
 from activebroker.runtime.timers import Timers
+
+CREDIT, CREDIT_DELAY = -1, 0.003  # the key of a timer, which is no inlet's; seconds
 
 
 class Subscriptions:
@@ -30,6 +32,7 @@ class Subscriptions:
         self._registry = registry
         self._timers = timers
         self._post = post
+        self._tickets: list[int] = []
 
     def deliver(self, effect: Deliver) -> None:
         if (queue := self.queues.get(effect.inlet)) is None:
@@ -50,12 +53,13 @@ class Subscriptions:
     def hand_out(self, effect: DeliverShared) -> list[Deliver]:
         """Give their rows to the callbacks and HTTP streams that keep up. Returns the deliveries
         for the other queues."""
-        batch, uncertain, queues = effect.batch, set(effect.uncertain), self.queues
+        batch, uncertain = effect.batch, set(effect.uncertain)
+        queues = list(map(self.queues.get, effect.inlets))
         handout, fitting = Handout(batch), None
         inlets, selections = [], []
         with POOL.lock:
-            for inlet, rows in zip(effect.inlets, effect.rows, strict=True):
-                if (queue := queues.get(inlet)) is None:
+            for inlet, queue, rows in zip(effect.inlets, queues, effect.rows, strict=True):
+                if queue is None:
                     continue
                 if inlet not in uncertain and (
                     queue.type is fitting or batch.type.is_a(queue.type)
@@ -72,6 +76,12 @@ class Subscriptions:
         parts = zip(inlets, take_each(batch, selections), sizes_of(batch, selections), strict=True)
         return [Deliver(id, SHARED, part, size, id not in uncertain) for id, part, size in parts]
 
+    def credit_soon(self, ticket: int) -> None:
+        """Not at once: the callbacks would wait for the interpreter while the node answers."""
+        if not self._tickets:
+            self._timers.set(CREDIT, CREDIT_DELAY)
+        self._tickets.append(ticket)
+
     def advance(self, effect: Advance) -> None:
         if (queue := self.queues.get(effect.inlet)) is not None:
             queue.reached = max(queue.reached, effect.position)
@@ -85,6 +95,15 @@ class Subscriptions:
     def end(self, inlet: int, error: ActiveBrokerError | None) -> None:
         if (queue := self.queues.pop(inlet, None)) is not None:
             queue.end(error)
+
+    def timer_fired(self, key: int) -> EventQueue | None:
+        """Returns the queue that has been cut off, if any."""
+        if key != CREDIT:
+            return self.cut_off(key)
+        tickets, self._tickets = self._tickets, []
+        for ticket in tickets:
+            self._post(SharedConsumed(ticket))
+        return None
 
     def cut_off(self, inlet: int) -> EventQueue | None:
         """The timer of an inlet has fired: end its queue if events have waited there for too long.

@@ -192,7 +192,7 @@ def shares_of(head: Events) -> dict[To, int | None]:
     """The number of the share that each flow gets, once however often it is named. None: it gets
     all of the batch."""
     if [share.flows for share in head.shares] == [1] * len(head.to):
-        return {to: number for number, to in enumerate(head.to)}
+        return dict(zip(head.to, range(len(head.to)), strict=True))
     numbers: dict[To, int | None] = dict.fromkeys(head.to)
     to, first = head.to, 0
     for number, share in enumerate(head.shares):
