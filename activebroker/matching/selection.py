@@ -175,7 +175,7 @@ def parts_for(
 ) -> dict[str, Chunk]:
     """What each subscriber wants of a chunk, if anything; see `Selection.of`."""
     parts: dict[str, Chunk] = {}
-    batches = take_each(chunk.batch, [each.rows for each in wanted])
+    batches = take_each(chunk.batch, [each.rows for each in wanted]) if wanted else []
     for each, batch in zip(wanted, batches, strict=True):
         part: Chunk | None = chunk
         if each.interest != EVERYTHING and each.interest.tracked is None:

@@ -164,7 +164,7 @@ class EffectDispatcher:
             except Exception as error:  # noqa: BLE001 - it ends this subscription alone
                 for input in self.failed(delivery, node, error):
                     self._driver.post(input)
-        self.subscriptions.credit_soon(effect.ticket)
+        self.subscriptions.credit_soon(effect)
 
     def _sink_writer(self, payload: Payload, envelope: Envelope, stage: StageSpec) -> SinkWriter:
         assert isinstance(stage.role, SinkRole)

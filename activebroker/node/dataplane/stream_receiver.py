@@ -16,7 +16,7 @@ from operator import itemgetter
 from activebroker.core.limits import FLOW_CREDIT_BYTES
 from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane import folds
-from activebroker.node.dataplane.flow.inlet import InFlow
+from activebroker.node.dataplane.flow.inlet import InFlow, Inlet
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.shared_batch import To
 from activebroker.node.dataplane.flow.window import STEPS
@@ -76,6 +76,7 @@ class StreamReceiver:
             if number is not None and number < head.shares:
                 receipt.excepted.append(flow_id)
                 if (inlet := self._plane.inlets.get(id)) and flow_id in inlet.flows:
+                    inlet.passing = None
                     self.leave(inlet.flows[flow_id], events.shares[number].nbytes)
         self.consumed(ticket)
         self._answered(ticket)
@@ -96,6 +97,7 @@ class StreamReceiver:
     def fell_behind(self, id: int) -> None:
         for flow in self._plane.inlets[id].flows.values() if id in self._plane.inlets else ():
             if flow.shared:
+                self._plane.inlets[id].passing = None
                 self.leave(flow)
 
     def leave(self, flow: InFlow, nbytes: int = 0) -> None:
@@ -163,8 +165,9 @@ class StreamReceiver:
                     drafts.add(member, rows, True, upto, share.nbytes)
                 drafts.passed.append(((fold, None), upto, len(rows), share.nbytes))
                 receipt.passed.append((flow_id, fold.outlet, upto))
-            elif (
-                inlet is not None and (flow := inlet.takes_at_once(flow_id, whole)) and flow.shared
+            elif inlet is not None and (
+                (inlet.passing == flow_id and not (inlet.error or inlet.switch or inlet.absent))
+                or _passes(inlet, flow_id, whole)
             ):
                 inlet.totals.delivered_events += len(rows)
                 inlet.received[supplier] = upto
@@ -210,3 +213,10 @@ class StreamReceiver:
         if receipt.source not in self.due:
             self.due[receipt.source] = StreamAcknowledged({}, [])
         return self.due[receipt.source]
+
+
+def _passes(inlet: Inlet, flow_id: int, chunk: Chunk) -> bool:
+    if (flow := inlet.takes_at_once(flow_id, chunk)) is None or not flow.shared:
+        return False
+    inlet.passing = None if flow.repeats else flow_id
+    return True

@@ -32,7 +32,7 @@ class Subscriptions:
         self._registry = registry
         self._timers = timers
         self._post = post
-        self._tickets: list[int] = []
+        self._unpaid: list[DeliverShared] = []  # to free them takes time, too
 
     def deliver(self, effect: Deliver) -> None:
         if (queue := self.queues.get(effect.inlet)) is None:
@@ -76,11 +76,11 @@ class Subscriptions:
         parts = zip(inlets, take_each(batch, selections), sizes_of(batch, selections), strict=True)
         return [Deliver(id, SHARED, part, size, id not in uncertain) for id, part, size in parts]
 
-    def credit_soon(self, ticket: int) -> None:
+    def credit_soon(self, effect: DeliverShared) -> None:
         """Not at once: the callbacks would wait for the interpreter while the node answers."""
-        if not self._tickets:
+        if not self._unpaid:
             self._timers.set(CREDIT, CREDIT_DELAY)
-        self._tickets.append(ticket)
+        self._unpaid.append(effect)
 
     def advance(self, effect: Advance) -> None:
         if (queue := self.queues.get(effect.inlet)) is not None:
@@ -100,9 +100,9 @@ class Subscriptions:
         """Returns the queue that has been cut off, if any."""
         if key != CREDIT:
             return self.cut_off(key)
-        tickets, self._tickets = self._tickets, []
-        for ticket in tickets:
-            self._post(SharedConsumed(ticket))
+        effects, self._unpaid = self._unpaid, []
+        for effect in effects:
+            self._post(SharedConsumed(effect.ticket))
         return None
 
     def cut_off(self, inlet: int) -> EventQueue | None:

@@ -427,7 +427,7 @@ def forgotten(host: Host) -> Iterator[str]:
         if id not in plane.awake and not stage.rests:
             yield f"forgotten: filter {id} at {host.name} does not rest, and gets no ticks"
     for id in stale_folds(node):
-        yield f"forgotten: outlet {id} at {host.name} has other flows than its fold or routes"
+        yield f"forgotten: {id} at {host.name} has other flows than shared streams remember"
     for id, outlet in plane.outlets.items():
         if outlet.supplier is not None and outlet.ready is (id in node.outlets.blocked):
             yield f"forgotten: supplier {id} at {host.name} does not hear whether to continue"

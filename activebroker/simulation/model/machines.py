@@ -233,11 +233,16 @@ def has_used_fold(node: Node) -> bool:
 
 
 def stale_folds(node: Node) -> Iterator[int]:
-    """The folded filters, and the outlets with routes, whose flows have changed unnoticed."""
+    """The folded filters, inlets and outlets whose flows have changed unnoticed."""
     for id, fold in node.plane.stages.folds.items():
         if fold._supplier:
             is_same = fold._members == tuple(fold.outlet.subscribers.values())
             if not (is_same and fold.is_open(fold._supplier) and fold._flow in fold.inlet.flows):
+                yield id
+    for id, inlet in node.plane.inlets.items():
+        if inlet.passing is not None:
+            into = inlet.flows.get(inlet.passing)
+            if into is None or into.after or into.repeats or not into.shared:
                 yield id
     for id, outlet in node.plane.outlets.items():
         audience = outlet.subscribers._audience if outlet.supplier else None

@@ -70,12 +70,13 @@ class Inlet:
     continue."""
 
     # What each shared row touches lies together, for the CPU's cache.
-    __slots__ = ("__dict__", "absent", "error", "flows", "received", "switch", "totals")
+    __slots__ = ("__dict__", "absent", "error", "flows", "passing", "received", "switch", "totals")
 
     def __init__(self, id: int) -> None:
         self.id = id
         self.totals = Counts()  # of a subscription: those of its channel at this node
         self.flows: dict[int, InFlow] = {}
+        self.passing: int | None = None  # a flow that takes shared rows, until any flow changes
         self.error: Error | None = None
         self.received: Offsets = {}  # how far the items that were passed on have come
         # By outlet, (node, subscriber): the outlets that wait for acknowledgements.
@@ -181,6 +182,7 @@ class Inlet:
 
         A flow that was on its way when its outlet was released is not taken.
         """
+        self.passing = None
         if outlet in self._released:
             return
         if subscriber:
@@ -357,6 +359,7 @@ class Inlet:
                 self.received[supplier_of(item)] = item.upto
             else:
                 del self.flows[flow.id]
+                self.passing = None
                 if flow.outlet in self.sources:
                     names = self.received if flow.supplier is None else [flow.supplier]
                     self.leaving[flow.outlet] = of_suppliers(self.received, names)
@@ -385,6 +388,7 @@ class Inlet:
 
     def _lose(self, flow_id: int) -> None:
         self._lost.add(flow_id)
+        self.passing = None
         for flow in list(self.flows.values()):
             if flow_id in flow.after:
                 self._break(flow)
