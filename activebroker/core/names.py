@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+import sys
 
 LONGEST_NAME = 1024
 LONGEST_NODE_NAME = 255  # of a broker or another process: ZeroMQ routes by it
@@ -54,3 +55,8 @@ def fitted(name: str, most: int = LONGEST_NAME) -> str:
 def is_partial(channel: str) -> bool:
     """Whether a channel of this name has the partial results of the one derived from it."""
     return PARTIAL in channel and re.search(rf"\.{PARTIAL}(-\d+)?$", channel) is not None
+
+
+def interned(name: str) -> str:
+    """`sys.intern`, also for a subclass of `str`, such as numpy's or an enum's."""
+    return sys.intern(str.__str__(name))

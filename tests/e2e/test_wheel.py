@@ -36,6 +36,11 @@ USES = {
     "kafka": "import activebroker.io.kafka.avro",
     "mqtt": "import activebroker.io.mqtt, paho.mqtt.client",
     "nats": "import activebroker.io.nats, nats",
+    "postgresql": "import activebroker.io.postgresql.sink, activebroker.io.postgresql.source",
+    "s3": "import activebroker.io.objects.sink, activebroker.io.objects.source",
+    "delta": "import activebroker.io.delta.sink",
+    "webhook": "import activebroker.io.webhook, urllib3",
+    "protobuf": "import activebroker.io.protobuf",
     "confinement": "from activebroker.workers.confinement import unavailable as u; assert not u()",
     "http": "import activebroker as a; a.Fabric(http=a.Http('127.0.0.1:0', key=a.generate_key()))",
 }

@@ -8,12 +8,12 @@ and leaves the stream.
 from __future__ import annotations
 
 import itertools
-import sys
 from dataclasses import dataclass, field
 from functools import partial
 from operator import itemgetter
 
 from activebroker.core.limits import FLOW_CREDIT_BYTES
+from activebroker.core.names import interned
 from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane import folds
 from activebroker.node.dataplane.flow.inlet import InFlow, Inlet
@@ -143,7 +143,7 @@ class StreamReceiver:
         self, ticket: int, receipt: _Receipt, events: Events, to: dict[To, int | None], whole: Chunk
     ) -> dict[To, int | None]:
         inlets, stages, left = self._plane.inlets, self._plane.stages, {}
-        supplier, shares, count = sys.intern(events.supplier), events.shares, receipt.head.shares
+        supplier, shares, count = interned(events.supplier), events.shares, receipt.head.shares
         effect = DeliverShared(ticket, self._context.registry.renew(whole.batch), [], [])
         drafts, end, has_stages = Drafts(whole), whole.upto, bool(stages)
         # In one pass of their own, the cache misses of these look-ups overlap.

@@ -8,13 +8,12 @@ way can be chosen for each batch anew, and order needs no handshake.
 from __future__ import annotations
 
 import itertools
-import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, cast
 
 from activebroker.core.limits import FLOW_CREDIT_BYTES, MAX_FLOWS_PER_MESSAGE
-from activebroker.core.names import member_of
+from activebroker.core.names import interned, member_of
 from activebroker.core.streams import supplier_in
 from activebroker.events.slices import SHORT, sizes_of
 from activebroker.filters.event_time.progress import is_progress
@@ -51,7 +50,7 @@ class Drafts:
     """The messages that take rows of one chunk to their nodes."""
 
     def __init__(self, chunk: Chunk) -> None:
-        self.chunk, self.supplier = chunk, sys.intern(chunk.batch.supplier)
+        self.chunk, self.supplier = chunk, interned(chunk.batch.supplier)
         self.all: list[Draft] = []
         # The filters that rows go past; each with its subscriber, if its input begins at this node.
         self.passed: list[tuple[tuple[Fold, Subscriber | None], Offset, int, int]] = []
@@ -151,7 +150,7 @@ class StreamSender:
         drafts, plane = Drafts(chunk), self._plane
         supplier, add, folds = drafts.supplier, drafts.add, plane.stages.folds
         # Items that are under way within this node may be earlier ones for a filter.
-        here = None if plane.under_way or upto[1] >= COUNTED else sys.intern(plane.context.here)
+        here = None if plane.under_way or upto[1] >= COUNTED else interned(plane.context.here)
         retained: list[Excerpt] = []
         others: list[str] = []
         has_routes = outlet.supplier is not None and here is not None and seqs is None

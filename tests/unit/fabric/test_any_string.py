@@ -363,3 +363,11 @@ def test_a_number_that_no_message_can_hold_is_refused(fabric, tmp_path):
     with pytest.raises(errors.InvalidOption, match=r"keep_bytes=\d+.* cannot be sent"):
         new(fabric).log(tmp_path, at="atlanta", keep_bytes=2**70)
     check_alive(fabric)
+
+
+def test_a_shared_stream_takes_a_supplier_whose_name_is_of_a_subclass(fabric):
+    channel = fabric.channel("narrow notes", Note)
+    subscriptions = [channel.subscribe(timeout=PATIENCE) for _ in range(5)]
+    with channel.supplier(np.str_("desk")) as desk:
+        desk.publish(Note("a"))
+    assert [next(iter(each)).content for each in subscriptions] == [Note("a")] * 5

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import sys
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
@@ -11,6 +10,7 @@ from typing import Any
 
 from activebroker.core.indexed import Indexed
 from activebroker.core.limits import FLOW_CREDIT_BYTES
+from activebroker.core.names import interned
 from activebroker.matching import (
     EVERYTHING,
     Audience,
@@ -184,7 +184,7 @@ class OutFlow:
     def __post_init__(self) -> None:
         self._before = replace(self.tally)
         self.feeds_stage = feeds_stage(self.spec)
-        self.target, self.to = sys.intern(self.spec.target), (self.spec.id, self.spec.inlet)
+        self.target, self.to = interned(self.spec.target), (self.spec.id, self.spec.inlet)
         self.shared = not self.feeds_stage
 
     def reroute(self) -> None:
