@@ -33,7 +33,7 @@ Round = deque[Any]  # of calls; each has a `strand`, and is made by `call.caller
 class Strand:
     """Runs tasks in order. Get it from `ThreadPool.strand()`; it has to be ended."""
 
-    __slots__ = ("_pool", "ending", "thread", "waits")
+    __slots__ = ("__weakref__", "_pool", "ending", "thread", "waits")
 
     def __init__(self, pool: ThreadPool, thread: _Thread) -> None:
         self._pool = pool

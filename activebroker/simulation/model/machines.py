@@ -248,11 +248,11 @@ def stale_folds(node: Node) -> Iterator[int]:
         audience = outlet.subscribers._audience if outlet.supplier else None
         for name, group in audience._by_name.items() if audience else ():
             if (route := group.memo) is not None and route.is_valid:
-                fold, first = route.via or (None, route.member)
+                via, first = route.via or (None, route.member)
                 flow = first.open_flow(outlet.supplier or "")
-                is_open = flow and not first.retains and first is outlet.subscribers[name]
-                is_folded = fold and node.plane.stages.folds.get(fold.spec.id) is fold
-                if not (is_open and (is_folded if fold else flow.shared)):
+                is_open = not first.retains and first is outlet.subscribers[name]
+                is_folded = via and node.plane.stages.folds.get(via.spec.id) is via
+                if not (flow and is_open and (is_folded if via else flow.shared)):
                     yield id
 
 
