@@ -94,7 +94,7 @@ def report(
         def keep(result: Any, error: Exception | None) -> None:
             nodes[name] = result if error is None else NodeStatus(error=str(error))
             if len(nodes) == len(names):
-                blocks = nodes[context.me].blocks
+                blocks = nodes.get(context.me, NodeStatus()).blocks  # its own node may be leaving
                 nodes.pop(REGISTRAR, None)
                 done(structs.replace(status, blocks=blocks), None)
 

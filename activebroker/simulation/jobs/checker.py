@@ -255,7 +255,9 @@ class Checker:
         got = Counter(self._chain.letters[name])
         due = Counter(e.trace for e in self._expected[reader.depth].rows if e.group == UNDECIDED)
         self._world.counts["undecided rows"] += len(got & due)
-        for trace in (got - due) + (due - got) if self._is_over else got - due:
+        # A filter need not run on events that nobody wants.
+        has_all = self._is_over and not reader.has_unsubscribed
+        for trace in (got - due) + (due - got) if has_all else got - due:
             lost = (self._losses.has_lost_filter(reader, e.publisher) for e in self._origins(trace))
             is_report = trace.startswith(NO_EVENT) and self._world.costly
             if not (is_report or self._is_lossy(trace) or any(lost)):

@@ -59,6 +59,7 @@ class Reader:
     batches: Callable[[], list[Batch]]
     consumer: Consumer | None = None
     narrow: Narrow | None = None
+    has_unsubscribed: bool = False
     has_switched: bool = False
     _before_last: int = 0  # so many batches are known to have none of the last events
 
@@ -245,6 +246,7 @@ class Readers:
             yield from self._programs.attempt(Move(name, to, "", self._world.options.patience))
 
     def unsubscribe(self, step: Step) -> None:
-        own = pick([e.consumer for e in self.all if e.narrow and e.has_stayed], step.object)
-        if own and is_ready(own.host):
-            self._users.leave(own)
+        own = pick([e for e in self.all if e.narrow and e.has_stayed], step.object)
+        if own and own.consumer and is_ready(own.consumer.host):
+            own.has_unsubscribed = True
+            self._users.leave(own.consumer)
