@@ -38,7 +38,7 @@ from activebroker.simulation.model.job import (
     Link,
     Narrow,
 )
-from activebroker.simulation.model.scenario import Step
+from activebroker.simulation.model.scenario import HUB, Step
 from activebroker.simulation.world.seats import WorkerCrash
 from activebroker.simulation.world.user_records import Channel
 from activebroker.simulation.world.users import pick
@@ -212,6 +212,8 @@ class Chain:
         if link.fails and self.job.kills:  # below another stage, that may be at the hub
             may &= link is self.links[0] and not self._world.options.causal
         to, *others = self._place(link, step.place, may and bool(step.choice))
+        if HUB in (to, *others) and link.kind in self._world.killers:
+            return  # recovery spares the directory's process, but a move does as it is told
         move = Move(link.kind, to, "", self._world.options.patience, tuple(others))
         before = self._world.counts["origin HANDED_OVER"]
         answer = yield from self._programs.attempt(move)
