@@ -38,6 +38,7 @@ from activebroker.simulation.model.job import (
     Link,
     Narrow,
 )
+from activebroker.simulation.model.machines import given_up
 from activebroker.simulation.model.scenario import HUB, Step
 from activebroker.simulation.world.seats import WorkerCrash
 from activebroker.simulation.world.user_records import Channel
@@ -212,7 +213,8 @@ class Chain:
         if link.fails and self.job.kills:  # below another stage, that may be at the hub
             may &= link is self.links[0] and not self._world.options.causal
         to, *others = self._place(link, step.place, may and bool(step.choice))
-        if HUB in (to, *others) and link.kind in self._world.killers:
+        is_vital = not (self._world.options.replicated or self._world.options.data)
+        if is_vital and HUB in (to, *others) and link.kind in self._world.killers:
             return  # recovery spares the directory's process, but a move does as it is told
         move = Move(link.kind, to, "", self._world.options.patience, tuple(others))
         before = self._world.counts["origin HANDED_OVER"]
@@ -281,8 +283,13 @@ class Chain:
             replay = ReplayLetters(link.kind, self._world.options.patience)
             if succeeded(answer := (yield from self._programs.attempt(replay))):
                 self._programs.took_effect(Feature.DEAD_LETTERS, answer.result.succeeded)
-            elif answer.error and answer.error.cause == Cause.FILTER_FAILED and self._world.costly:
-                self._programs.expected(answer)
+            elif answer.error and answer.error.cause == Cause.FILTER_FAILED:
+                world = self._world
+                if world.costly or (
+                    link.kind in world.killers
+                    and given_up(world.directory).get(link.kind) == Cause.QUARANTINE
+                ):
+                    self._programs.expected(answer)
 
     def read_letters(self) -> Script[None]:
         for link in self.links[: self.depth]:
