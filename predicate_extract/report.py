@@ -59,6 +59,9 @@ class Extraction:
     `assumed` the initial values of some.
 
     The conditions of which the predicate is made stand on these `lines` of the filter's file.
+
+    `projection` names the fields that the filter needs, with dots for nested ones. None stands for
+    all, and `why_all` gives the cause. If it `passes_on` its input, its consumers may read others.
     """
 
     name: str
@@ -79,6 +82,9 @@ class Extraction:
     varying: frozenset[str] = frozenset()
     assumed: frozenset[str] = frozenset()
     lines: tuple[int, ...] = ()
+    projection: tuple[str, ...] | None = None
+    passes_on: bool = True
+    why_all: str = ""
 
     def to_dict(self) -> dict[str, Any]:
         """As plain data, with the predicate as a string and in the form that is sent to brokers."""
@@ -94,6 +100,7 @@ class Extraction:
             "reasons": [asdict(reason) for reason in self.reasons],
             "fields": [asdict(use) for use in self.fields],
             "reads": None if self.reads is None else sorted(self.reads),
+            "projection": None if self.projection is None else list(self.projection),
             "as_it_is": self.as_it_is,
             "source": self.source,
         }

@@ -33,6 +33,7 @@ from activebroker.filters.shipping.findings import Findings
 from activebroker.filters.shipping.lineage import Lineage
 from activebroker.filters.shipping.outputs import PackedOutput
 from activebroker.filters.tables.reference import TableRef, TableSpec
+from predicate_extract.algebra.projection import Projection
 
 PAYLOAD_VERSION = 8
 OLDEST_VERSION = 8  # that is read: the first one that data directories have
@@ -74,6 +75,8 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
     table: TableSpec | None = None  # if it is the keeper of a table
     batches: BatchLimits | None = None  # of `map_batches`
     calls: Calls | None = None  # if it is async
+    projection: Projection = None  # the fields that it needs for itself
+    passes_on: bool = True  # its output may be its input, so it also needs what subscribers need
     needs: Needs = Needs()
     author: str = ""  # the invited member whose code it is; empty for a holder of the fabric's key
     identity: str = ""  # of a named filter: equal in each run of its program, unlike `body`

@@ -1,0 +1,62 @@
+"""Projections: which fields of a content are needed.
+
+A projection is None for all fields, or sorted paths of which none begins with another. A path
+stands for all that lies below it. As text its names are joined by dots, and a backslash escapes a
+dot or backslash within a name.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+
+Path = tuple[str, ...]
+Projection = tuple[Path, ...] | None
+
+_NAME = re.compile(r"(?:^|\.)((?:\\.?|[^.\\])*)", re.DOTALL)
+
+
+def of(paths: Iterable[Sequence[str]]) -> Projection:
+    """The projection on these paths. The empty path is the whole content."""
+    kept: list[Path] = []
+    for path in sorted(map(tuple, paths)):
+        if not kept or path[: len(kept[-1])] != kept[-1]:
+            kept.append(path)
+    return None if kept == [()] else tuple(kept)
+
+
+def union(*projections: Projection) -> Projection:
+    if None in projections:
+        return None
+    return of({path for each in projections for path in each or ()})
+
+
+def has(projection: Projection, path: Path) -> bool:
+    """Whether a projection keeps all that lies at a path."""
+    return projection is None or any(path[: len(each)] == each for each in projection)
+
+
+def covers(wide: Projection, narrow: Projection) -> bool:
+    return wide is None or (narrow is not None and all(has(wide, path) for path in narrow))
+
+
+def intersection(one: Projection, other: Projection) -> Projection:
+    if one is None or other is None:
+        return other if one is None else one
+    return of(path for path in one + other if has(one, path) and has(other, path))
+
+
+def parse(fields: Iterable[str] | None) -> Projection:
+    """The projection on fields that are given as text, such as `["id", "user.name"]`."""
+    if fields is None:
+        return None
+    return of([re.sub(r"\\([.\\])", r"\1", name) for name in _NAME.findall(f)] for f in fields)
+
+
+def dotted(path: Path) -> str:
+    return ".".join(name.replace("\\", "\\\\").replace(".", "\\.") for name in path)
+
+
+def text(projection: Projection) -> tuple[str, ...] | None:
+    """The inverse of `parse`."""
+    return None if projection is None else tuple(sorted(map(dotted, projection)))
