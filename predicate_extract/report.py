@@ -7,6 +7,7 @@ from typing import Any
 
 from predicate_extract.algebra.predicate import Predicate
 from predicate_extract.algebra.substitution import Output
+from predicate_extract.algebra.transforms import ExactTransform
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +53,8 @@ class Extraction:
 
     `in_step` says that it forwards one event at most for each that it is given, at once and with
     the same header, whatever its attributes are. `outputs` are the ways in which it forwards, in
-    step, if it does nothing else but raise; otherwise None. See `precondition`.
+    step, if it does nothing else but raise; otherwise None. See `precondition`. `transform` is set
+    for a filter that makes other contents, if expressions say all that it does.
 
     Of a filter's attributes, methods other than `__init__` set those that are `assigned`; these and
     the others that are `varying` may differ from their initial values; and the analysis has
@@ -85,6 +87,7 @@ class Extraction:
     projection: tuple[str, ...] | None = None
     passes_on: bool = True
     why_all: str = ""
+    transform: ExactTransform | None = None
 
     def to_dict(self) -> dict[str, Any]:
         """As plain data, with the predicate as a string and in the form that is sent to brokers."""
