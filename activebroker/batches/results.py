@@ -140,7 +140,7 @@ def _in_order(series: Any, frame: Frame) -> Any:
 def _restored(name: str, values: list[Any], frame: Frame) -> list[Any]:
     """The events' own JSON values, if the function has left their column as it was. A column has
     one type, so it makes 1 a float beside 1.5, and gives dicts the keys of their neighbours."""
-    if frame.type != JSON or name not in frame.columns:
+    if frame.type.whole != JSON or name not in frame.columns:
         return values
     own = frame.originals(name, _ABSENT)
     if set(map(type, own)) in ({str}, {int}, {float}, {bool}):

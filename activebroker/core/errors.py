@@ -120,6 +120,10 @@ class EventRefused(ActiveBrokerError, ValueError):
     """What was published does not fit the channel's event type."""
 
 
+class FieldNotSent(EventRefused):
+    """An event came with only some of its fields, and another one is needed."""
+
+
 class ChannelTypeConflict(ActiveBrokerError, TypeError):
     """A channel of this name exists already, with another event type."""
 

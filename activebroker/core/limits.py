@@ -13,6 +13,8 @@ MAX_BACKLOG_BYTES = 16 << 20  # that wait in a subscription that drops events
 # Events and messages
 MAX_BATCH_BYTES = 1 << 30  # and so of an event; frames and columns hold twice as much
 MAX_FRAME_BYTES = 1 << 31  # so that no peer can make a process allocate more
+MAX_PROJECTIONS = 256  # with which a process sends events, since each is an event type to its peers
+MAX_PROJECTED_FIELDS = 1024  # names in a projection; with more, all fields are sent
 MAX_EVENT_TYPES = 10_000  # that a process knows from others
 MAX_SCHEMA_BYTES = 1 << 20  # of one of them
 MAX_TYPE_VERSIONS = 64  # of a channel; each new one is compared with all of them

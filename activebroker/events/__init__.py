@@ -17,6 +17,7 @@ from activebroker.events.wire import (
     differences,
     dump,
     load,
+    projection_of,
     schema_of,
 )
 
@@ -47,6 +48,7 @@ __all__ = [
     "json_batch",
     "load",
     "piecewise",
+    "projection_of",
     "schema_of",
     "sketch",
     "type_of",

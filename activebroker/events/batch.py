@@ -11,12 +11,14 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from activebroker.core.errors import EventRefused, ProtocolError
+from activebroker.core.errors import EventRefused, FieldNotSent, ProtocolError
+from activebroker.events.columns.partial import PartialJson, cut_column
 from activebroker.events.columns.piecewise import piecewise
 from activebroker.events.columns.records import Record
 from activebroker.events.columns.sizes import size
 from activebroker.events.event import Event
 from activebroker.events.types import EventType
+from predicate_extract.algebra.projection import Projection, text
 
 _INT64 = pa.int64()
 Mask = npt.NDArray[np.bool_]
@@ -255,6 +257,33 @@ class Batch:
         arrays = [*self.columns.columns[:2], *content]
         columns = pa.RecordBatch.from_arrays(arrays, schema=type.batch_schema)
         return Batch(self.supplier, type, columns, tombstones=self.tombstones)
+
+    @property
+    def projection(self) -> Projection:
+        """The paths of the fields that it has; None if it has all."""
+        return self.type.projection
+
+    def project(self, paths: Projection) -> Batch:
+        """Return the same events with only these fields. Raises `FieldNotSent` if they lack one."""
+        if paths == self.type.projection:
+            return self
+        self.require(paths)
+        return self if (type := self.type.project(paths)) is self.type else self._cut(type)
+
+    def require(self, paths: Projection) -> None:
+        """Raise `FieldNotSent` unless it has these fields."""
+        if not self.type.has(paths):
+            raise FieldNotSent(
+                f"Events of supplier {self.supplier!r} were sent with only the fields "
+                f"{text(self.projection)}, but {text(paths) or 'all'} are needed. To keep all "
+                'fields for later versions of a filter, derive it with fields="all".'
+            )
+
+    def _cut(self, type: EventType) -> Batch:
+        column = self.columns.column
+        if isinstance(type.codec, PartialJson):
+            return self.with_content(type, type.codec.cut(column(2)))
+        return self.with_content(type, [cut_column(column(f.name), f.type) for f in type.schema])
 
     def as_type(self, type: EventType) -> Batch:
         """Return the same events as instances of another class with the same fields."""

@@ -66,7 +66,7 @@ def matches_of(batch: Batch, names: pa.Array, offsets: npt.NDArray[np.int64]) ->
         bounds, listed = pa.array(offsets, pa.int32()), type.schema.field("names").type
         fields = batch.columns.select(range(2, batch.columns.num_columns))
         content = [
-            own[0].cast(pa.string()) if batch.type is JSON else fields.to_struct_array(),
+            own[0].cast(pa.string()) if batch.type.whole is JSON else fields.to_struct_array(),
             pa.ListArray.from_arrays(bounds, names, type=listed),
         ]
     return batch.with_content(type, content)

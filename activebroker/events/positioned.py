@@ -98,6 +98,9 @@ class PositionedBatch(Batch):
     def as_type(self, type: EventType) -> Batch:
         return PositionedBatch(self.plain.as_type(type), self._positions)
 
+    def _cut(self, type: EventType) -> Batch:
+        return PositionedBatch(self.plain._cut(type), self._positions)
+
     def cut_like(self, parts: Sequence[Batch]) -> list[Batch]:
         """The consecutive parts of the plain batch, with their positions."""
         first, positioned = 0, list[Batch]()

@@ -55,6 +55,9 @@ class SmallBatch(Batch):
     def of_supplier(self, supplier: str) -> Batch:
         return SmallBatch(supplier, self.type, self.lists)
 
+    def _cut(self, type: EventType) -> Batch:
+        return self.with_fields_of(type)
+
     def with_fields_of(self, type: EventType) -> Batch:
         if (record := type.listed) is None:
             return super().with_fields_of(type)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import sys
 from collections.abc import Mapping
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from activebroker.core import decoding
 from activebroker.core.errors import EventRefused, EventTypeError
+from activebroker.core.limits import MAX_PROJECTIONS
 from activebroker.events.columns.annotations import record_of
 from activebroker.events.columns.checking import Layout
 from activebroker.events.columns.containers import FixedTuple, OptionalKey
@@ -21,11 +22,19 @@ from activebroker.events.columns.kinds import Kind, Misfit, Origin
 from activebroker.events.columns.libraries import model_of
 from activebroker.events.columns.models import DataclassModel
 from activebroker.events.columns.nested import ListOf, Maybe, Struct
+from activebroker.events.columns.partial import (
+    PartialJson,
+    Wanted,
+    cut_column,
+    lacking,
+    partial_record,
+)
 from activebroker.events.columns.records import Record
 from activebroker.events.columns.scalars import Int
 from activebroker.events.columns.sizes import row_width
 from activebroker.events.columns.untyped import Untyped
 from activebroker.events.columns.values import OneOf
+from predicate_extract.algebra.projection import Projection, has
 
 SEQ = pa.field("$seq", pa.int64(), nullable=False)
 TIME = pa.field("$time", pa.int64(), nullable=False)
@@ -59,12 +68,15 @@ class EventType:
     row takes `fixed_width` bytes, and what it holds in the columns whose numbers are `varying`.
     Where a few events may be kept as lists (see `small_batch`), `listed` is the record, and `lists`
     reads them. `defaults` are columns of one row, by the paths of the fields that have one.
+
+    Events with only some fields have a type of their own: the `projection` of the `whole` one.
     """
 
     __slots__ = (
         "__weakref__",
         "_defaults",
         "_lineage",
+        "_projected",
         "batch_schema",
         "cls",
         "codec",
@@ -79,9 +91,11 @@ class EventType:
         "lists",
         "name",
         "parent",
+        "projection",
         "schema",
         "untyped",
         "varying",
+        "whole",
     )
 
     def __init__(
@@ -117,6 +131,9 @@ class EventType:
         self.fingerprint: str = hashlib.sha256(described.encode()).hexdigest()
         own = frozenset({self.fingerprint})
         self._lineage: frozenset[str] = parent._lineage | own if parent else own
+        self.whole: EventType = self
+        self.projection: Projection = None
+        self._projected: dict[tuple[Projection, bool], EventType] = {}
 
     @classmethod
     def of(cls, dataclass: type) -> EventType:
@@ -140,11 +157,44 @@ class EventType:
         """Its name, and those of its ancestors."""
         return (self.name, *(self.parent.names if self.parent else ()))
 
+    def project(self, paths: Projection, strict: bool = False) -> EventType:
+        """The type of events with only these fields of the whole type; that one, if it has no
+        others. With `strict`, a dict raises for a key that is not among them."""
+        whole, known = self.whole, self.whole._projected
+        if paths is None or whole is ANY:
+            return whole
+        if (made := known.get((paths, strict))) is not None:
+            return made
+        made, wanted = whole, Wanted(paths)
+        if not isinstance(whole.codec, Record):
+            made = EventType(self.name, Json, PartialJson(wanted, strict))
+        elif (record := partial_record(whole.codec, wanted, strict)) is not whole.codec:
+            made = EventType(self.name, record.cls, record, self.parent, self.generic)
+        if made is not whole:
+            made.whole, made.projection = whole, paths
+            made.fingerprint = hashlib.sha256(f"{whole.fingerprint}|{paths!a}".encode()).hexdigest()
+            made._lineage = whole._lineage | {made.fingerprint}
+            made._defaults = _cut_defaults(whole, made.schema)
+        if len(known) >= 4 * MAX_PROJECTIONS:
+            known.clear()
+        return known.setdefault((paths, strict), made)
+
+    def has(self, paths: Projection) -> bool:
+        """Whether its events have these fields, as far as those of the whole type do."""
+        if self.projection is None or self.projection == paths:
+            return True
+        ours, theirs = self.codec, self.project(paths).codec
+        if isinstance(ours, PartialJson) and isinstance(theirs, PartialJson):
+            return all(has(ours.wanted.paths, path) for path in theirs.wanted.paths)
+        return isinstance(ours, Record) and not any(lacking(ours, cast(Record, theirs)))
+
     def latest(self) -> EventType:
         """This event type with its class as that is defined now, if it was redefined."""
         cls = self.cls
         if getattr(sys.modules.get(cls.__module__), cls.__name__, None) is cls:
             return self  # as nearly always: it is asked for each batch
+        if self.projection is not None:
+            return self.whole.latest().project(self.projection)
         now = _named_as(cls)
         if now is cls or model_of(now) is None:
             return self
@@ -226,6 +276,8 @@ class EventType:
         return hash(self.fingerprint)
 
     def __reduce__(self) -> Any:
+        if self.projection is not None:
+            return EventType.project, (self.whole, self.projection)
         return self.name.upper() if self.untyped else (EventType.of, (self.cls,))
 
     def __repr__(self) -> str:
@@ -299,6 +351,20 @@ def _defaults_of(record: Record) -> dict[str, pa.Array]:
     """Of a class, and of those inside it."""
     found = _records_in(record).items()
     return {at + name: value for at, each in found for name, value in each.defaults.items()}
+
+
+def _cut_defaults(whole: EventType, fields: Any, at: str = "") -> dict[str, pa.Array]:
+    """The defaults of a type, for these of its fields."""
+    found = {}
+    for field in fields:
+        path, arrow = at + field.name, field.type
+        if path in whole.defaults:
+            found[path] = cut_column(whole.defaults[path], arrow)
+        while pa.types.is_list(arrow):
+            arrow = arrow.value_type
+        if pa.types.is_struct(arrow):
+            found |= _cut_defaults(whole, arrow, f"{path}.")
+    return found
 
 
 def _records_in(record: Record, at: str = "") -> dict[str, Record]:

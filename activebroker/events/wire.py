@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import struct
 from collections.abc import Sequence
 from typing import Any
@@ -18,6 +19,7 @@ from activebroker.events.columns.generic import has_items, make_class, make_type
 from activebroker.events.small_batch import SmallBatch, dump_lists, load_lists
 from activebroker.events.types import ANY, JSON, EventType, remember, typed
 from activebroker.events.versions import as_version, conflicts, only_adds_or_drops
+from predicate_extract.algebra.projection import Path, Projection
 
 # What reading a schema and making classes from it raise when a peer sends nonsense.
 _MALFORMED = (
@@ -35,6 +37,7 @@ _MALFORMED = (
 
 
 _ARROW = b"\xff"  # how an Arrow IPC message begins, and no msgpack array does
+_PROJECTION = b"activebroker.projection"  # in the metadata of a schema
 _TOMBSTONES = b"T"  # ends their trailer
 
 
@@ -63,7 +66,10 @@ class TypeDescription(msgspec.Struct, frozen=True):
 
 
 def describe(type: EventType) -> TypeDescription:
-    """Describe an event type to another process."""
+    """Describe an event type to another process. The parent of a projection is its whole type."""
+    if type.projection is not None:
+        marked = pa.schema([], {_PROJECTION: json.dumps(type.projection)}).serialize().to_pybytes()
+        return TypeDescription(type.name, marked, describe(type.whole), type.fingerprint)
     parent = describe(type.parent) if type.parent else None
     schema = type.schema.serialize().to_pybytes()
     defaults = []
@@ -81,6 +87,16 @@ def schema_of(type: TypeDescription) -> pa.Schema:
     except _MALFORMED as error:
         raise ProtocolError(f"an event type's description is malformed: {error}") from error
     return schema
+
+
+def projection_of(type: TypeDescription) -> Projection:
+    """The fields that events of a type have. Raises `ProtocolError` if they are malformed."""
+    if (text := (schema_of(type).metadata or {}).get(_PROJECTION)) is None:
+        return None
+    try:
+        return msgspec.convert(json.loads(text), tuple[Path, ...])
+    except _MALFORMED as error:
+        raise ProtocolError(f"an event type's projection is malformed: {error}") from error
 
 
 def differences(one: TypeDescription, other: TypeDescription) -> str:
@@ -133,7 +149,9 @@ class TypeRegistry:
 
     def renew(self, batch: Batch) -> Batch:
         """The batch as events of the class that is known, and defined, now."""
-        known = self._types.get(batch.type.fingerprint, batch.type).latest()
+        known = self._types.get(batch.type.whole.fingerprint, batch.type).latest()
+        if batch.type.projection is not None:
+            known = known.project(batch.type.projection)
         return batch if known is batch.type else batch.as_type(known)
 
     def adapt(self, batch: Batch, type: EventType) -> tuple[Batch, list[Unreadable]]:
@@ -142,9 +160,10 @@ class TypeRegistry:
         cannot hold are left out, and returned beside it."""
         if type is ANY or batch.type.is_a(type):
             return batch, []
-        own, alike = self._version(batch.type, type)
+        own, alike = self._version(batch.type.whole, type)
         if own is None:
             return batch, []
+        own = own.project(batch.projection)
         return (batch.with_fields_of(own), []) if alike else as_version(batch, own)
 
     def conform(self, batch: Batch, type: EventType) -> Batch:
@@ -197,6 +216,10 @@ class TypeRegistry:
         try:
             parent = self.resolve(description.parent) if description.parent else None
             schema = pa.ipc.read_schema(pa.py_buffer(description.schema))
+            if parent is not None and (paths := projection_of(description)) is not None:
+                if (made := parent.project(paths)).fingerprint != description.fingerprint:
+                    raise ProtocolError("it is no projection of its parent")
+                return made
             base = parent.cls if parent and _begins_with(schema, parent.schema) else None
             if has_items(schema):
                 cls = make_typed_dict(description.name, list(schema))

@@ -26,6 +26,7 @@ from predicate_extract import (
 )
 from predicate_extract.algebra import sets
 from predicate_extract.algebra.lookups import IN_TABLE
+from predicate_extract.algebra.projection import Projection
 from predicate_extract.algebra.wire import to_limited_json
 
 log = logging.getLogger(__name__)
@@ -49,6 +50,7 @@ class Interest(msgspec.Struct, frozen=True, cache_hash=True, omit_defaults=True,
     # the rest. Their offsets would tell what the member's own predicate finds in forbidden rows.
     right: str = ""
     keys: Uses = ()  # the tables whose keys may decide `in_table`, and for which filters
+    fields: Projection = None  # that the receiver needs; it may be sent more
 
     @cached_property
     def predicate(self) -> Predicate | None:

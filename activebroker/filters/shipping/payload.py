@@ -64,11 +64,13 @@ class Payload:
         """A batch as events of the filter's own classes, whichever this process knows besides.
         Raises EventRefused unless all are `held`."""
         batch = self.types.conform(batch, self.input)
-        known = self.types.get(batch.type.fingerprint)
-        if known is None and self.input.cls not in batch.type.cls.__mro__:
-            known = self.types.resolve(describe(batch.type))
+        known = self.types.get((whole := batch.type.whole).fingerprint)
+        if known is None and self.input.cls not in whole.cls.__mro__:
+            known = self.types.resolve(describe(whole))
         if self.live:
-            known = (known or batch.type).latest()
+            known = (known or whole).latest()
+        if whole is not batch.type:
+            known = (known or whole).project(batch.projection, strict=True)
         return batch if known is None or known is batch.type else batch.as_type(known)
 
     def needs_new_runner(self, before: Payload) -> bool:

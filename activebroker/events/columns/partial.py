@@ -1,0 +1,218 @@
+"""Contents with only some of their fields. To read another one raises: it is not None or a default.
+
+A name with dots is the same here as the path of its parts, since users may mean either.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import json
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any, ClassVar
+
+import msgspec
+import pyarrow as pa
+
+from activebroker.core.errors import FieldNotSent
+from activebroker.events.columns.generated import Namespace
+from activebroker.events.columns.json_text import JsonObjects, dumps, loads
+from activebroker.events.columns.kinds import Kind
+from activebroker.events.columns.models import Model, TypedDictModel, unconstructed
+from activebroker.events.columns.nested import Maybe, Struct
+from activebroker.events.columns.records import Record
+from predicate_extract.algebra.projection import Path, of
+
+_members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_REMEMBERED = 1024  # keys of a `Wanted`
+
+
+class Wanted(dict[str, "Wanted | bool"]):
+    """By key, what a projection keeps of its value: all (True), nothing (False), or a part."""
+
+    def __init__(self, paths: Collection[Path]) -> None:
+        self.paths = of(".".join(path).split(".") for path in paths) or ()
+
+    def __missing__(self, key: str) -> Wanted | bool:
+        names = tuple(key.split("."))
+        rest = [p[len(names) :] for p in self.paths if p[: len(names)] == names[: len(p)]]
+        found = bool(rest) and (() in rest or Wanted(rest))
+        if len(self) < _REMEMBERED:
+            self[key] = found
+        return found
+
+
+def not_sent(name: str) -> FieldNotSent:
+    return FieldNotSent(f"The field {name!r} was not sent. Add it to fields=.", field=name)
+
+
+class Partial:
+    """Stands in for an object, with the methods of its class. No constructor or validator runs."""
+
+    __whole__: ClassVar[type]
+    __absent__: ClassVar[frozenset[str]]
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:  # for `isinstance` and `match`
+        return self.__whole__
+
+    def __getattr__(self, name: str) -> Any:
+        if name in self.__absent__:
+            raise not_sent(name)
+        if name.startswith("__"):
+            raise AttributeError(name)
+        found = inspect.getattr_static(self.__whole__, name)
+        return found.__get__(self, self.__whole__) if hasattr(found, "__get__") else found
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Partial) and self.__reduce__() == other.__reduce__()
+
+    def __hash__(self) -> int:
+        return hash(tuple(vars(self).values()))
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _restored, (self.__whole__, self.__absent__, vars(self))
+
+
+@lru_cache(maxsize=256)
+def _stand_in(cls: type, absent: frozenset[str], names: tuple[str, ...]) -> type:
+    # Without `init`, `dataclasses.replace` refuses: it would fill in defaults.
+    fields = [(name, Any, dataclasses.field(init=False)) for name in names]
+    own = {key: getattr(cls, key) for key in ("__field_names__", "__shape__") if hasattr(cls, key)}
+    own |= {"__whole__": cls, "__absent__": absent}
+    return dataclasses.make_dataclass(
+        cls.__name__, fields, bases=(Partial,), namespace=own, eq=False
+    )
+
+
+def _restored(cls: type, absent: frozenset[str], values: dict[str, Any]) -> Any:
+    vars(made := _stand_in(cls, absent, tuple(values))()).update(values)
+    return made
+
+
+class PartialDict(dict[str, Any]):
+    """Raises for a key that was not asked for, since the event may have had it."""
+
+    __slots__ = ("wanted",)
+    wanted: Wanted
+
+    def __contains__(self, key: object) -> bool:
+        if not (found := super().__contains__(key)) and self.wanted[str(key)] is False:
+            raise not_sent(str(key))
+        return found
+
+    def __missing__(self, key: str) -> Any:
+        self.__contains__(key)
+        raise KeyError(key)
+
+    def get(self, key: str, default: Any = None) -> Any:
+        return self[key] if key in self else default  # noqa: SIM401 - this is `get`
+
+
+def _guarded(content: dict[str, Any], wanted: Wanted) -> PartialDict:
+    made = PartialDict(content)
+    made.wanted = wanted
+    for key, value in content.items():
+        if type(value) is dict and isinstance(inner := wanted[key], Wanted):
+            made[key] = _guarded(value, inner)
+    return made
+
+
+class PartialJson(JsonObjects):
+    def __init__(self, wanted: Wanted, strict: bool) -> None:
+        self.wanted, self._strict = wanted, strict
+
+    def decode(self, columns: list[pa.Array], rows: int) -> list[Any]:
+        contents = super().decode(columns, rows)
+        return [_guarded(each, self.wanted) for each in contents] if self._strict else contents
+
+    def cut(self, texts: pa.Array) -> list[pa.Array]:
+        return self.columns([self._cut(text) for text in texts.to_numpy(zero_copy_only=False)])
+
+    def _cut(self, text: bytes) -> bytes:
+        try:
+            return dumps(_kept(_members(text), self.wanted))
+        except (ValueError, RecursionError):
+            with suppress(ValueError, RecursionError):  # Python reads more, such as NaN
+                return json.dumps(_kept(loads(text), self.wanted)).encode()
+        return text  # its reader reports it
+
+
+def _kept(value: Any, wanted: Wanted) -> Any:
+    if type(value) is msgspec.Raw and memoryview(value)[:1] == b"{":
+        value = _members(value)
+    if type(value) is not dict:
+        return value
+    return {
+        key: item if inner is True else _kept(item, inner)
+        for key, item in value.items()
+        if (inner := wanted[key]) is not False
+    }
+
+
+class _PartialModel(Model):
+    def make(self, values: dict[str, Any]) -> Any:
+        made = self.cls()
+        for name, field in self.fields.items():
+            setattr(made, name, values[name] if name in values else field.default())  # type: ignore[misc]
+        return made
+
+    def _body(
+        self, values: dict[str, str], names: Namespace, mutable: Collection[str]
+    ) -> list[str]:
+        return unconstructed(self.cls, values, names)
+
+    def guard(self, names: Namespace) -> str:
+        return f"type(o) is {names.bind(self.cls)}"
+
+
+def partial_record(record: Record, wanted: Wanted, strict: bool) -> Record:
+    """The record itself if all of it is wanted. `strict`: its dicts are `PartialDict`s."""
+    asked = ((name, kind, wanted[name]) for name, kind in record.fields.items())
+    kinds = {name: _partial(kind, its, strict) for name, kind, its in asked if its is not False}
+    if all(kinds.get(name) is kind for name, kind in record.fields.items()):
+        return record
+    model: Model = TypedDictModel(record.cls)
+    if not record.model.is_dict:
+        absent = frozenset(record.fields.keys() - kinds.keys())
+        model = _PartialModel(_stand_in(record.cls, absent, tuple(kinds)))
+    model.fields = {name: record.model.fields[name] for name in kinds}
+    made = Record(model, kinds)
+    made.described, build = record.described, made.build
+    if strict and model.is_dict:
+        made.build = lambda *columns: [_guarded(each, wanted) for each in build(*columns)]
+    return made
+
+
+def _partial(kind: Kind, wanted: Wanted | bool, strict: bool) -> Kind:
+    """Only objects are cut: lists, dicts and unions stay whole."""
+    if isinstance(wanted, Wanted) and (whole := _record_of(kind)) is not None:
+        record = partial_record(whole, wanted, strict)
+        if record is not whole:
+            return Maybe(Struct(record)) if kind.nullable else Struct(record)
+    return kind
+
+
+def _record_of(kind: Kind) -> Record | None:
+    kind = kind.item if isinstance(kind, Maybe) else kind
+    return kind.record if isinstance(kind, Struct) else None
+
+
+def lacking(have: Record, want: Record) -> Iterator[Path]:
+    """The fields of one part of a record that another part does not have."""
+    for name, kind in want.fields.items():
+        if name not in have.fields:
+            yield (name,)
+        elif (ours := _record_of(have.fields[name])) and (theirs := _record_of(kind)):
+            yield from ((name, *path) for path in lacking(ours, theirs))
+
+
+def cut_column(column: pa.Array, arrow: pa.DataType) -> pa.Array:
+    """A column without the nested fields that this type lacks."""
+    if column.type == arrow:
+        return column
+    children = [cut_column(column.field(each.name), each.type) for each in arrow]
+    valid = pa.array(column.is_valid().to_numpy(False)).buffers()[1] if column.null_count else None
+    return pa.Array.from_buffers(arrow, len(column), [valid], children=children)
