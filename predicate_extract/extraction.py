@@ -20,6 +20,7 @@ from predicate_extract.algebra.work import TooMuchWork, bounded
 from predicate_extract.analysis.effects.escapes import fields_read, forwards_once
 from predicate_extract.analysis.effects.fields import Reader, field_uses
 from predicate_extract.analysis.effects.side_effects import may_change_something
+from predicate_extract.analysis.effects.usage import Usage
 from predicate_extract.analysis.filters import Analysis, Found
 from predicate_extract.analysis.interpreter.paths import Hazards
 from predicate_extract.analysis.mappers import Mapper, MapperAnalysis, MapperOutputs
@@ -109,10 +110,11 @@ def _extract(
 ) -> Extraction:
     target = _unbound(target)
     if isinstance(target, Mapper):
-        return _of_mapper(target, known)
+        found = _of_mapper(target, known)
+        return Usage(known).of_function(found, _unbound(target.function), emits=True)
     if isinstance(target, FunctionType):
         _refuse_arguments(target.__qualname__, args, kwargs)
-        return _of_function(_extract_function(target, known), known)
+        return _of_function(_extract_function(target, known), known, target)
     if isinstance(target, type):
         if not callable(getattr(target, "enqueue", None)):
             raise NotAFilter(
@@ -123,7 +125,7 @@ def _extract(
         )
     if isinstance(target, functools.partial):
         _refuse_arguments(repr(target), args, kwargs)
-        return _of_function(_extract_partial(target, known), known)
+        return _of_function(_extract_partial(target, known), known, target)
     cls = type(target)
     if callable(getattr(cls, "enqueue", None)):
         _refuse_arguments(f"an instance of {cls.__qualname__}", args, kwargs)
@@ -136,7 +138,7 @@ def _extract(
             f"{name} is a {cls.__name__}, not a plain function",
             "give a def or a lambda that takes the content",
         )
-        return _of_function(_unknown(name, weaken, _Text(as_it_is=True)), known)
+        return _of_function(_unknown(name, weaken, _Text(as_it_is=True)), known, target)
     raise NotAFilter(
         f"{target!r} is neither a filter class, nor an instance of one, nor a predicate function."
     )
@@ -155,10 +157,10 @@ def _unbound(target: object) -> object:
     return target
 
 
-def _of_function(found: Extraction, content: Content) -> Extraction:
+def _of_function(found: Extraction, content: Content, function: object) -> Extraction:
     """With what holds for every function: its events continue as they came."""
     outputs = None if found.stateful else (Output(TRUE, content.scalars()),)
-    return replace(found, in_step=True, outputs=outputs)
+    return Usage(content).of_function(replace(found, in_step=True, outputs=outputs), function)
 
 
 def _of_mapper(mapper: Mapper, content: Content) -> Extraction:
@@ -182,7 +184,7 @@ def _of_mapper(mapper: Mapper, content: Content) -> Extraction:
 
 def _of_filter(instance: FilterInstance, content: Content) -> Extraction:
     """With what is known of its attributes."""
-    found = _with_outputs(instance, content)
+    found = Usage(content, instance).of_filter(_with_outputs(instance, content))
     assumed = frozenset(instance.assumed)
     return replace(found, assigned=instance.assigned, varying=instance.varying(), assumed=assumed)
 

@@ -68,7 +68,9 @@ class Extractor:
                 with_constants(function, map(Hole, holes)), self._schema_with(holes, constants)
             )
             template = _Template(general.predicate, holes, found)
-            if general.raises and template.filled(constants) == found:
+            # A constant may be the key of a field.
+            is_alike = general.raises and general.used == found.used
+            if is_alike and template.filled(constants) == found:
                 self._templates[shape] = template
         return found
 

@@ -6,6 +6,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from predicate_extract.algebra.predicate import Predicate
+from predicate_extract.algebra.projection import Projection
 from predicate_extract.algebra.substitution import Output
 from predicate_extract.algebra.transforms import ExactTransform
 
@@ -64,6 +65,7 @@ class Extraction:
 
     `projection` names the fields that the filter needs, with dots for nested ones. None stands for
     all, and `why_all` gives the cause. If it `passes_on` its input, its consumers may read others.
+    `used` are the paths that it is known to need, also where it may need more.
     """
 
     name: str
@@ -87,6 +89,7 @@ class Extraction:
     projection: tuple[str, ...] | None = None
     passes_on: bool = True
     why_all: str = ""
+    used: Projection = ()
     transform: ExactTransform | None = None
 
     def to_dict(self) -> dict[str, Any]:
@@ -104,6 +107,7 @@ class Extraction:
             "fields": [asdict(use) for use in self.fields],
             "reads": None if self.reads is None else sorted(self.reads),
             "projection": None if self.projection is None else list(self.projection),
+            "why_all": self.why_all,
             "as_it_is": self.as_it_is,
             "source": self.source,
         }

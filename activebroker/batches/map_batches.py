@@ -15,6 +15,8 @@ from activebroker.core.errors import InvalidFilter, UnknownField, suggestion
 from activebroker.events import Event, EventType
 from activebroker.filters.batch_limits import LONGEST_WAIT, BatchLimits
 from activebroker.filters.needs import Needs
+from activebroker.filters.shipping.filter_spec import event_type_of
+from activebroker.filters.shipping.projection import Reads
 from activebroker.filters.shipping.validation import check_constructor, check_function
 from activebroker.filters.transforms.transform import BatchTransform, Extract
 from activebroker.windows.condition import as_part_of, extraction_of, stored
@@ -107,6 +109,15 @@ class MapBatches(BatchTransform):
                 )
         found = extraction_of(self._options["where"] or TRUE.to_json(), events, header)
         return replace(as_part_of(name, found), stateful=False, in_step=True)
+
+    def __reads__(self, type_: EventType, parent: str) -> Reads | None:
+        """A row of the output takes the fields for which it has no column from its event."""
+        fields, where = self._options["fields"], self._options["where"]
+        output = event_type_of(self._output or object)
+        if not fields or output.untyped or type_.is_a(output):
+            return None
+        code = [] if where is None else [extraction_of(where, type_, True)]
+        return Reads([*fields, *output.field_names], code, True)
 
     def _mapper(self, input: EventType, output: EventType, channel: str, scope: Hashable) -> Mapper:
         return Mapper(self.function, Options(**self._options), input, output, channel, scope)

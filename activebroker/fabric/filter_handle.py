@@ -15,6 +15,7 @@ from activebroker.fabric.requests.long_events import outlasting
 from activebroker.fabric.requests.partitioning import brokers_in
 from activebroker.fabric.requests.upgrade import Upgrades
 from activebroker.fabric.session.membership import Membership
+from activebroker.filters.shipping.lineage import Fields
 from activebroker.filters.shipping.next_version import Migrate
 from activebroker.protocol.requests import StartReplay
 from activebroker.spark import SparkPlace
@@ -41,7 +42,7 @@ class FilterHandle:
             self._partial._adopt(packed.partial, needs_code)
         self._input = packed.input
         if needs_code:
-            self._upgrade(packed.filter)
+            self._upgrade(packed.filter, fields=packed.envelope.fields)
         elif self._upgrades.found:
             self.type = self._upgrades.output_of(packed.filter, self._input) or self.type
 
@@ -73,7 +74,12 @@ class FilterHandle:
         self.extraction = parameters.reconfigure(self._membership, self.name, values, timeout)
 
     def upgrade(
-        self, filter: object, *, migrate: Migrate | None = None, timeout: float | None = None
+        self,
+        filter: object,
+        *,
+        migrate: Migrate | None = None,
+        timeout: float | None = None,
+        fields: Fields = None,
     ) -> bool:
         """Replace this channel's filter while events flow, and keep its state. From any process.
 
@@ -88,24 +94,29 @@ class FilterHandle:
         Returns False, and changes nothing, if the channel has this filter already; or had it, after
         the one with which `derive` has found the channel.
 
-        `timeout` is as for `move`.
+        `timeout` is as for `move`, and `fields` as for `derive`. "all" stays in force for later
+        versions; a list of fields does not.
 
         Raises as `derive` does, ChannelTypeConflict, and UpgradeFailed: then the old filter
         continues with its state, unless the cause is "under_way".
         """
         if (first := self._partial) is None:
-            return self._upgrade(filter, migrate, timeout)
+            return self._upgrade(filter, migrate, timeout, fields)
         parent = self._membership.describe_filter(first.name).parents[0]
         if (halves := halves_of(filter, self._membership.type_of(parent))) is None:
             needs = "The next version of this channel must be an Aggregate with partial=True"
             raise refusal(needs, Feature.UPGRADE, Feature.OTHER_PARTIAL)
-        changed = first._upgrade(halves[0], None, timeout)
+        changed = first._upgrade(halves[0], None, timeout, fields)
         return self._upgrade(halves[1], migrate, timeout) or changed
 
     def _upgrade(
-        self, filter: object, migrate: Migrate | None = None, timeout: float | None = None
+        self,
+        filter: object,
+        migrate: Migrate | None = None,
+        timeout: float | None = None,
+        fields: Fields = None,
     ) -> bool:
-        attempt = partial(self._upgrades.upgrade, filter, migrate, self._input)
+        attempt = partial(self._upgrades.upgrade, filter, migrate, self._input, fields)
         new, changed = outlasting(self._membership, self.name, timeout, attempt)
         if new is not None:
             self.type, self.extraction = new.output, new.extraction

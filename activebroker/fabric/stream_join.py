@@ -10,6 +10,7 @@ from activebroker.fabric.requests.derivation import Wanted
 from activebroker.fabric.requests.partitioning import partitioning_of
 from activebroker.fabric.requests.since import Since, starts
 from activebroker.fabric.session.membership import Membership
+from activebroker.filters.shipping.lineage import Fields
 from activebroker.spark import SparkPlace
 
 
@@ -23,6 +24,7 @@ def derive_from(
     since: Since | Mapping[str, Since | None] | None,
     groups: int | None,
     ordered: bool,
+    fields: Fields = None,
 ) -> Channel:
     """See `Fabric.derive`."""
     listed = isinstance(parents, list | tuple) and all(isinstance(p, Channel) for p in parents)
@@ -39,7 +41,8 @@ def derive_from(
     if at is None:
         at = "supplier" if starts(start) else "consumer"  # the first: the broker of the first log
     place, partitioning = partitioning_of(at, groups, ordered)
-    return parents[0]._derive(filter, Wanted(place, name, lease, start, partitioning), parents[1:])
+    wanted = Wanted(place, name, lease, start, partitioning, fields=fields)
+    return parents[0]._derive(filter, wanted, parents[1:])
 
 
 def _by_parent(

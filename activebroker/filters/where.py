@@ -7,6 +7,7 @@ from functools import lru_cache
 from activebroker.events import Event
 from activebroker.filters.filter import FIFOFilter
 from predicate_extract import TRUE, Extraction, Output, Predicate
+from predicate_extract.algebra import projection
 from predicate_extract.algebra.header import reader
 
 
@@ -23,6 +24,7 @@ class Where(FIFOFilter):
     @staticmethod
     def extraction(predicate: str) -> Extraction:
         """In place of an analysis, which could not follow `holds`."""
+        used = projection.read_by(_loaded(predicate))
         return Extraction(
             name="Where",
             predicate=_loaded(predicate),
@@ -37,6 +39,8 @@ class Where(FIFOFilter):
             raises=True,
             in_step=True,
             outputs=(Output(TRUE, {}),),  # it has no effects; being exact, it needs no terms
+            projection=projection.text(used),
+            used=used,
         )
 
 

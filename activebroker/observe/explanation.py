@@ -46,6 +46,7 @@ def operator_explanation(description: str, parents: Mapping[str, Extraction]) ->
     for parent, each in parents.items():
         label = f"pushed to {parent}" if parent else "pushed"
         table.add_row(plain(label), plain(str(each.predicate), "bold green"))
+        table.add_row("fields", _fields(each))
     parts: list[RenderableType] = [_heading(next(iter(parents.values())))]
     parts += [*_described(description), Padding(table, (1, 2), expand=False)]
     if reasons := tuple(dict.fromkeys(r for each in parents.values() for r in each.reasons)):
@@ -117,7 +118,15 @@ def _findings(extraction: Extraction) -> Table:
     table.add_row("predicate", plain(str(extraction.predicate), "bold green"))
     table.add_row("exact", exact)
     table.add_row("stateful", "yes" if extraction.stateful else "no")
+    table.add_row("fields", _fields(extraction))
     return table
+
+
+def _fields(extraction: Extraction) -> Text:
+    if extraction.projection is None:
+        return plain(f"all: {extraction.why_all}" if extraction.why_all else "all")
+    more = ["those that its consumers need"] * extraction.passes_on
+    return plain(", ".join([*extraction.projection, *more]) or "none")
 
 
 def _reasons(reasons: tuple[Reason, ...], title: str = "Why it is not exact") -> Table:

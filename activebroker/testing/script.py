@@ -18,6 +18,7 @@ from activebroker.filters.intercepts import Interception
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.filters.shipping.each import pack_each
 from activebroker.filters.shipping.join_branches import pack_join
+from activebroker.filters.shipping.lineage import Fields
 from activebroker.filters.tables.table import present_pins
 from activebroker.matching import Chunk, select
 from activebroker.matching.interest import interest_of
@@ -34,7 +35,9 @@ class Script:
     """A packed filter, and one piece of `work` for each of the `steps`. With `end`, a last piece
     ends all streams."""
 
-    def __init__(self, filter: object, contents: Iterable[Any], type: Types, end: bool) -> None:
+    def __init__(
+        self, filter: object, contents: Iterable[Any], type: Types, end: bool, fields: Fields = None
+    ) -> None:
         if isinstance(contents, str | bytes | Mapping) or not isinstance(contents, Iterable):
             raise InvalidOption(f"contents is a list with one item per event; got {contents!r}.")
         self.steps = list(contents)
@@ -45,7 +48,7 @@ class Script:
         if isinstance(type, Mapping):
             if len(type) < 2:
                 raise InvalidOption("A dict of types needs two or more parents; give one type.")
-            spec = FilterSpec.of(filter)
+            spec = FilterSpec.of(filter).with_fields(fields)
             parents = [(name, spec.input_type(self._types[name])) for name in type]
             self.envelope, _, branches = pack_join(spec, parents, key=KEY)
             self._selecting = dict(branches)
@@ -53,7 +56,7 @@ class Script:
             self.envelope = pack_each(filter, self._types[None], key=KEY)[0]
             self._selecting = {}
         else:
-            spec = FilterSpec.of(filter)
+            spec = FilterSpec.of(filter).with_fields(fields)
             own = spec.input_type(self._types[None])
             self.envelope = pack(spec, own, analyse(spec, own), key=KEY)
             self._selecting = {}

@@ -6,6 +6,7 @@ import copy
 import hashlib
 from dataclasses import astuple
 from fractions import Fraction
+from functools import partial
 from typing import Any, ClassVar
 
 import numpy as np
@@ -26,10 +27,11 @@ from activebroker.filters.event_time.settings import Watermark
 from activebroker.filters.event_time.timescale import Time, TimeScale
 from activebroker.filters.pickling.identity import is_equal
 from activebroker.filters.shipping.filter_spec import event_type_of
+from activebroker.filters.shipping.projection import Reads, of_function
 from activebroker.windows.condition import Condition, analysis_of, as_part_of, extraction_of, stored
 from activebroker.windows.evaluation import Aggregation, BoundAggregate
 from activebroker.windows.fields import Field
-from activebroker.windows.functions import Collect, Fold, Function
+from activebroker.windows.functions import Collect, Count, Fold, Function
 from activebroker.windows.layouts import Part
 from activebroker.windows.output import result_class
 from activebroker.windows.partial import HASH, PaneMerger, Panes, has_plain_keys, partial_columns
@@ -190,6 +192,15 @@ class Aggregate(Operator):
         named = (each.field for each in self.aggregates.values() if each.field is not None)
         return *self.key_fields(parent), *named
 
+    def __reads__(self, type_: EventType, parent: str) -> Reads | None:
+        functions = self.aggregates.values()
+        if any(each.field is None and not isinstance(each, Count | Fold) for each in functions):
+            return None
+        folds = [each for each in functions if isinstance(each, Fold)]
+        code = [] if self.where is None else [extraction_of(self.where, type_, True)]
+        code += [of_function(partial(e.step, None), type_) for e in folds if e.field is None]
+        return Reads([*self._named_fields(parent), self.time_field(parent)], code, not folds)
+
     def describe(self) -> str:
         by = f" by {plain_key(self.key)}" if self.key else ""
         lines = [f"{self.window}{by}, on {self.time or 'the time of publication'}"]
@@ -313,6 +324,9 @@ class PartialAggregate(Half):
 
     def _named_fields(self, parent: str) -> tuple[str, ...]:
         return self.whole._named_fields(parent)
+
+    def __reads__(self, type_: EventType, parent: str) -> Reads | None:
+        return self.whole.__reads__(type_, parent)
 
     def describe(self) -> str:
         return f"Each supplier's part of {self.whole.describe()}"

@@ -9,6 +9,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
+from itertools import takewhile
+
+from predicate_extract.algebra.terms import Call, Const, Field, Term
 
 Path = tuple[str, ...]
 Projection = tuple[Path, ...] | None
@@ -44,6 +47,18 @@ def intersection(one: Projection, other: Projection) -> Projection:
     if one is None or other is None:
         return other if one is None else one
     return of(path for path in one + other if has(one, path) and has(other, path))
+
+
+def read_by(term: Term) -> Projection:
+    """The fields of the content that a predicate or term reads."""
+    match term:
+        case Field(path, keyed) if path and str(path[0]).startswith("$") and not keyed:
+            return ()
+        case Field(path):
+            return of([tuple(map(str, takewhile(lambda key: isinstance(key, str), path)))])
+        case Call("get" | "contains", (Field(()), Const(str() as key), *default)):
+            return union(((key,),), *map(read_by, default))
+    return union(*map(read_by, term.operands()))
 
 
 def parse(fields: Iterable[str] | None) -> Projection:

@@ -38,6 +38,7 @@ from activebroker.filters import FilterSpec, analyse
 from activebroker.filters.event_time.operator import Inputs
 from activebroker.filters.rules.loader import search_rules, source_roots
 from activebroker.filters.shipping.analysis import extraction_of
+from activebroker.filters.shipping.projection import as_sent
 from activebroker.observe import explanation, hops, placement, report, survey
 from activebroker.observe.explanation import operator_explanation
 from predicate_extract import Extraction
@@ -174,8 +175,10 @@ def _analysed(
     """The description, if it is a window or a pattern; and the extraction for each parent."""
     description = None if spec.operator is None else spec.operator.prepared(inputs).describe()
     if "" in inputs:
-        return description, {"": analyse(spec, inputs[""], header)}
-    return description, {name: extraction_of(spec, t, header, name) for name, t in inputs.items()}
+        found = {"": analyse(spec, inputs[""], header)}
+    else:
+        found = {name: extraction_of(spec, t, header, name) for name, t in inputs.items()}
+    return description, {n: as_sent(spec, inputs[n], each, n) for n, each in found.items()}
 
 
 def _rows(description: str | None, extractions: dict[str, Extraction]) -> Iterator[dict[str, Any]]:

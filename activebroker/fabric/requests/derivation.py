@@ -13,6 +13,8 @@ from activebroker.filters import Envelope, FilterSpec, pack
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.shipping.analysis import analyse_next
 from activebroker.filters.shipping.join_branches import Branches, pack_join
+from activebroker.filters.shipping.lineage import Fields
+from activebroker.filters.shipping.projection import as_sent
 from activebroker.filters.tables.table import join_tables
 from activebroker.protocol.requests import Derive
 from activebroker.protocol.specs import Partitioning
@@ -29,6 +31,7 @@ class Wanted(NamedTuple):
     since: Mapping[str, Since | None] = {}  # by parent
     partitioning: Partitioning | None = None
     gated: bool = False
+    fields: Fields = None
 
     @property
     def named(self) -> bool:
@@ -56,8 +59,9 @@ def pack_steps(
         if wanted.lease is None and not wanted.name:  # stored channels are found by this, too
             vars(halves[0])["merged_at"] = str(wanted.at)
         above = pack_steps(halves[0], parents, wanted._replace(partitioning=None), key)
+        wanted = wanted._replace(fields=None)
         return pack_steps(halves[1], [(first, above.output)], wanted, key)._replace(partial=above)
-    spec = FilterSpec.of(filter)
+    spec = FilterSpec.of(filter).with_fields(wanted.fields)
     spec = spec if wanted.partitioning is None else spec.partitioned()
     input = spec.input_type(events)
     if others:
@@ -66,6 +70,7 @@ def pack_steps(
         return Packed(filter, envelope, input, output, branches=branches)
     extraction = analyse_next(spec, input)
     envelope = pack(spec, input, extraction, key=key, named=wanted.named)
+    extraction = as_sent(spec, input, extraction, "", envelope.tables)
     return Packed(filter, envelope, input, spec.output_type(input), extraction)
 
 

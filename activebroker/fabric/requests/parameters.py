@@ -14,6 +14,7 @@ from activebroker.filters import analyse, pack, unpack
 from activebroker.filters.shared import News, Replicas, shared_objects
 from activebroker.filters.shipping.join_branches import pack_join
 from activebroker.filters.shipping.next_version import branch_steps, without_migration
+from activebroker.filters.shipping.projection import as_sent
 from activebroker.filters.tables.table import join_tables
 from activebroker.protocol.requests import ReadShared, Reconfigure
 from predicate_extract import Extraction
@@ -53,6 +54,7 @@ def _attempt(
     else:
         extraction = analyse(spec, running.input)
         envelope, branches = pack(spec, running.input, extraction, key=key), ()
+        extraction = as_sent(spec, running.input, extraction, "", envelope.tables)
     if envelope.tables:
         join_tables(values, membership)
     envelope = without_migration(envelope, key)  # the state is of this version already

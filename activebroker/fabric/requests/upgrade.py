@@ -6,13 +6,15 @@ import logging
 import math
 import time
 
+from msgspec import structs
+
 from activebroker.core.errors import Cause, InvalidFilter, InvalidOption, UpgradeFailed
 from activebroker.core.names import is_partial
 from activebroker.events import EventType
 from activebroker.fabric.requests.input_versions import input_of, reads_more
 from activebroker.fabric.session.membership import Membership
 from activebroker.filters.event_time.operator import Operator
-from activebroker.filters.shipping.lineage import Version
+from activebroker.filters.shipping.lineage import Fields, Version
 from activebroker.filters.shipping.next_version import (
     Migrate,
     Successor,
@@ -42,7 +44,12 @@ class Upgrades:
         self._later = later or ()
 
     def upgrade(
-        self, filter: object, migrate: Migrate | None, input: EventType | None, timeout: float
+        self,
+        filter: object,
+        migrate: Migrate | None,
+        input: EventType | None,
+        fields: Fields,
+        timeout: float,
     ) -> tuple[Successor | None, bool]:
         """The filter, if the channel has it now; and whether it has changed. `input` is the type
         of the parent's events, if this process has derived the channel."""
@@ -52,19 +59,24 @@ class Upgrades:
         while True:
             try:
                 return self._membership.steadily(
-                    lambda: self._attempt(filter, migrate, input, timeout)
+                    lambda: self._attempt(filter, migrate, input, fields, timeout)
                 )
             except UpgradeFailed as error:
                 if error.cause != Cause.OUTDATED or time.monotonic() > until:
                     raise
 
     def _attempt(
-        self, filter: object, migrate: Migrate | None, input: EventType | None, timeout: float
+        self,
+        filter: object,
+        migrate: Migrate | None,
+        input: EventType | None,
+        fields: Fields,
+        timeout: float,
     ) -> tuple[Successor | None, bool]:
         membership, key = self._membership, self._membership.signing_key
         info = membership.describe_filter(self._name)
         running = info.envelope
-        new = self._successor(info, filter, migrate, input)
+        new = self._successor(info, filter, migrate, input, fields)
         envelope = new.envelope
         membership.register(new.output)
         if envelope.tables:
@@ -80,7 +92,7 @@ class Upgrades:
             if running.python == envelope.python and not info.dormant and not grows:
                 return None, False
             envelope = without_migration(envelope, key)  # its state is of this version already
-        elif self._has_had(version_of(envelope)):
+        elif self._has_had(version_of(envelope), fields):
             log.warning(
                 "channel %r has had the filter %s, and keeps its later one, %s. To go back, call "
                 "upgrade on fabric.channel(%r).",
@@ -103,7 +115,12 @@ class Upgrades:
         return new, True
 
     def _successor(
-        self, info: FilterInfo, filter: object, migrate: Migrate | None, input: EventType | None
+        self,
+        info: FilterInfo,
+        filter: object,
+        migrate: Migrate | None,
+        input: EventType | None,
+        fields: Fields = None,
     ) -> Successor:
         membership, running = self._membership, info.envelope
         derived_with = None if info.branches else input
@@ -115,7 +132,9 @@ class Upgrades:
             parents = [
                 (first, membership.resolve(membership.describe_filter(first).envelope.output))
             ]
-        return pack_successor(running, filter, migrate, parents, key=membership.signing_key)
+        return pack_successor(
+            running, filter, migrate, parents, key=membership.signing_key, fields=fields
+        )
 
     def output_of(self, filter: object, input: EventType | None) -> EventType | None:
         """The results of a window that the channel has or had, if upgrades have added aggregates:
@@ -132,9 +151,10 @@ class Upgrades:
         self._membership.register(output)
         return output
 
-    def _has_had(self, version: Version) -> bool:
+    def _has_had(self, version: Version, fields: Fields) -> bool:
+        """Without `fields`, the version may have taken its own from a later one."""
         for at, each in enumerate(self._later):
-            if each.is_same(version):
+            if each.is_same(version if fields else structs.replace(version, fields=each.fields)):
                 self._later = self._later[at + 1 :]
                 return True
         return False

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import typing
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from types import FunctionType
@@ -25,7 +25,7 @@ from activebroker.filters.event_time.operator import Inputs, Operator
 from activebroker.filters.filter import FIFOFilter, FunctionFilter
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.pickling.definitions import classes_of, meant
-from activebroker.filters.shipping.lineage import Lineage
+from activebroker.filters.shipping.lineage import Chosen, Fields, Lineage
 from activebroker.filters.shipping.partitioning import scheme_of
 from activebroker.filters.shipping.runner_settings import Filter, setting_names, variant
 from activebroker.filters.shipping.signed_envelope import Envelope
@@ -56,12 +56,15 @@ class FilterSpec:
     identity: str = ""  # of its envelope, if it has been packed before
     original: Filter | None = None  # if `cls` and `instance` are a variant with `settings`
     given_options: Mapping[str, Any] = field(default_factory=dict)  # of `Async`
+    fields: Chosen = None
     # An operator makes a class for its results: once, so that it is the one that is shipped.
     _outputs: dict[Any, EventType] = field(default_factory=dict, compare=False, repr=False)
 
     def continuing(self, envelope: Envelope) -> FilterSpec:
         """As the filter that runs from this envelope."""
-        spec = replace(self, lineage=envelope.lineage, identity=envelope.identity)
+        spec = replace(
+            self, lineage=envelope.lineage, identity=envelope.identity, fields=envelope.fields
+        )
         if envelope.calls is None:
             return spec
         promises = {"deterministic": not envelope.commits, "needs": envelope.needs}
@@ -81,6 +84,20 @@ class FilterSpec:
         if self.written is not self.cls:
             found = declared_options(self.written) | found
         return found | dict(self.given_options)
+
+    def with_fields(self, fields: Fields) -> FilterSpec:
+        """Raises InvalidFilter."""
+        if fields is None:
+            return self
+        if isinstance(fields, str) and fields == "all":
+            return replace(self, fields="all")
+        names = list(fields) if isinstance(fields, Collection) else []
+        if isinstance(fields, str) or not names or not all(isinstance(e, str) and e for e in names):
+            raise InvalidFilter(
+                f'fields is a list of one or more names, as in ["id", "user.name"], or "all"; got '
+                f"{fields!r}."
+            )
+        return replace(self, fields=tuple(sorted(set(map(str, names)))))
 
     def partitioned(self) -> FilterSpec:
         """As a filter that runs on several brokers."""

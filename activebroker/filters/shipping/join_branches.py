@@ -17,8 +17,9 @@ from activebroker.filters.shipping.analysis import analyse, check_fields, extrac
 from activebroker.filters.shipping.event_time import tracking_of
 from activebroker.filters.shipping.filter_spec import FilterSpec
 from activebroker.filters.shipping.packer import pack
+from activebroker.filters.shipping.projection import check_names, sent
 from activebroker.filters.shipping.signed_envelope import Envelope, signed
-from predicate_extract import TRUE, Predicate
+from predicate_extract import TRUE, Extraction
 
 Branches = tuple[tuple[str, Envelope], ...]
 
@@ -42,11 +43,12 @@ def pack_join(
         check_fields(spec, found[0], *dict.fromkeys(types))
     unsure = replace(found[0], predicate=TRUE, exact=False, stateful=True, reads=None, outputs=None)
     envelope = pack(spec, ANY, unsure, key=key, parents=dict(parents), named=named)
+    check_names(spec, types)
     warn_of_unequal_keys(spec.cls, parents)
     if absorbed := tuple(name for name, _ in parents if _absorbs(spec, name)):
         envelope = signed(envelope, key, absorbed=absorbed)
     branches = tuple(
-        (name, _branch(spec, name, type_, each.predicate, envelope.alignment is not None, key))
+        (name, _branch(spec, name, type_, each, envelope, key))
         for (name, type_), each in zip(parents, found, strict=True)
     )
     return envelope, output, branches
@@ -65,9 +67,11 @@ def _absorbs(spec: FilterSpec, parent: str) -> bool:
 
 
 def _branch(
-    spec: FilterSpec, name: str, type_: EventType, predicate: Predicate, aligned: bool, key: bytes
+    spec: FilterSpec, name: str, type_: EventType, found: Extraction, join: Envelope, key: bytes
 ) -> Envelope:
     """It passes on all that it is sent, and is sent what the predicate selects."""
+    predicate, aligned = found.predicate, join.alignment is not None
+    paths = sent(spec, type_, found, name, join.tables).projection
     passing = FilterSpec.of(Everything)
     envelope = pack(passing, type_, analyse(passing, type_), key=key)
     # Progress has a place among sequence numbers. Among counts it would pass for a duplicate.
@@ -77,4 +81,4 @@ def _branch(
         if spec.operator is None and spec.cls.time is None:  # type: ignore[attr-defined]
             predicate, tracking = TRUE, None  # in arrival order, any event may be the newest
     own = {"name": spec.name, "predicate": predicate.to_json(), "tracking": tracking}
-    return signed(envelope, key, **own, **plain)
+    return signed(envelope, key, projection=paths, passes_on=paths is None, **own, **plain)

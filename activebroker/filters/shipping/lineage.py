@@ -5,9 +5,15 @@ It is signed and stored with the code, and so it always fits the state.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import Literal
+
 from msgspec import Struct
 
 from predicate_extract import Extraction
+
+Fields = Sequence[str] | None  # `fields=` as a user gives it: names, or "all"
+Chosen = tuple[str, ...] | Literal["all"] | None  # the same, checked and sorted
 
 
 class Version(Struct, frozen=True, omit_defaults=True):
@@ -18,8 +24,11 @@ class Version(Struct, frozen=True, omit_defaults=True):
     python: tuple[int, int]
     text: str
     former: str = ""  # see `Lineage`
+    fields: Chosen = None
 
     def is_same(self, other: Version) -> bool:
+        if self.fields != other.fields:
+            return False
         if self.python == other.python:
             return bool({self.identity, self.former} & {other.identity, other.former} - {""})
         return bool(self.text) and self.text == other.text

@@ -27,11 +27,13 @@ from activebroker.filters.shipping.analysis import analyse
 from activebroker.filters.shipping.each import Each, pack_each
 from activebroker.filters.shipping.filter_spec import FilterSpec
 from activebroker.filters.shipping.join_branches import Branches, pack_join
-from activebroker.filters.shipping.lineage import Attributes, Lineage, Version
+from activebroker.filters.shipping.lineage import Attributes, Fields, Lineage, Version
 from activebroker.filters.shipping.packer import pack
 from activebroker.filters.shipping.payload import unpack
+from activebroker.filters.shipping.projection import as_sent
 from activebroker.filters.shipping.signed_envelope import Envelope, signed
 from predicate_extract import TRUE, Extraction, Predicate, union
+from predicate_extract.algebra import projection
 from predicate_extract.algebra.wire import to_limited_json
 from predicate_extract.errors import PredicateFormatError, PredicateTooLarge
 
@@ -53,7 +55,9 @@ class Successor:
 
 def version_of(envelope: Envelope) -> Version:
     lineage = envelope.lineage
-    return Version(envelope.identity, envelope.python, lineage.text, lineage.former)
+    return Version(
+        envelope.identity, envelope.python, lineage.text, lineage.former, envelope.fields
+    )
 
 
 def history(envelope: Envelope) -> tuple[Version, ...]:
@@ -65,7 +69,7 @@ def history(envelope: Envelope) -> tuple[Version, ...]:
 def has_code_of(running: Envelope, new: Envelope, key: bytes) -> bool:
     """Whether two envelopes have the same code and arguments."""
     options = attrgetter("calls", "needs", "commits")  # those of `Async` are no part of the code
-    if new.calls is not None and options(running) != options(new):
+    if new.fields != running.fields or (new.calls and options(running) != options(new)):
         return False
     if running.identity:
         return version_of(running).is_same(version_of(new))
@@ -82,6 +86,7 @@ def pack_successor(
     parents: Sequence[tuple[str, EventType]],
     *,
     key: bytes,
+    fields: Fields = None,
 ) -> Successor:
     """`parents` are by name, with the types of their events. Raises as `pack` does."""
     lineage = _next_lineage(running, migrate)
@@ -89,6 +94,8 @@ def pack_successor(
         wanted = "filters by name, as derive_each did" if running.several else "one filter"
         raise InvalidFilter(f"To upgrade this channel, give {wanted}; got {filter!r}.")
     if isinstance(filter, Mapping):
+        if fields not in (None, "all"):
+            raise InvalidFilter("The matches of derive_each have all fields: leave out fields=.")
         if migrate is not None:
             raise InvalidFilter(
                 "The filters of derive_each have no common state for migrate: give a filter a new "
@@ -104,7 +111,9 @@ def pack_successor(
             )
             check(subject, Feature.UPGRADE, Feature.OTHER_KIND)
         return Successor(envelope, FilterSpec(Each), input, match_type(input), together)
-    spec = replace(FilterSpec.of(filter), lineage=lineage)
+    # A list of fields belongs to the code that it was given with.
+    fields = "all" if fields is None and running.fields == "all" else fields
+    spec = replace(FilterSpec.of(filter), lineage=lineage).with_fields(fields)
     if running.calls is not None and spec.is_async:  # options that it does not name stay
         kept = structs.asdict(running.calls) | {"needs": running.needs}
         spec = replace(spec, given_options=kept | spec.call_options)
@@ -121,7 +130,7 @@ def pack_successor(
     found = analyse(spec, input)
     envelope = pack(spec, input, found, key=key, named=True)
     _check_alignment(running, envelope)
-    output = spec.output_type(input)
+    output, found = spec.output_type(input), as_sent(spec, input, found, "", envelope.tables)
     return Successor(envelope, spec.continuing(envelope), input, output, found, (), conflict)
 
 
@@ -187,6 +196,8 @@ def for_both(old: Envelope, new: Envelope, key: bytes) -> Envelope:
         json = to_limited_json(union(predicates, effort=0.05))
     except (PredicateFormatError, PredicateTooLarge):
         json = TRUE.to_json()
+    paths = projection.union(old.projection, new.projection)
+    new = structs.replace(new, projection=paths, passes_on=paths is None)
     if old.tracking != new.tracking:
         return signed(new, key, predicate=TRUE.to_json(), tracking=None)
     return signed(new, key, predicate=json)

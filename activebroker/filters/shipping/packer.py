@@ -45,6 +45,7 @@ from activebroker.filters.shipping.filter_spec import FilterSpec
 from activebroker.filters.shipping.findings import findings_of
 from activebroker.filters.shipping.outputs import PackedOutput
 from activebroker.filters.shipping.partitioning import check_partitioned
+from activebroker.filters.shipping.projection import Usage, sent
 from activebroker.filters.shipping.signed_envelope import Envelope, signed
 from activebroker.filters.tables.checks import check_times
 from activebroker.filters.tables.table import pickled_tables
@@ -120,6 +121,7 @@ def pack(
         commits |= bool(alignment or tracking or spec.cls.idle_after or intercepts(spec.cls))
         reads = None if any(ref.time for ref in tables) else extraction.reads
         extraction = replace(extraction, exact=False, reads=reads)
+    usage = Usage() if parents else sent(spec, input_type, extraction, "", tables)
     calls, needs = None, needs_of(spec.cls)
     if spec.is_async:
         options = spec.call_options
@@ -160,6 +162,9 @@ def pack(
         tables=tuple(sorted(tables, key=repr)),
         batches=spec.instance._limits if isinstance(spec.instance, BatchTransform) else None,
         calls=calls,
+        fields=spec.fields,
+        projection=usage.projection,
+        passes_on=usage.passes_on,
         needs=needs,
         identity=digest,
         lineage=msgspec.structs.replace(

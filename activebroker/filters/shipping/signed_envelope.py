@@ -30,12 +30,12 @@ from activebroker.filters.event_time.alignment import Alignment
 from activebroker.filters.event_time.progress import Tracking
 from activebroker.filters.needs import Needs
 from activebroker.filters.shipping.findings import Findings
-from activebroker.filters.shipping.lineage import Lineage
+from activebroker.filters.shipping.lineage import Chosen, Lineage
 from activebroker.filters.shipping.outputs import PackedOutput
 from activebroker.filters.tables.reference import TableRef, TableSpec
 from predicate_extract.algebra.projection import Projection
 
-PAYLOAD_VERSION = 8
+PAYLOAD_VERSION = 9  # has projections
 OLDEST_VERSION = 8  # that is read: the first one that data directories have
 PYTHON_VERSION = (sys.version_info.major, sys.version_info.minor)
 _OF_MEMBER = b"activebroker member\0"  # begins a member's signing key; then its name and a NUL
@@ -48,7 +48,7 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
     default never changes: a field that has it is not signed.
     """
 
-    version: int = PAYLOAD_VERSION
+    version: int = OLDEST_VERSION  # see `signed`
     python: tuple[int, int] = PYTHON_VERSION
     name: str
     source: str | None
@@ -75,6 +75,7 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
     table: TableSpec | None = None  # if it is the keeper of a table
     batches: BatchLimits | None = None  # of `map_batches`
     calls: Calls | None = None  # if it is async
+    fields: Chosen = None  # as it was derived
     projection: Projection = None  # the fields that it needs for itself
     passes_on: bool = True  # its output may be its input, so it also needs what subscribers need
     needs: Needs = Needs()
@@ -126,6 +127,9 @@ def signed(envelope: Envelope, key: bytes, **changes: Any) -> Envelope:
     if member := signer(key):
         changes["author"] = member
     changed = msgspec.structs.replace(envelope, **changes)
+    # Earlier releases still read an envelope that has nothing new.
+    if changed.version == OLDEST_VERSION and (changed.fields or changed.projection is not None):
+        changed = msgspec.structs.replace(changed, version=PAYLOAD_VERSION)
     return msgspec.structs.replace(changed, signature=_sign(changed, key))
 
 

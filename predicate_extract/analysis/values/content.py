@@ -34,6 +34,10 @@ ITEM = Field(("$item",))
 _STORED = (MemberDescriptorType, type(vars(namedtuple("Pair", "a"))["a"]))
 _PLAIN_READERS = [vars(each).get("__getattribute__") for each in (object, tuple, dict)]
 _LIBRARIES = ("pydantic.", "msgspec")
+_READING_ANY = (
+    *("__post_init__", "__attrs_post_init__", "model_post_init"),
+    *("__getattr__", "__getattribute__"),
+)
 _MOMENT_PARTS = frozenset(
     ("year", "month", "day", "hour", "minute", "second", "microsecond", "days", "seconds")
 )
@@ -218,6 +222,28 @@ class Content:
                 return Function(code_of(member.__func__))  # type: ignore[arg-type]
         return None
 
+    def is_divisible(self, path: tuple[str, ...]) -> bool:
+        """Whether a value has fields, of which each can be read without the others."""
+        if self.schema is None:
+            return True
+        from predicate_extract.algebra.schema import find, has_fields
+
+        field = Field(path)
+        if path and not ((slot := find(self.schema, field)) and has_fields(slot.column)):
+            return False
+        if self.cls is None or self.is_dict(field):
+            return True
+        cls = self.class_of(field)
+        return cls is not None and not any(map(_reads_any, _family(cls)))
+
+    def members(self, path: tuple[str, ...], name: str) -> list[object]:
+        """What a name is in the class of a value and in each subclass; None where it is data."""
+        cls = self.class_of(Field(path))
+        return [
+            None if name in _field_names(e) and not _is_computed(e, name) else _in_class(e, name)
+            for e in (_family(cls) if cls else ())
+        ] or [None]
+
     def is_pure(self, owner: Field, name: str) -> bool:
         """Whether the class declares a method pure, and there are objects to call it on."""
         cls = self.class_of(owner)
@@ -252,6 +278,16 @@ def _family(cls: type) -> list[type]:
     """A class and all its subclasses."""
     children: list[type] = cls.__subclasses__()
     return [cls, *(each for child in children for each in _family(child))]
+
+
+def _reads_any(cls: type) -> bool:
+    """Whether a user's code runs when an instance is built, or for any attribute."""
+    own = (
+        each for each in cls.__mro__ if not each.__module__.startswith((*_LIBRARIES, "builtins"))
+    )
+    if any(name in vars(each) for each in own for name in _READING_ANY):
+        return True
+    return any(_is_computed(cls, name) for name in _field_names(cls))
 
 
 def is_record(cls: type | None) -> bool:

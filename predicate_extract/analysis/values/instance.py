@@ -189,6 +189,14 @@ class FilterInstance:
             and callable(getattr(self.base, name, None))
         ]
 
+    def method(self, name: str) -> object:
+        """What the class has by this name; None if an instance may have something else."""
+        with suppress(Weaken):
+            self._check_lookup(name)
+            if name not in self._parameters and name not in self._carried:
+                return inspect.getattr_static(self.cls, name, None)
+        return None
+
     def attribute(self, name: str) -> Value | Code:
         """What `self.name` is: a constant, a method, a property's code, or something unknown.
 
