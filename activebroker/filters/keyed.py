@@ -177,8 +177,11 @@ def scale_of(cls: type[KeyedFilter], types: Iterable[EventType]) -> TimeScale:
     """For parents of these types. Raises UnknownField and InvalidFilter."""
     name = cls.__qualname__
     scale = TimeScale.of(name, [(each, cls.time) for each in types])
-    has_timedelta = any(isinstance(each, timedelta) and each for each in (cls.lateness, cls.ttl))
-    return scale.in_unit(name, watermark_of(cls) or Watermark(), has_timedelta)
+    return scale.in_unit(name, watermark_of(cls) or Watermark(), has_timedelta(cls))
+
+
+def has_timedelta(cls: type[KeyedFilter]) -> bool:
+    return any(isinstance(each, timedelta) and each for each in (cls.lateness, cls.ttl))
 
 
 def _length(cls: type[KeyedFilter], span: Span | None) -> float | None:

@@ -32,6 +32,7 @@ from predicate_extract.algebra.wire import to_limited_json
 log = logging.getLogger(__name__)
 
 EFFORT = 0.05  # to shorten, some milliseconds: the directory's node does nothing else meanwhile
+MOST_CLOCKS = 16  # of one interest: each costs a pass over every batch
 
 
 class Interest(msgspec.Struct, frozen=True, cache_hash=True, omit_defaults=True, dict=True):
@@ -43,9 +44,10 @@ class Interest(msgspec.Struct, frozen=True, cache_hash=True, omit_defaults=True,
     # What the filter's own subscribers want: where the predicate is true, this has to match, too.
     onward: str = TRUE.to_json()
     assumes: Assumptions = ()  # of both: for events that contradict it they are undecided
-    # Of a filter with a watermark. It wants the time of every event, so only the outlet that serves
-    # it can send less: see `thinning.py`.
+    # Of a filter with a watermark. Any event may advance its time, so the predicate above is true,
+    # and outlets send less by `thinning.py`.
     tracked: Tracked | None = None
+    paced: Paced | None = None  # the same for a relay or a filter above such filters
     # Of a member with a right: that predicate, which the hops before the last get in place of all
     # the rest. Their offsets would tell what the member's own predicate finds in forbidden rows.
     right: str = ""
@@ -78,6 +80,24 @@ class Tracked(msgspec.Struct, frozen=True):
     wanted: Interest
     tracking: Tracking
 
+    @property
+    def clocks(self) -> tuple[Clock, ...]:
+        return (Clock(self.tracking),)
+
+
+class Clock(msgspec.Struct, frozen=True):
+    """The event time of a filter below. Only events that pass the filters between advance it."""
+
+    tracking: Tracking
+    within: tuple[Interest, ...] = ()
+
+
+class Paced(msgspec.Struct, frozen=True):
+    """Beside the `wanted` events, only those that advance one of the clocks are needed."""
+
+    wanted: Interest
+    clocks: tuple[Clock, ...]
+
 
 EVERYTHING = Interest()
 
@@ -87,9 +107,19 @@ def interest_of(
 ) -> Interest:
     """The interest of a filter."""
     wanted = interest_in(envelope.predicate, envelope.input, onward)
+    if onward.paced is not None:
+        wanted = msgspec.structs.replace(wanted, paced=_before(envelope, onward.paced))
     if envelope.tracking is None:
         return _with_keys(wanted, envelope, reader) if envelope.tables else wanted
     return Interest(tracked=Tracked(wanted, envelope.tracking))
+
+
+def _before(envelope: Envelope, paced: Paced) -> Paced:
+    """The same need before a filter that forwards an event wherever its predicate is true."""
+    own = interest_in(envelope.predicate, envelope.input)
+    passed = () if own.predicate == TRUE else (own,)
+    clocks = tuple(Clock(each.tracking, (*passed, *each.within)) for each in paced.clocks)
+    return Paced(interest_in(envelope.predicate, envelope.input, paced.wanted), clocks)
 
 
 def _with_keys(interest: Interest, envelope: Envelope, reader: Reader) -> Interest:
@@ -152,10 +182,22 @@ def sufficient(predicate: Predicate) -> str:
 def union(interests: Iterable[Interest], certain: bool = True) -> Interest:
     """What any of these wants, or has a right to."""
     distinct = tuple(dict.fromkeys(interests))
+    paced = _paced(distinct) if certain else None
     if (json := _union(distinct)) == EVERYTHING.json:
-        return Interest(json, certain)
+        return Interest(json, certain, paced=paced)
     assumes = together(each.assumes for each in distinct)
-    return Interest(json, certain, assumes=assumes, keys=common_keys(distinct))
+    return Interest(json, certain, assumes=assumes, paced=paced, keys=common_keys(distinct))
+
+
+def _paced(interests: tuple[Interest, ...]) -> Paced | None:
+    needs = [None if each.right else each.tracked or each.paced for each in interests]
+    clocks = tuple(dict.fromkeys(clock for need in needs if need for clock in need.clocks))
+    if not 0 < len(clocks) <= MOST_CLOCKS:
+        return None
+    own = tuple(need.wanted if need else each for need, each in zip(needs, interests, strict=True))
+    if (json := _union(own)) in (EVERYTHING.json, _union(interests)):
+        return None
+    return Paced(Interest(json, assumes=together(each.assumes for each in own)), clocks)
 
 
 @lru_cache(maxsize=64)  # each relay of a channel asks at each change, mostly for the same

@@ -94,6 +94,17 @@ def rows_for(batch: Batch, interest: Interest) -> Ints | None:
     return None if len(rows) == len(batch) else np.asarray(rows, np.int64)
 
 
+def certainly(batch: Batch, interest: Interest) -> np.ndarray | None:
+    """For each row, whether an interest's own predicate is true; None if that is undecided."""
+    if (predicate := interest.predicate) is None or undecided(batch.type, interest.assumes):
+        return None
+    if has_objects(batch, lambda: needs_content(predicate)):
+        answers = Selection(Chunk(batch))._answers(predicate)
+        return np.array([bool(answers.get(row)) for row in range(len(batch))])
+    found = Columns(batch).mask(predicate)
+    return found.true if found.raised is None else found.true & ~found.raised
+
+
 class Wanted(Struct, gc=False):
     """The rows of a chunk that the index has found for subscribers with one interest."""
 
@@ -115,7 +126,7 @@ class _Group:
         self.names: dict[str, None] = {}
         self.memo: Any = None  # for the caller, until one of these subscribers changes
         asks_more = interest.tracked or interest.keys or interest.onward != EVERYTHING.onward
-        self.decided = interest.predicate is not None and not asks_more
+        self.decided = interest.predicate is not None and not (asks_more or interest.paced)
 
 
 class Audience:

@@ -1,75 +1,116 @@
-"""What a subscriber with a watermark is sent of a chunk: the rows that it wants, and progress.
+"""What is sent of a chunk towards a filter with a watermark: the wanted rows, and progress.
 
-Progress stands for an unwanted row that is the newest so far. It is sent where a wanted row is
-behind it, and for the newest row of the chunk. So a filter judges its events as it would with all.
+A *leader* is a row whose time is the newest so far. It matters if a wanted row is behind it, or if
+it is the last leader of the chunk. With those, a filter judges its events as it would with all.
+
+The last hop sends a progress message for an unwanted leader. The hops before it send the row, so
+relays and filters need to know nothing of progress, and rights and projections apply to it.
 """
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import lru_cache
+from typing import NamedTuple
 
 import numpy as np
 
 from activebroker.core.errors import ActiveBrokerError
-from activebroker.events import EventType
-from activebroker.filters.event_time.progress import is_progress, progress
-from activebroker.filters.event_time.timescale import Time, TimeScale
+from activebroker.events import Batch, EventType
+from activebroker.events.small_batch import Ints
+from activebroker.filters.event_time.progress import Tracking, is_progress, progress
+from activebroker.filters.event_time.timescale import Time, Times, TimeScale
 from activebroker.matching.chunk import COUNTED, Chunk
-from activebroker.matching.interest import Tracked
-from activebroker.matching.selection import rows_for
+from activebroker.matching.interest import Clock, Paced, Tracked
+from activebroker.matching.selection import certainly, rows_for
 
-MOST = 8  # pieces of progress for one chunk; with more, its rows are cheaper
-
-Piece = tuple[Chunk, Time | None]  # with the time of its first row, if that has one
+MOST = 8  # progress messages for one chunk; with more, the leaders are cheaper as rows
 
 
-def thinned(chunk: Chunk, tracked: Tracked, by_seq: bool) -> list[Piece]:
+class Lead(NamedTuple):
+    """The times of a piece's first row, one for each clock."""
+
+    times: tuple[Time, ...]
+    may_wait: bool = False  # the piece is the last one, and only advances time
+
+    def reaches(self, other: Lead) -> bool:
+        return all(own >= its for own, its in zip(self.times, other.times, strict=True))
+
+
+Piece = tuple[Chunk, Lead | None]
+
+
+def thinned(chunk: Chunk, need: Tracked | Paced, by_seq: bool) -> list[Piece]:
     """`by_seq`: as for `split`."""
-    batch, tracking = chunk.batch, tracked.tracking
-    if is_progress(batch):
+    batch = chunk.batch
+    read = [] if is_progress(batch) else [_times(batch, clock) for clock in need.clocks]
+    clocks = [each for each in read if each is not None]
+    if len(clocks) < len(need.clocks):
         return [(chunk, None)]
-    rows = rows_for(batch, tracked.wanted)
-    scale = _scale(batch.type, tracking.field)
-    if scale is None:
-        return [(chunk, None)]
-    times, valid = scale.read(batch, tracking.field)
-    if valid is not None:
-        times = np.where(valid, times, scale.first)
-    if rows is None:
-        return [(chunk, times[0].item())]
-    wanted = np.zeros(len(batch), np.bool_)
-    wanted[rows] = True
-    if (times[1:] >= times[:-1]).all():
-        marks = [] if wanted[-1] or times[-1] == scale.first else [len(batch) - 1]
-    else:
-        newest = np.maximum.accumulate(times)
-        slack = scale.span(tracking.slack)
-        slack = slack if scale.kind == "float" else int(slack)
-        behind = rows[times[rows] < np.maximum(newest[rows], scale.first + slack) - slack]
-        firsts = np.unique(np.searchsorted(newest, np.append(newest[behind], newest[-1])))
-        marks = [row for row in firsts.tolist() if not wanted[row]]
-    if len(marks) > MOST and not tracking.strict:
-        return [(chunk, times[0].item())]
+
+    def lead(row: int, may_wait: bool = False) -> Lead:
+        return Lead(tuple(times[row].item() for times, _, _ in clocks), may_wait)
+
+    if (rows := rows_for(batch, need.wanted)) is None:
+        return [(chunk, lead(0))]
+    spare = np.zeros(len(batch), np.bool_)
+    for clock in clocks:
+        spare[leaders(*clock, rows)] = True
+    spare[rows] = False
+    marks = np.flatnonzero(spare).tolist()
+    last = marks[-1:] if marks and (not len(rows) or marks[-1] > rows[-1]) else []
+    if isinstance(need, Paced) or (len(marks) > MOST and not need.tracking.strict):
+        spare[rows], spare[last] = True, False
+        rows, marks = np.flatnonzero(spare), last
     counts = batch.seqs if by_seq and chunk.upto[1] < COUNTED else chunk.rows
     stream, pieces = chunk.upto[0], list[Piece]()
+    certain = chunk.certain and isinstance(need, Paced)
     for some, mark in zip(
         np.split(rows, np.searchsorted(rows, marks)), [*marks, None], strict=True
     ):
         if len(some):
             upto = chunk.upto if mark is None else (stream, int(counts[some[-1]]) + 1)
-            part = Chunk(batch.take(some), False, upto, None, counts[some])
-            pieces.append((part, times[some[0]].item()))
+            part = Chunk(batch.take(some), certain, upto, None, counts[some])
+            pieces.append((part, lead(some[0])))
         if mark is not None:
-            time, upto = times[mark].item(), (stream, int(counts[mark]) + 1)
-            header = batch.supplier, int(batch.seqs[mark]), int(batch.times[mark])
-            pieces.append((Chunk(progress(*header, time, batch.take([mark])), True, upto), time))
+            first, row = lead(mark, mark in last), batch.take([mark])
+            if isinstance(need, Tracked):
+                header = batch.supplier, int(batch.seqs[mark]), int(batch.times[mark])
+                row = progress(*header, first.times[0], row)
+            upto = stream, int(counts[mark]) + 1
+            pieces.append((Chunk(row, certain or is_progress(row), upto), first))
     return pieces
 
 
+def leaders(times: Times, scale: TimeScale, tracking: Tracking, wanted: Ints) -> Ints:
+    """The leaders that matter, wanted or not. A row without a time has `scale.first`."""
+    newest, slack = np.maximum.accumulate(times), scale.span(tracking.slack)
+    slack = slack if scale.kind == "float" else int(slack)
+    ahead = newest[wanted]
+    ahead = ahead[times[wanted] < np.maximum(ahead, scale.first + slack) - slack]
+    if not len(ahead) and times[-1] == newest[-1] > scale.first:
+        return np.array([len(times) - 1])
+    ahead = np.append(ahead, newest[-1])
+    return np.searchsorted(newest, ahead[ahead > scale.first])
+
+
 @lru_cache(maxsize=256)
-def _scale(type: EventType, field: str | None) -> TimeScale | None:
+def scale_for(type: EventType, tracking: Tracking) -> TimeScale | None:
     """None for a version of the type without such a field."""
     try:
-        return TimeScale.of("", [(type, field)])
+        scale = TimeScale.of("", [(type, tracking.field)])
     except ActiveBrokerError:
         return None
+    is_number = scale.kind in ("int", "float")
+    return replace(scale, unit=tracking.unit, last=tracking.last) if is_number else scale
+
+
+def _times(batch: Batch, clock: Clock) -> tuple[Times, TimeScale, Tracking] | None:
+    if (scale := scale_for(batch.type, clock.tracking)) is None:
+        return None
+    times, valid = scale.read(batch, clock.tracking.field)
+    for passed in clock.within:
+        if (mask := certainly(batch, passed)) is None:
+            return None
+        valid = mask if valid is None else valid & mask
+    return times if valid is None else np.where(valid, times, scale.first), scale, clock.tracking

@@ -18,6 +18,7 @@ import pyarrow as pa
 from activebroker.events import EventType
 from activebroker.records.block import BadRecord, Block, Decoded
 from activebroker.records.inferred import CELLS, TEXT
+from activebroker.records.pacing import PACING
 from activebroker.records.pushdown import Judge, judge_of
 from activebroker.records.spans import NO_ROWS, Bools, Ints
 from activebroker.records.target import Target, Unfit, Values, target_of
@@ -38,7 +39,23 @@ class Parsed(Block):
 
     def decode(self, type: EventType, wanted: Predicate) -> Decoded:
         target = target_of(type)
-        places = NO_ROWS if wanted == FALSE else self._wanted(target, wanted)
+        if (paced := self._paced(target)) is not None:
+            return paced
+        return self._decoded(target, NO_ROWS if wanted == FALSE else self._wanted(target, wanted))
+
+    def _paced(self, target: Target) -> Decoded | None:
+        pacing, places = PACING.get(), np.arange(len(self.rows))
+        if pacing is None or pacing.block is not self or len(places) <= _FEW:
+            return None
+        found = pacing.select(target, self.rows, lambda keys: self._values(target, keys, places))
+        if found is None:
+            return None
+        keep, leaders = found
+        decoded = self._decoded(target, places[keep])
+        # A bad record advances no time, so it may have hidden a leader.
+        return decoded if np.isin(self.rows[leaders], decoded.rows).all() else None
+
+    def _decoded(self, target: Target, places: Ints) -> Decoded:
         parts: list[Part] = []
         left = places
         if len(places) > _FEW or (target.is_json and len(places)):

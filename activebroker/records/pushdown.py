@@ -59,6 +59,7 @@ class Judge:
     the part of `wanted` that raw values can answer."""
 
     is_sparse = False  # the last byte search has left few records to the parser
+    is_exact = False  # `predicate` is all of `wanted`
 
     def __init__(self, target: Target, predicate: Predicate, wanted: Predicate) -> None:
         self.target, self.wanted = target, wanted
@@ -78,13 +79,18 @@ class Judge:
 
     def keeps(self, values: Mapping[str, Values], records: int) -> Bools:
         """The records that may be wanted, or have a value that does not fit its field."""
-        seen, keep = {}, np.zeros(records, np.bool_)
+        true, undecided = self.decides(values, records)
+        return true | undecided
+
+    def decides(self, values: Mapping[str, Values], records: int) -> tuple[Bools, Bools]:
+        """The records for which the predicate is true, and those for which it has no answer."""
+        seen, undecided = {}, np.zeros(records, np.bool_)
         for name, key in self.keys.items():
             seen[name], unfit = self.target.seen(name, values[key])
             if unfit is not None:
-                keep |= unfit
-        keep |= self._root.answers(seen, None, records) != _FALSE
-        return keep
+                undecided |= unfit
+        answers = self._root.answers(seen, None, records)
+        return (answers == _TRUE) & ~undecided, undecided | (answers == _RAISED)
 
 
 @lru_cache(maxsize=256)
@@ -98,8 +104,11 @@ def judge_of(target: Target, wanted: Predicate) -> Judge | None:
         return Const(types[0]) if field == TYPE else _with_items(field, target)
 
     read = substituted(wanted, known) if any(map(known, wanted.fields())) else wanted
-    weaker = _weakened(read, target)
-    return None if weaker == TRUE else Judge(target, weaker, wanted)
+    if (weaker := _weakened(read, target)) == TRUE:
+        return None
+    judge = Judge(target, weaker, wanted)
+    judge.is_exact = weaker == read
+    return judge
 
 
 def _with_items(field: Field, target: Target) -> Field | None:
@@ -184,7 +193,7 @@ class _Condition:
             codes = one.codes if rows is None else one.codes[rows]
             if len(one.items) <= size:
                 return self._evaluated([one.items], len(one.items))[codes]
-        return self._evaluated([_listed(values[name], rows) for name in self.names], size)
+        return self._evaluated([listed(values[name], rows) for name in self.names], size)
 
     def _joined(self, values: Mapping[str, Values], rows: Ints | None, size: int) -> Answers:
         answers = self._parts[0].answers(values, rows, size)
@@ -223,6 +232,6 @@ class _Condition:
         return None if _CONTENT in self._predicate.fields() else compiled(self._predicate, 1)
 
 
-def _listed(values: Values, rows: Ints | None) -> list[Any]:
+def listed(values: Values, rows: Ints | None) -> list[Any]:
     places = values.codes if rows is None else rows if values.codes is None else values.codes[rows]
     return values.items if places is None else list(map(values.items.__getitem__, places.tolist()))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from functools import lru_cache
 
+from msgspec.structs import replace
+
 from activebroker.core.errors import ProtocolError
 from activebroker.core.limits import MAX_PUSHED_PREDICATES
 from activebroker.directory.model.channels import Derived
@@ -11,7 +13,7 @@ from activebroker.events import TypeDescription, schema_of
 from activebroker.filters.shipping.outputs import PackedOutput
 from activebroker.matching import EVERYTHING, Interest, union
 from activebroker.matching.assumptions import contradicts
-from activebroker.matching.interest import interest_in
+from activebroker.matching.interest import MOST_CLOCKS, interest_in
 from predicate_extract import TRUE, PredicateFormatError, intersection, precondition
 
 
@@ -21,6 +23,8 @@ def demand(channel: Derived) -> Interest:
         return EVERYTHING
     wanted = union(inlet.interest for inlet in channel.inlets.values())
     envelope = channel.envelope
+    if wanted.paced is not None and not envelope.exact:
+        wanted = replace(wanted, paced=None)
     if wanted == EVERYTHING or envelope.exact or (channel.type.untyped and envelope.only_looks):
         return wanted
     return _rewritten(wanted, envelope.outputs, envelope.output, envelope.input)
@@ -58,7 +62,8 @@ def wants(channel: Derived) -> str:
     """For users: the predicate by which a channel's filter is sent events, in JSON."""
     feeding = (channel.parent.inlets[stage].interest for stage in channel.stages)
     interest = next(feeding, channel.interest)
-    interest = interest if interest.tracked is None else interest.tracked.wanted
+    if need := interest.tracked or interest.paced:
+        interest = need.wanted
     return interest.json if interest.further == TRUE else _shortened(interest, channel.parent.type)
 
 
@@ -68,10 +73,19 @@ def why_no_less(channel: Derived) -> str:
         return why
     if not channel.inlets:
         return "it has no subscribers"
+    if channel.onward.paced is not None:
+        return "its subscribers want these, and the events that advance their event time"
+    timed = ""
     for inlet in channel.inlets.values():
-        if inlet.interest.whole == TRUE:
-            who = "a subscription" if inlet.makes is None else f"channel {inlet.makes.name!r}"
+        who = "a subscription" if inlet.makes is None else f"channel {inlet.makes.name!r}"
+        if (inlet.interest.tracked or inlet.interest.paced) and not inlet.interest.right:
+            timed = timed or f"{who} needs the times of its events"
+        elif inlet.interest.whole == TRUE:
             return f"{who} wants all its events"
+    if timed and union(inlet.interest for inlet in channel.inlets.values()).paced:
+        return f"{timed}, and only its filter's code can tell these"
+    if timed:
+        return f"{timed}, and its subscribers want all events or over {MOST_CLOCKS} kinds of time"
     if channel.onward == EVERYTHING:
         return "what its subscribers want rules out no input of its filter, as far as is known"
     return "its subscribers want these"

@@ -12,7 +12,7 @@ import msgspec
 
 from activebroker.events import Batch, EventType
 from activebroker.events.small_batch import SmallBatch
-from activebroker.filters.event_time.timescale import Time
+from activebroker.filters.event_time.timescale import LAST_NUMBER, Time
 
 
 class Tracking(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -21,6 +21,8 @@ class Tracking(msgspec.Struct, frozen=True, omit_defaults=True):
     field: str | None  # with the time; None: that of publication
     slack: int | float = 0  # an event within this span of the newest need not follow its progress
     strict: bool = False  # it counts its events, so it must never get unwanted ones instead
+    unit: str = "s"  # these two say which values are times: see `TimeScale`
+    last: int = LAST_NUMBER
 
 
 @dataclass(frozen=True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
@@ -172,15 +172,23 @@ class TimeScale:
         if field is None:
             return batch.times, None
         if (path := find_path(batch.type, field)) is None:
-            return self._of_values([None] * len(batch))
+            return self.of_values([None] * len(batch))
         if not path.is_column:
-            return self._of_values(path.values(batch))
+            return self.of_values(path.values(batch))
         if isinstance(batch, SmallBatch):
-            return self._of_values(batch.lists[2 + batch.type.field_names.index(path.steps[0])])
-        column, valid = path.column(batch.columns), None
-        if column.type not in (pa.int64(), pa.float64()):
-            if not pa.types.is_timestamp(column.type):
-                return self._of_values(path.values(batch))
+            return self.of_values(batch.lists[2 + batch.type.field_names.index(path.steps[0])])
+        if self.is_native((column := path.column(batch.columns)).type):
+            return self.of_column(column)
+        return self.of_values(path.values(batch))
+
+    @staticmethod
+    def is_native(type: pa.DataType) -> bool:
+        return type in (pa.int64(), pa.float64()) or bool(pa.types.is_timestamp(type))
+
+    def of_column(self, column: pa.Array) -> tuple[Times, Mask | None]:
+        """As `read`, for a column that `is_native`."""
+        valid = None
+        if pa.types.is_timestamp(column.type):
             column = column.view(pa.int64())
         if column.null_count:
             valid, column = column.is_valid().to_numpy(zero_copy_only=False), column.fill_null(0)
@@ -191,8 +199,12 @@ class TimeScale:
             valid = within if valid is None else valid & within
         return times, valid
 
-    def _of_values(self, values: Iterable[Any]) -> tuple[Times, Mask | None]:
-        numbers = list(map(self.number, values))
+    def of_values(self, values: Sequence[Any]) -> tuple[Times, Mask | None]:
+        classes = set(map(type, values))
+        if classes == {int} and -self.last <= min(values) and max(values) < self.last:
+            return np.array(values, self.dtype), None
+        known = {text: self.number(text) for text in set(values)} if classes == {str} else None
+        numbers = list(map(self.number if known is None else known.__getitem__, values))
         if None not in numbers:
             return np.array(numbers, self.dtype), None
         valid = np.array([each is not None for each in numbers])

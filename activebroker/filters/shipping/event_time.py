@@ -7,7 +7,14 @@ from activebroker.filters.event_time.alignment import Alignment
 from activebroker.filters.event_time.operator import Inputs
 from activebroker.filters.event_time.progress import Tracking
 from activebroker.filters.event_time.settings import Watermark
-from activebroker.filters.keyed import KeyedFilter, lateness_of, scale_of, watermark_of
+from activebroker.filters.event_time.timescale import TimeScale
+from activebroker.filters.keyed import (
+    KeyedFilter,
+    has_timedelta,
+    lateness_of,
+    scale_of,
+    watermark_of,
+)
 from activebroker.filters.shipping.filter_spec import FilterSpec
 from predicate_extract import TRUE, Predicate
 
@@ -39,7 +46,8 @@ def tracking_of(spec: FilterSpec, parent: str, predicate: Predicate) -> Tracking
     if predicate == TRUE:
         return None
     if spec.operator is not None:
-        return Tracking(spec.operator.time_field(parent), spec.operator.lateness)
+        field, slack = spec.operator.time_field(parent), spec.operator.lateness
+        return _tracking(field, slack, spec.operator.watermark, False)
     if not issubclass(cls, KeyedFilter) or cls.effects == "ignore":
         return None
     aligned = cls.time is not None and (cls.shared or bool(parent))
@@ -47,4 +55,10 @@ def tracking_of(spec: FilterSpec, parent: str, predicate: Predicate) -> Tracking
         return None
     # Where events keep their order, a timer has to run before the first one that follows its time.
     exact = not aligned and cls.on_timer is not KeyedFilter.on_timer
-    return Tracking(cls.time, 0 if exact else lateness_of(cls))
+    slack = 0 if exact else lateness_of(cls)
+    return _tracking(cls.time, slack, watermark_of(cls) or Watermark(), has_timedelta(cls))
+
+
+def _tracking(field: str | None, slack: float, options: Watermark, in_seconds: bool) -> Tracking:
+    scale = TimeScale("float").in_unit("", options, in_seconds)
+    return Tracking(field, slack, unit=scale.unit, last=scale.last)

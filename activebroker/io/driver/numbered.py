@@ -17,6 +17,7 @@ from activebroker.io.driver.partition import Demand
 from activebroker.io.source import Records
 from activebroker.matching import union
 from activebroker.matching.assumptions import contradicts
+from activebroker.matching.interest import Paced
 from activebroker.protocol.letters import Letter
 from activebroker.records.block import Decoded
 from predicate_extract import FALSE, TRUE, Predicate
@@ -31,6 +32,15 @@ def predicate_of(demand: Demand, type: EventType) -> Predicate:
         return FALSE
     wanted = union(sorted(demand, key=lambda each: (each.json, each.onward)))
     return TRUE if contradicts(type.schema, wanted.assumes) else wanted.whole
+
+
+def paced_of(demand: Demand, type: EventType) -> Paced | None:
+    """How much of that only advances event time."""
+    paced = union(sorted(demand, key=lambda each: (each.json, each.onward))).paced
+    # The keys of a table are granted for other filters than these.
+    if paced is None or paced.wanted.tables or contradicts(type.schema, paced.wanted.assumes):
+        return None
+    return paced
 
 
 @dataclass(frozen=True, slots=True)

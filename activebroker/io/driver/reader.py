@@ -22,15 +22,17 @@ from activebroker.io.driver.backlog import Backlog
 from activebroker.io.driver.committer import Committer
 from activebroker.io.driver.host import Host, Steps
 from activebroker.io.driver.monitor import Monitor, is_final
-from activebroker.io.driver.numbered import Numbered, predicate_of
+from activebroker.io.driver.numbered import Numbered, paced_of, predicate_of
 from activebroker.io.driver.partition import Demand, Partition, covers
 from activebroker.io.driver.suppliers import NotTaken, Suppliers, of_the_fabric
 from activebroker.io.failures import reading
 from activebroker.io.source import Records, Source
 from activebroker.matching import EVERYTHING
+from activebroker.matching.interest import Paced
 from activebroker.node.inputs import SourceDriven
 from activebroker.protocol.sources import ReportIdle, StartSource
 from activebroker.records.block import Decoded
+from activebroker.records.pacing import pacing
 from predicate_extract import TRUE, Predicate
 from predicate_extract.algebra.lookups import using_keys
 
@@ -62,6 +64,7 @@ class Reader:
         self._is_open = False
         self._demand: Demand = frozenset()
         self._predicate: Predicate = TRUE
+        self._paced: Paced | None = None
         self._applied: Demand | None = None  # passed to the source
         self._asks: deque[int] = deque()  # the numbers of `AwaitDemand`
         self._stops: deque[int] = deque()  # and of `StopSource`
@@ -241,6 +244,7 @@ class Reader:
             if demand != self._applied:
                 self._applied = None
                 self._demand, self._predicate = demand, predicate_of(demand, self._type)
+                self._paced = paced_of(demand, self._type)
                 source.want(self._predicate)
                 self._applied = demand
                 self._monitor.set(predicate=str(self._predicate), guarantee=source.guarantee)
@@ -256,9 +260,11 @@ class Reader:
             if repeats and not records.complete and not covers(read_for, self._demand):
                 raise _Outdated
             self._monitor.works("running")
+            # A new subscriber may begin within the block, after the leaders of the whole.
+            paced = pacing(None if is_again else self._paced, records.block, records.times)
             # Keys may change more often than a block is parsed, so they get one attempt.
             keys, is_again = {} if is_again else partition.keys_for(self._demand), True
-            with reading(records.origin), using_keys(keys):
+            with reading(records.origin), using_keys(keys), paced:
                 decoded = records.block.decode(self._type, self._predicate)
             batch = numbered.batch(decoded, self._type, self._host.time_ns())
             taken = partition.offer(batch, numbered.after, self._demand, keys)

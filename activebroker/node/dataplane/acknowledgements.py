@@ -55,6 +55,9 @@ class Syncs:
         if outlet is None or outlet.supplier is None or outlet_id in self._failed:
             self._context.effects.append(Reply(id, error=self._failed.get(outlet_id)))
         else:
+            if outlet.progress:  # a source would commit a position beyond it
+                outlet.send_progress()
+                self._plane.touch(outlet_id)
             self._add(id, outlet)
             self.go_on(outlet)
 

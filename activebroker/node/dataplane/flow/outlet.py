@@ -26,8 +26,7 @@ from collections.abc import Callable, Collection, Mapping
 from msgspec import structs
 
 from activebroker.core.limits import FLOW_CREDIT_BYTES
-from activebroker.filters.event_time.progress import events_in, is_progress
-from activebroker.filters.event_time.timescale import Time
+from activebroker.filters.event_time.progress import events_in
 from activebroker.matching import (
     COUNTED,
     Chunk,
@@ -40,7 +39,7 @@ from activebroker.matching import (
     split,
 )
 from activebroker.matching.rights import allowed
-from activebroker.matching.thinning import thinned
+from activebroker.matching.thinning import Lead, thinned
 from activebroker.node.dataplane.flow.back_pressure import Carry
 from activebroker.node.dataplane.flow.retention import Retention
 from activebroker.node.dataplane.flow.subscribers import (
@@ -105,7 +104,7 @@ class Outlet(Retention):
         self.is_source = False
         self.serve: Serve | None = None  # sends short selections by shared streams
         # By subscriber, progress that waits: mostly, a later event or later progress replaces it.
-        self.progress: dict[str, tuple[Chunk, Time]] = {}
+        self.progress: dict[str, tuple[Chunk, Lead]] = {}
         self._finishing: dict[int, Offsets] = {}  # flows that end when the outlet has come so far
 
     def repeats(self, suppliers: Collection[str] | None = None) -> bool:
@@ -162,6 +161,7 @@ class Outlet(Retention):
         if spec.resumes:
             for supplier, _, item in retained:
                 self._give(subscriber, supplier, item)
+                self.send_progress(subscriber.name)
         else:
             for supplier, _, item in retained:
                 self.keep(subscriber, supplier, item)
@@ -442,24 +442,23 @@ class Outlet(Retention):
             if (part := allowed(item, subscriber.right)) is None:
                 return
             item = part
-        tracked, name = subscriber.interest.tracked, subscriber.name
+        tracked, name = subscriber.interest.tracked or subscriber.interest.paced, subscriber.name
         # A numbered batch is known again by its offset, so it stays whole.
         if tracked is None or not isinstance(item, Chunk) or is_numbered(item.upto):
             if self.progress:
                 self.send_progress(name)
             self._send_to(subscriber, supplier, item)
             return
-        pieces = thinned(item, tracked, self.by_seq)
-        for index, (piece, time) in enumerate(pieces, 1):
+        for piece, lead in thinned(item, tracked, self.by_seq):
             # A stage would lose what waits if it moved, or was recovered.
-            waits = index == len(pieces) and is_progress(piece.batch) and self.supplier is not None
-            if (before := self.progress.get(name)) and (time is None or time < before[1]):
-                if waits and time is not None:
+            waits = lead is not None and lead.may_wait and self.supplier is not None
+            if (before := self.progress.get(name)) and not (lead and lead.reaches(before[1])):
+                if waits and lead and before[1].reaches(lead):
                     return
                 self.send_progress(name)
             self.progress.pop(name, None)
-            if waits and time is not None:
-                self.progress[name] = piece, time
+            if waits and lead:
+                self.progress[name] = piece, lead
             else:
                 self._send_to(subscriber, supplier, piece)
 

@@ -1,0 +1,118 @@
+"""Which records a source parses for filters with watermarks: the wanted ones, and the leaders (see
+`matching/thinning.py`). Of the others it reads the time, and what the predicates test."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import NamedTuple
+
+import numpy as np
+import pyarrow as pa
+
+from activebroker.events.paths import find_path
+from activebroker.filters.event_time.timescale import Mask, Times, TimeScale
+from activebroker.matching.interest import Paced
+from activebroker.matching.thinning import leaders, scale_for
+from activebroker.records.pushdown import judge_of, listed
+from activebroker.records.spans import Ints
+from activebroker.records.target import MISSING, Target, Values
+
+Read = Callable[[Mapping[str, str]], Mapping[str, Values]]
+
+
+class Pacing(NamedTuple):
+    """For one block, whose records are `published` at these times, or else all at once."""
+
+    need: Paced
+    block: object
+    published: Sequence[int] | None
+
+    def select(self, target: Target, rows: Ints, read: Read) -> tuple[Mask, Ints] | None:
+        """Which of these records to parse, and the leaders; None if raw values cannot tell."""
+        size, judge = len(rows), judge_of(target, self.need.wanted.whole)
+        if judge is None or not judge.judging.is_due(size):
+            return None
+        keys, clocks = dict(judge.keys), []
+        for clock in self.need.clocks:
+            scale = scale_for(target.type, clock.tracking)
+            own = _keys(target, clock.tracking.field)
+            found = (judge_of(target, each.whole) for each in clock.within)
+            within = [each for each in found if each is not None and each.is_exact]
+            if scale is None or own is None or len(within) < len(clock.within):
+                return None
+            keys |= own | {name: key for each in within for name, key in each.keys.items()}
+            clocks.append((clock.tracking, scale, own, within))
+        values = read(keys)
+        keep, timed = judge.keeps(values, size), []
+        for tracking, scale, own, within in clocks:
+            if tracking.field is not None:
+                times = _times(target, scale, tracking.field, own, values, keep)
+            elif self.published is None:
+                times = np.zeros(size, np.int64)
+            else:
+                times = np.fromiter(map(self.published.__getitem__, rows.tolist()), np.int64, size)
+            for passed in within:
+                true, undecided = passed.decides(values, size)
+                times, keep = np.where(true, times, scale.first), keep | undecided
+            timed.append((times, scale, tracking))
+        leading = np.concatenate([leaders(*each, np.flatnonzero(keep)) for each in timed])
+        keep[leading] = True
+        judge.judging.note(size, int(np.count_nonzero(keep)))
+        return keep, leading
+
+
+PACING = ContextVar[Pacing | None]("pacing", default=None)
+
+
+@contextmanager
+def pacing(need: Paced | None, block: object, published: Sequence[int] | None) -> Iterator[None]:
+    """Let this block leave out more than its predicate rules out."""
+    token = PACING.set(need and Pacing(need, block, published))
+    try:
+        yield
+    finally:
+        PACING.reset(token)
+
+
+def _keys(target: Target, field: str | None) -> dict[str, str] | None:
+    """The keys in which a time may be, by their fields; None if one of these is not raw."""
+    if field is None:
+        return {}
+    if target.type.untyped:
+        return {field[:at]: field[:at] for at, mark in enumerate(field + ".") if mark == "."}
+    if (path := find_path(target.type, field)) is None:
+        return None
+    names = {each.steps[0] if each.steps else "" for each in path.spellings or [path]}
+    return {name: target.raw[name] for name in names} if names <= target.raw.keys() else None
+
+
+def _times(
+    target: Target,
+    scale: TimeScale,
+    field: str,
+    keys: Mapping[str, str],
+    values: Mapping[str, Values],
+    keep: Mask,
+) -> Times:
+    """The time of each record. Those for which only the whole record can tell join `keep`."""
+    path = find_path(target.type, field)
+    assert path is not None
+    if path.field is not None and path.is_column and scale.is_native(path.field.type):
+        made = {name: target.column(name, values[key]) for name, key in keys.items()}
+        table = pa.record_batch({name: column for name, (column, _) in made.items()})
+        times, valid = scale.of_column(path.column(table))
+        unfit = [mask for _, mask in made.values()]
+    else:
+        seen = [target.seen(name, values[key]) for name, key in keys.items()]
+        lists, unfit = [listed(each, None) for each, _ in seen], [mask for _, mask in seen]
+        records = (
+            {name: value for name, value in zip(keys, row, strict=True) if value is not MISSING}
+            for row in zip(*lists, strict=True)
+        )
+        times, valid = scale.of_values(list(map(path.value, records)) if "." in field else lists[0])
+    for mask in (each for each in unfit if each is not None):
+        keep |= mask
+        valid = ~mask if valid is None else valid & ~mask
+    return times if valid is None else np.where(valid, times, scale.first)

@@ -1,0 +1,205 @@
+"""A window's `where` spares rows at each hop, and changes neither its results nor what is late."""
+
+import csv
+import json
+import random
+import zlib
+from collections import Counter
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from brokers_for_tests import until
+
+import activebroker as ab
+from activebroker.windows import Aggregate, Count, Tumbling
+
+ROWS, SIZE, LATENESS = 1200, 100, 20
+
+
+@dataclass(frozen=True)
+class Trip:
+    n: int
+    fare: int
+    zone: int
+    start: int | None
+    end: int
+
+
+def trips(first=0, count=ROWS):
+    """Out of order. Zone 0 is ahead, so more events are late unless a filter drops it."""
+    rng, made = random.Random(first), []
+    for n in range(first, first + count):
+        zone = rng.randrange(8)
+        start = None if n % 41 == 0 else n + rng.randrange(60) + 15 * (zone == 0)
+        end = 2 * n + rng.randrange(70)
+        made.append({"n": n, "fare": rng.randrange(100), "zone": zone, "start": start, "end": end})
+    return made
+
+
+def expected(rows, time="start"):
+    """The counts of the windows, and the events that are late or have no time."""
+    newest, counts, lost = -1, Counter(), []
+    for row in rows:
+        newest = max(newest, row[time] or 0)
+        if row["fare"] > 95 and (row[time] is None or row[time] < newest - LATENESS):
+            lost.append(row["n"])
+        elif row["fare"] > 95:
+            counts[row[time] // SIZE * SIZE] += 1
+    assert counts and lost
+    return counts, lost
+
+
+class Window:
+    def __init__(self, parent, time="start", is_json=False, size=SIZE, **options):
+        where = (lambda trip: trip["fare"] > 95) if is_json else (lambda trip: trip.fare > 95)
+        counted = Aggregate(Tumbling(size), time=time, lateness=LATENESS, where=where, n=Count())
+        self.channel = parent.derive(counted, at="atlanta", **options)
+        self.events = self.channel.subscribe(timeout=30)
+
+    def outcome(self, first=0):
+        counts = {each.content.start: each.content.n for each in self.events}
+        return counts, sorted(each.seq - first for each in self.channel.errors)
+
+
+def sent(fabric):
+    """The rows of each flow."""
+    nodes = fabric.status()["nodes"].values()
+    return [flow["sent_events"] for node in nodes for flow in node["flows"]]
+
+
+def why(fabric, channel):
+    return next(e["why"] for e in fabric.status()["channels"] if e["name"] == channel.name)
+
+
+def publish(supplier, rows, is_json=False):
+    for at in range(0, len(rows), 400):
+        supplier.publish_batch([row if is_json else Trip(**row) for row in rows[at : at + 400]])
+        supplier.flush()
+    supplier.flush(acknowledged=True)
+
+
+def zones(rows, least=1):
+    return [row for row in rows if row["zone"] >= least]
+
+
+def test_a_relay_and_filters_serve_windows_with_different_times(fabric):
+    channel, rows = fabric.channel("trips", Trip), trips()
+    upper = channel.derive(lambda trip: trip.zone > 0, at="dallas")
+    lower = upper.derive(lambda trip: trip.zone > 1, at="atlanta")
+    windows = Window(channel), Window(upper, "end"), Window(lower)
+    with channel.supplier("cab") as cab:
+        cab.offload(to="dallas")
+        publish(cab, rows)
+        assert 0 < max(sent(fabric)) < ROWS / 8
+        assert "advance their event time" in why(fabric, upper)
+    channel.close()
+    plain = [expected(rows), expected(zones(rows), "end"), expected(zones(rows, 2))]
+    assert [each.outcome() for each in windows] == plain
+
+
+def test_moves_and_a_plain_subscriber_change_no_result(fabric):
+    channel, parts = fabric.channel("trips", Trip), [trips(400 * n, 400) for n in range(4)]
+    upper = channel.derive(lambda trip: trip.zone > 0, at="dallas")
+    window = Window(upper)
+    with channel.supplier("cab") as cab:
+        for part, place in zip(parts, ("supplier", "atlanta", "dallas"), strict=False):
+            for row in part:
+                cab.publish(Trip(**row))
+            upper.move(place)
+        cab.flush(acknowledged=True)
+        plain = upper.subscribe(timeout=30)
+        assert why(fabric, upper) == "a subscription wants all its events"
+        publish(cab, parts[3])
+    channel.close()
+    assert [each.content for each in plain] == [Trip(**row) for row in zones(parts[3])]
+    assert window.outcome() == expected(zones([row for part in parts for row in part]))
+
+
+def test_unwanted_events_close_a_window_below_a_filter(fabric):
+    channel = fabric.channel("trips", Trip)
+    window = Window(channel.derive(lambda trip: trip.zone > 0, at="dallas"))
+    with channel.supplier("cab") as cab:
+        for n, fare in enumerate([99, 0, 0]):
+            cab.publish(Trip(n, fare, 1, 70 * n, 0))
+        assert next(iter(window.events)).content.n == 1
+
+
+def test_a_filter_whose_code_decides_gets_all_and_says_why(fabric):
+    channel, rows = fabric.channel("trips", Trip), trips()
+    upper = channel.derive(lambda trip: zlib.crc32(bytes(trip.zone)) > 0, at="dallas")
+    window = Window(upper)
+    with channel.supplier("cab") as cab:
+        publish(cab, rows)
+        *others, most = sorted(sent(fabric))
+        assert most == ROWS and max(others) < ROWS / 10
+        assert "needs the times" in why(fabric, upper)
+    channel.close()
+    assert window.outcome() == expected(zones(rows))
+
+
+def test_a_log_sends_few_rows(fabric, tmp_path):
+    channel, rows = fabric.channel("trips", Trip), trips()
+    channel.log(tmp_path / "log", at="dallas")
+    with channel.supplier("cab") as cab:
+        publish(cab, rows)
+    window = Window(channel, since=0)
+    until(lambda: len(window.channel.errors) > 10, "it has read the log")
+    assert 0 < max(sent(fabric)) < ROWS / 10
+    channel.close()
+    assert window.outcome() == expected(rows)
+
+
+def read(channel, path, records):
+    """Returns how many records the source has parsed."""
+    with path.open("w", newline="") as file:
+        if path.suffix == ".csv":
+            writer = csv.DictWriter(file, records[0])
+            writer.writeheader()
+            writer.writerows(records)
+        else:
+            file.writelines(json.dumps(each) + "\n" for each in records)
+    source = channel.add_source(str(path))
+    until(lambda: source.status()["state"] == "finished", "the file is read")
+    status = source.status()
+    assert status["read"] == len(records)
+    channel.close()
+    return status["parsed"]
+
+
+@pytest.mark.parametrize("name", ["trips.jsonl", "trips.csv"])
+def test_a_source_parses_few_records(fabric, tmp_path, name):
+    channel, rows = fabric.channel("trips", Trip), trips()
+    windows = Window(channel, "end"), Window(channel.derive(lambda trip: trip.zone > 0))
+    assert read(channel, tmp_path / name, rows) < ROWS / 8
+    found = [each.outcome(first=name.endswith("csv")) for each in windows]  # after the header
+    assert found == [expected(rows, "end"), expected(zones(rows))]
+
+
+def iso(time):
+    return time and datetime.fromtimestamp(time, UTC).isoformat()
+
+
+@pytest.mark.parametrize(
+    ("field", "spelled"),
+    [
+        ("at", lambda time: {"at": iso(time) or "never"}),
+        ("at", lambda time: {} if time is None else {"at": iso(time) if time % 2 else time}),
+        ("at", lambda time: {"at": time or 10**12}),  # too large for seconds
+        ("a.t", lambda time: {"a": {"t": time}} if (time or 0) % 2 else {"a.t": time}),
+    ],
+)
+def test_times_in_json(fabric, tmp_path, field, spelled):
+    channel, rows = fabric.channel("trips", ab.Json), trips()
+    window = Window(channel, field, is_json=True, size=timedelta(seconds=SIZE))
+    records = [row | spelled(row["start"]) for row in rows]
+    assert read(channel, tmp_path / "trips.jsonl", records) < ROWS / 10
+    assert window.outcome() == expected(rows)
+
+
+def test_a_bad_record_advances_no_time(fabric, tmp_path):
+    channel, rows = fabric.channel("trips", Trip), trips()
+    window = Window(channel)
+    rows[100] |= {"start": 10**6, "fare": "free"}
+    read(channel, tmp_path / "trips.jsonl", rows)
+    assert window.outcome() == expected(rows[:100] + rows[101:])
